@@ -335,6 +335,7 @@ mod tests {
                 "audit.syslog.address",
             ),
         ];
+
         for (change, key) in table {
             let error = resolved(change).expect_err(key);
             assert!(error.contains(key), "{error}");

@@ -115,10 +115,12 @@ mod tests {
             ("-100", "DEBUG-96"),
             ("-3", "DEBUG+1"),
         ];
+
         for (text, expected) in table {
             let level = LogLevel::parse(text).expect(text);
             assert_eq!(level.to_string(), expected, "{text}");
         }
+
         assert_eq!(LogLevel::parse("9999999999"), Ok(LogLevel(i32::MAX)));
     }
 

@@ -117,6 +117,7 @@ keystore:
     approle: { id: SECRET, secret: '${VARIABLE}' }
 ";
         let env = |name: &str| (name == "VARIABLE").then(|| "SECRET".to_owned());
+
         let listing = crate::file::File::parse(yaml, &env).expect("valid").listing;
         assert!(!listing.contains("SECRET"), "{listing}");
         for line in [

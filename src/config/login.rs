@@ -354,6 +354,7 @@ mod tests {
                  {role}}}}}}}"
             )
         };
+
         for (mount, expected) in [
             (jwt("audience: a"), "binds nothing"),
             (

@@ -546,6 +546,7 @@ mod tests {
             ("a: \"it\\'s \\\\\\'\"", "a: \"it's \\\\'\""),
             ("a: b\u{feff}c", "a: \"b\u{feff}c\""),
         ];
+
         for (lenient, strict) in table {
             let print = |text| parse_document(text).map(|root| root.fingerprint().expect("small"));
             let (lenient_print, strict_print) = (print(lenient), print(strict));

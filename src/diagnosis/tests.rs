@@ -129,6 +129,7 @@ fn each_fact_about_a_node_yields_its_finding_and_no_other() {
     check(&[(Warning, "disk_space")], |node| {
         facts(node).free_bytes = 299;
     });
+
     check(&[(Note, "server_certificate")], |node| {
         node.is_certificate_announced = true;
     });
@@ -141,6 +142,7 @@ fn each_fact_about_a_node_yields_its_finding_and_no_other() {
     check(&[(Critical, "node_certificate")], |node| {
         facts(node).certificate_expires = Some(NOW + DAY);
     });
+
     check(&[(Note, "restarted")], |node| {
         node.restarts.times = vec![NOW - DAY, NOW, NOW];
     });
@@ -151,6 +153,7 @@ fn each_fact_about_a_node_yields_its_finding_and_no_other() {
     check(&[(Critical, "crash_loop")], |node| {
         node.restarts.times = vec![NOW; 3];
     });
+
     check(&[(Critical, "cannot_restart")], |node| {
         facts(node).restart_problem = Some(String::new());
     });
@@ -160,6 +163,7 @@ fn each_fact_about_a_node_yields_its_finding_and_no_other() {
     check(&[(Critical, "duplicate_cluster")], |node| {
         facts(node).duplicate = Some(String::new());
     });
+
     check(&[(Note, "partial_report")], |node| node.time = None);
 }
 
@@ -178,6 +182,7 @@ fn no_reason_for_not_serving_hides_another() {
     check(&[(Critical, "not_ready")], |node| {
         set_phase(node, "of a newer release");
     });
+
     check(&[(Critical, "reads_stopped")], |node| {
         set_phase(node, "stale");
     });
@@ -185,6 +190,7 @@ fn no_reason_for_not_serving_hides_another() {
         set_phase(node, "stale");
         facts(node).rejects_leader = true;
     });
+
     check(
         &[(Critical, "disk_full"), (Critical, "audit_not_writable")],
         |node| {
@@ -203,6 +209,7 @@ fn differences_between_members_are_found() {
     check(&[], |node| node.time = Some(NOW - 30));
     check(&[(Warning, "clock")], |node| node.time = Some(NOW - 31));
     check(&[(Critical, "clock")], |node| node.time = Some(NOW - DAY));
+
     check(&[(Warning, "settings_differ")], |node| {
         node.settings.values_mut().for_each(String::clear);
     });
@@ -210,6 +217,7 @@ fn differences_between_members_are_found() {
     check(&[(Warning, "feature_level")], |node| {
         facts(node).supported_level = 3;
     });
+
     check(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
     for (severity, needed) in [(Warning, 80), (Critical, 101)] {
         check(&[(severity, "memory_limit")], |node| {
@@ -227,6 +235,7 @@ fn differences_between_members_are_found() {
     check(&[(Warning, "kv_limit")], |node| {
         facts(node).kv_limit = Some("full".to_owned());
     });
+
     check(&[(Warning, "member_lags")], |node| {
         facts(node).lags = [("a".to_owned(), 1001)].into();
     });
@@ -337,6 +346,7 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
         }),
         ..on_time()
     };
+
     for (snapshots, expected) in [
         (dependent, Some((Warning, "snapshot_bucket"))),
         (on_time(), None),
@@ -389,9 +399,11 @@ fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them
         findings.retain(|finding| finding.severity != Note);
         findings
     };
+
     let explained = warnings(&["b:1"]);
     assert_eq!(codes(&explained), [(Warning, "member_unreachable")]);
     assert!(explained[0].message.contains("b:1 (refused)"));
+
     let codes = warnings(&["b:1", "c:1"])
         .iter()
         .map(|finding| finding.code)
@@ -431,6 +443,7 @@ fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
             ("b", Some(node("b", saved, downloaded))),
             ("c", all_respond.then(|| healthy("c"))),
         ];
+
         let seen = survey(node("a", Some(1), Some(0)), others);
         let backup = KeyBackup::of(&Observations::new(&[(String::new(), Ok(seen))], NOW));
         assert_eq!(
@@ -514,6 +527,7 @@ fn the_next_step_follows_from_the_root_keys_of_all_members() {
             });
             node
         });
+
         let found = findings_of([survey(a, [("b", Some(b)), ("c", Some(c))])]);
         assert!(
             matches!(&found[..], [finding] if finding.action.contains(step)),

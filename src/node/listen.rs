@@ -124,9 +124,11 @@ mod tests {
             Ok(address) => address.to_string(),
             Err(error) => error.to_string(),
         };
+
         assert_eq!(text("127.0.0.1:7373"), "127.0.0.1:7373");
         assert_eq!(text("[::1]:7373"), "[::1]:7373");
         assert_eq!(text("127.0.0.1:http"), "127.0.0.1:80");
+
         assert_eq!(
             text("127.0.0.1"),
             "address 127.0.0.1: missing port in address"
@@ -139,6 +141,7 @@ mod tests {
             text("1.2.3.4:99999"),
             "listen tcp: address 99999: invalid port"
         );
+
         assert!(
             listen_address(":7373")
                 .expect("an address")

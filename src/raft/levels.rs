@@ -454,6 +454,7 @@ mod tests {
             let names = names.iter().map(|name| (*name).to_owned());
             Some((1, Some(LevelWaitReason::Members(names.collect()))))
         };
+
         assert_eq!(
             next(&[None, Some(support(2, 99))], day),
             members(&["node1"])
@@ -463,6 +464,7 @@ mod tests {
             next(&[old, Some(support(2, 99)), None], day),
             members(&["node1", "node3"])
         );
+
         let late = [Some(support(2, 23)), Some(support(3, 99))];
         assert_eq!(
             next(&late, day),
@@ -470,6 +472,7 @@ mod tests {
         );
         assert_eq!(next(&late, None), Some((2, Some(LevelWaitReason::Order))));
         assert_eq!(next(&late, Some(23 * HOUR)), Some((2, None)));
+
         // The next level is the highest one that all members support.
         assert_eq!(next(&[Some(support(1, 99))], day), Some((1, None)));
         assert_eq!(next(&[], day), Some((2, None)));

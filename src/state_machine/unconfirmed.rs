@@ -181,6 +181,7 @@ mod tests {
             number: 1,
             change: VersionChange::Disable,
         };
+
         for (unapplied, is_used) in [
             (vec![], true),
             (vec![new_key("other"), new_version(key, 3)], true),
@@ -233,9 +234,11 @@ mod tests {
                 created_by: String::new(),
             },
         };
+
         let (mut applied, _) = rotated_key();
         let rights = [policy("own", "/a /b", "/c"), policy("other", "", "")];
         apply_ops(&mut applied, rights.into_iter().chain([assign("own")]));
+
         let (name, identity) = ("own".to_owned(), "app".to_owned());
         for (unapplied, is_used) in [
             (policy("own", "/a /b /d", ""), true),

@@ -49,6 +49,7 @@ mod tests {
         ] {
             assert!(is_host_port(text) && is_listen_address(text), "{text}");
         }
+
         for text in [
             "",
             "node1",
@@ -67,6 +68,7 @@ mod tests {
         ] {
             assert!(!is_host_port(text), "{text}");
         }
+
         assert!(is_listen_address(":7374") && !is_listen_address(":"));
     }
 

@@ -223,8 +223,10 @@ mod tests {
             }
             .resolve("/data")
         };
+
         let defaults = resolve("/data-backups", "", "").expect("a schedule");
         assert_eq!((defaults.interval.as_secs(), defaults.keep), (3600, 24));
+
         for (resolved, setting) in [
             (resolve("", "1h", "1"), "snapshots.directory"),
             (resolve("/data/backups", "1h", "1"), "snapshots.directory"),

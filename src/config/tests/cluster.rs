@@ -55,6 +55,7 @@ fn the_documented_section_is_read_in_full() {
     let config = parsed(&format!("{HEAD}{}", FULL));
     assert_eq!(config.warnings, Vec::<String>::new());
     assert!(matches!(config.keystore, KeystoreConfig::Cluster));
+
     let cluster = config.cluster.expect("a cluster");
     assert_eq!(cluster.name, "node1");
     assert_eq!(cluster.address, "10.0.0.1:7374");
@@ -68,9 +69,11 @@ fn the_documented_section_is_read_in_full() {
         cluster.root_keys.place,
         SharedSecretLocation::File(path) if path == Path::new("/etc/kes/root.key")
     ));
+
     let names: Vec<&str> = cluster.members.iter().map(|(name, _)| &**name).collect();
     assert_eq!(names, ["node2", "node1", "node3"]);
     assert_eq!(cluster.members[2].1, "node3:7374");
+
     let routes = [
         ("node3.example.org:7374", "192.0.2.3:17374"),
         ("node2.example.org:7374", "node3:7374"),
@@ -79,6 +82,7 @@ fn the_documented_section_is_read_in_full() {
         cluster.routes,
         routes.map(|(address, dialed)| (address.to_owned(), dialed.to_owned()))
     );
+
     assert_eq!(cluster.heartbeat, Duration::from_millis(200));
     assert_eq!(cluster.election, Duration::from_secs(1));
     assert_eq!(cluster.stale_reads, Duration::ZERO);
@@ -180,10 +184,12 @@ fn missing_settings_are_reported() {
 #[test]
 fn invalid_settings_are_reported() {
     let timing = |timing: &str| problem(&format!("advertise: 'h:1', timing: {{{timing}}}"));
+
     assert_eq!(
         problem_of("name: a.b"),
         "cluster.name: 'a.b' is too long or contains invalid characters"
     );
+
     for (more, expected) in [
         (
             "address: node1",
@@ -240,6 +246,7 @@ fn invalid_settings_are_reported() {
     ] {
         assert_eq!(problem(more), expected, "{more}");
     }
+
     for (more, expected) in [
         (
             "heartbeat: -1s",
@@ -265,6 +272,7 @@ fn invalid_settings_are_reported() {
 #[test]
 fn type_errors_and_unknown_keys_are_reported_with_line_numbers() {
     let with_cluster = |section: &str| format!("{HEAD}cluster:\n{section}");
+
     for (section, expected) in [
         ("  [a]\n", "line 8: cannot unmarshal !!seq into cluster"),
         (
@@ -301,6 +309,7 @@ fn type_errors_and_unknown_keys_are_reported_with_line_numbers() {
         let expected = format!("yaml: unmarshal errors:\n  {expected}");
         assert_eq!(error(&with_cluster(section)), expected, "{section}");
     }
+
     let section = format!("{FULL}  Path: x\n  data: y\n");
     assert_eq!(
         parsed(&format!("{HEAD}{section}")).warnings,
@@ -309,6 +318,7 @@ fn type_errors_and_unknown_keys_are_reported_with_line_numbers() {
             "line 28: unknown key 'cluster.data' ignored",
         ]
     );
+
     assert_eq!(
         error(&with_cluster("  name: ${MISSING}\n")),
         "kesconf: referenced env. variable 'MISSING' in line '8' not found"

@@ -17,6 +17,7 @@ fn each_mistake_gets_one_warning_with_its_line() {
             condition,
         )
     };
+
     for (more, expected) in [
         ("--- {audit: {file: {path: a}}}", "'---'"),
         ("--- ]", "'---'"),
@@ -58,12 +59,14 @@ fn each_mistake_gets_one_warning_with_its_line() {
             "{more}: {warnings:?}"
         );
     }
+
     for intended in [
         "transit: {enabled: false, mount: sops}",
         &jwt("subject: ['CN=a,O=b'], claims: {protected: true}"),
     ] {
         assert_eq!(parsed(&valid_file_with(intended)).warnings, [""; 0]);
     }
+
     assert!(parsed(&format!("{HEAD}  ca: c\n{FS}")).warnings[0].contains("'tls.auth: on'"));
 }
 

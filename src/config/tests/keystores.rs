@@ -195,6 +195,7 @@ fn each_keystore_reports_its_missing_settings() {
             "invalid Entrust KeyControl keystore: no password specified",
         ),
     ];
+
     for (keystore, expected) in table {
         let yaml = format!("{HEAD}keystore: {{{keystore}}}\n");
         assert_eq!(error(&yaml), format!("kesconf: {expected}"), "{keystore}");
@@ -214,6 +215,7 @@ fn vault_is_read_in_full() {
     ) else {
         panic!("another keystore");
     };
+
     assert_eq!(
         (vault.engine.as_str(), vault.version.as_str()),
         ("kv", "v2")
@@ -222,13 +224,16 @@ fn vault_is_read_in_full() {
         (vault.namespace.as_str(), vault.prefix.as_str()),
         ("team", "kes")
     );
+
     let transit = vault.transit.expect("a transit engine");
     assert_eq!(
         (transit.engine.as_str(), transit.key.as_str()),
         ("transit", "wrap")
     );
+
     assert_eq!(vault.client_certificate, Some(("k".into(), "c".into())));
     assert_eq!(vault.ca, Some("a".into()));
+
     let VaultAuthMethod::AppRole {
         engine,
         namespace,
@@ -328,6 +333,7 @@ fn a_keystore_missing_from_the_build_names_its_cargo_feature() {
             cfg!(feature = "aws"),
         ),
     ];
+
     for (yaml, feature, is_there) in stores {
         let config = keystore(yaml);
         match config.check_supported() {
@@ -385,6 +391,7 @@ fn keys_migrate_from_one_keystore_to_another() {
             .from_fingerprint
             .expect("a print")
     };
+
     let old = parse(
         format!("{HEAD}keystore: {{fs: {{path: 'old'}}}}\n").as_bytes(),
         &|_| None,
@@ -394,6 +401,7 @@ fn keys_migrate_from_one_keystore_to_another() {
     let old = old.keystore_fingerprint.expect("a print");
     assert_eq!(plain("    fs:\n      path: old # as before\n"), old);
     assert_ne!(plain("    fs:\n      path: older\n"), old);
+
     for (from, problem) in [
         ("    {}\n", "no keystore specified in `migrate.from`"),
         ("    kes: {endpoint: [e], credentials: {key: k}}\n", ""),
@@ -401,6 +409,7 @@ fn keys_migrate_from_one_keystore_to_another() {
         let error = config(from).err().expect("an error");
         assert!(error.contains(problem), "{error}");
     }
+
     let cluster = "cluster:\n  name: a\n  address: 127.0.0.1:1\n  path: p\n  \
                    root_key: {file: f}\n  \
                    members: {a: '127.0.0.1:1'}\n";
@@ -424,6 +433,7 @@ fn a_misplaced_key_storage_section_is_an_error() {
     let keystore = "keystore:\n  fs: {path: new}\n";
     let cluster = "cluster:\n  name: a\n  path: p\n  root_key: {file: f}\n  \
                    members: {a: '127.0.0.1:1'}\n";
+
     for (yaml, path) in [
         (
             format!("{keystore}  migrate: {{{from}}}\n"),
@@ -453,6 +463,7 @@ fn a_misplaced_key_storage_section_is_an_error() {
         let expected = format!("'{path}' has no effect here, and keys would be missing");
         assert!(text.contains(&expected), "{text}");
     }
+
     for harmless in [
         "  migrate:\n",
         "  from: here\n",

@@ -102,22 +102,27 @@ fn the_annotated_sample_parses_to_the_expected_values() {
     };
     let config = parse(include_bytes!("../testdata/annotated.yml"), &env)
         .unwrap_or_else(|error| panic!("{error}"));
+
     assert_eq!(config.address.as_deref(), Some("127.0.0.1:7373"));
     assert_eq!(config.admin.as_str(), IDENTITY);
+
     let password = config.tls.password.as_ref().map(SecretString::expose);
     assert_eq!(password, Some("secret"));
     assert_eq!(config.tls.proxy_identities.len(), 1);
     let header = config.tls.proxy_cert_header.as_deref();
     assert_eq!(header, Some("X-Tls-Client-Cert"));
+
     assert_eq!(config.policies.len(), 2);
     assert_eq!(config.policies[0].name, "object-store");
     assert_eq!(config.policies[0].allow.len(), 4);
     assert_eq!(config.policies[0].deny, ["/v1/key/generate/tenant-locked*"]);
     assert_eq!(config.policies[0].identities, ["tenant".into()]);
+
     assert_eq!(config.api.len(), 3);
     assert!(config.api[0].skip_auth && config.api[1].skip_auth && !config.api[2].skip_auth);
     assert_eq!(config.api[0].timeout, Some(Duration::from_secs(10)));
     assert_eq!(config.api[1].timeout, None);
+
     assert_eq!(config.log.audit, LogLevel::OFF);
     assert_eq!(config.keys, ["tenant-default", "tenant-backup"]);
     assert!(matches!(
@@ -180,12 +185,14 @@ fn a_file_that_is_not_a_configuration_is_reported() {
             "yaml: line 2: found a tab character that violates indentation",
         ),
     ]);
+
     let bytes = b"admin:\n  identity: \xff\n";
     let error = parse(bytes, &environment)
         .err()
         .map(|error| error.to_string());
     let expected = "yaml: line 2: invalid UTF-8; save the file as UTF-8";
     assert_eq!(error.as_deref(), Some(expected));
+
     let large = vec![b'#'; FILE_BYTES_MAX + 1];
     let error = parse(&large, &environment)
         .err()
@@ -227,6 +234,7 @@ fn the_version_is_checked_first() {
             "edge: invalid server config version 'v2'",
         ),
     ]);
+
     let rest = valid_file_with("").replace("version: v1\n", "");
     for version in [
         "",
@@ -237,6 +245,7 @@ fn the_version_is_checked_first() {
     ] {
         parsed(&format!("{version}{rest}"));
     }
+
     // The word `version` as a value must not be mistaken for the `version` key.
     parsed(&format!("address: version\n{}", valid_file_with("")));
 }
@@ -352,6 +361,7 @@ fn all_type_errors_are_reported() {
          line 15: cannot unmarshal !!str `` into time.Duration; write a number with a unit, such \
          as 5m"
     );
+
     let table = [
         (
             "cache: {expiry: {any: 300}}",
@@ -395,6 +405,7 @@ fn all_type_errors_are_reported() {
         ("policy: {? [a] : {}}", "!!seq into string"),
         ("log: {error: {}}", "!!map into string"),
     ];
+
     for (yaml, expected) in table {
         let expected = format!("yaml: unmarshal errors:\n  line 10: cannot unmarshal {expected}");
         assert_eq!(error(&valid_file_with(yaml)), expected, "{yaml}");
@@ -532,6 +543,7 @@ fn values_are_checked_in_order() {
              on, off or a number"
         )
     };
+
     assert_errors(&[
         ("admin: {identity: x}\n", no_key),
         (
@@ -617,6 +629,7 @@ fn values_are_checked_in_order() {
             "kesconf: invalid key config: key '' is empty, too long or contains invalid characters",
         ),
     ]);
+
     for (auth, expected) in [
         ("ON", true),
         ("true", true),
@@ -626,6 +639,7 @@ fn values_are_checked_in_order() {
         let config = parsed(&tls(&format!("{{key: k, cert: c, auth: {auth}}}")));
         assert_eq!(config.tls.verify_clients, expected, "{auth}");
     }
+
     assert_eq!(
         parsed(&base("log: {error: true, audit: false}\n"))
             .log
@@ -671,13 +685,16 @@ fn identities_are_read_in_any_form() {
         Err(error) => panic!("{error}\n{yaml}"),
     };
     let of_admin = |admin: &str| valid_file_with("").replace("identity: disabled", admin);
+
     for text in [IDENTITY, &upper, "${QUOTED}"] {
         let config = read(&of_admin(&format!("identity: {text}")));
         assert_eq!(config.admin.as_str(), IDENTITY, "{text}");
         assert!(config.warnings.is_empty(), "{:?}", config.warnings);
+
         let policy = format!("policy: {{p: {{identities: ['{text}']}}}}\n");
         let config = read(&valid_file_with(&policy));
         assert_eq!(config.policies[0].identities, [IDENTITY.into()], "{text}");
+
         let proxy = format!("  proxy: {{identities: ['{text}']}}\n{FS}");
         let config = read(&valid_file_with("").replace(FS, &proxy));
         assert_eq!(config.tls.proxy_identities, [IDENTITY.into()], "{text}");
@@ -700,10 +717,12 @@ fn identities_are_read_in_any_form() {
         );
         assert_eq!(config.warnings, [expected], "{text}");
     }
+
     for text in ["disabled", "_"] {
         let config = read(&of_admin(&format!("identity: {text}")));
         assert!(config.warnings.is_empty(), "{:?}", config.warnings);
     }
+
     let policy = format!("policy: {{p: {{identities: [_, {}]}}}}\n", &IDENTITY[2..]);
     assert_eq!(
         read(&valid_file_with(&policy)).warnings,

@@ -135,6 +135,7 @@ fn examples_are_valid() {
         .split("```yaml\n")
         .skip(1)
         .filter_map(|block| block.split("```").next());
+
     let mut read = 0;
     for block in blocks {
         let has = |section: &str| block.lines().any(|line| line.starts_with(section));
@@ -149,6 +150,7 @@ fn examples_are_valid() {
                 yaml.push_str(required);
             }
         }
+
         // Leave the OpenTelemetry variables unset, because they take effect even if the file
         // doesn't reference them.
         let env = |name: &str| (!name.starts_with("OTEL_")).then(|| IDENTITY.to_owned());
@@ -156,5 +158,6 @@ fn examples_are_valid() {
         assert!(config.warnings.is_empty(), "{:?}\n{yaml}", config.warnings);
         read += 1;
     }
+
     assert!(read > 10, "{read}");
 }

@@ -156,6 +156,7 @@ fn the_endpoint_path_depends_on_the_protocol() {
 fn an_invalid_variable_is_ignored_with_a_warning() {
     const ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://t:4317");
     let plain = enabled_traces("", &[ENDPOINT]);
+
     for (name, value) in [
         ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "t:4317"),
         ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/json"),
@@ -171,6 +172,7 @@ fn an_invalid_variable_is_ignored_with_a_warning() {
         let ignored = format!("{name} ignored: value ");
         assert!(warning.starts_with(&ignored), "{warning}");
         assert!(!warning.contains("secret"), "{warning}");
+
         let export = telemetry.traces.expect("traces are on").export;
         assert_eq!(export.endpoint, plain.export.endpoint);
         assert_eq!(export.protocol, plain.export.protocol);
@@ -178,6 +180,7 @@ fn an_invalid_variable_is_ignored_with_a_warning() {
         assert_eq!(export.resource, plain.export.resource);
         assert!(export.headers.is_empty());
     }
+
     let sampler = ("OTEL_TRACES_SAMPLER", "traceidratio");
     let argument = ("OTEL_TRACES_SAMPLER_ARG", "2");
     let telemetry = telemetry("", &[ENDPOINT, sampler, argument]).expect("valid");
@@ -234,6 +237,7 @@ fn metric_export_is_configured_independently_of_traces() {
         both.export.resource,
         enabled_traces("", &VARIABLES).export.resource
     );
+
     for off in [
         ("OTEL_SDK_DISABLED", "true"),
         ("OTEL_METRICS_EXPORTER", "none"),
@@ -254,6 +258,7 @@ fn metric_export_is_configured_independently_of_traces() {
         let metrics = telemetry.metrics.expect("an export");
         assert_eq!(metrics.interval, Duration::from_secs(60));
     }
+
     for (more, variables, problem) in [
         (
             "telemetry:\n  metrics:\n    interval: 1ms\n",

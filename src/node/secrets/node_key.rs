@@ -279,11 +279,13 @@ mod tests {
         assert!(read(data.path()).is_none());
         let keyring = || Keyring::new(vec![RootKey::generate().expect("a root key")]);
         let (first, second) = (keyring().expect("a keyring"), keyring().expect("a keyring"));
+
         write_file(data.path(), 7, &first).expect("written");
         let before = read(data.path()).expect("a key");
         write_file(data.path(), 7, &second).expect("written");
         let kept = read(data.path()).expect("a key");
         assert_eq!(kept.key.public(), before.key.public());
+
         let root_key = second.preferred();
         let expected = possession_proof(root_key, 7, kept.key.public()).to_vec();
         let [known] = &kept.root_keys[..] else {
@@ -295,8 +297,10 @@ mod tests {
             relay.expose(),
             ShareTransportKey::from_root_key(root_key).expose()
         );
+
         let text = std::fs::read_to_string(path(data.path())).expect("a file");
         assert!(!text.contains("kes:root"), "{text}");
+
         remove_file(data.path());
         remove_file(data.path());
         assert!(read(data.path()).is_none());

@@ -296,6 +296,7 @@ mod tests {
         let text = new.to_text();
         let text = text.expose();
         let memory = Keyring::new(vec![new.clone(), old.clone()]).expect("a keyring");
+
         for (line, memory, expected) in [
             (
                 format!("{text},in-memory"),
@@ -323,6 +324,7 @@ mod tests {
             let ids: Vec<_> = keyring.keys().iter().map(RootKey::id).collect();
             assert_eq!(ids, expected);
         }
+
         let nothing = given("in-memory").expect("a word");
         let error = nothing
             .keyring(None, &[], &KeyShareCollector::default(), UnwrapRetry::Once)
@@ -338,6 +340,7 @@ mod tests {
         let wrapped = WrappedRootKey::new(key.id(), vec![("vault".to_owned(), vec![1])]);
         let given = given(&wrapped.to_text()).expect("a wrapped key");
         let memory = Keyring::new(vec![key.clone()]).expect("a keyring");
+
         let keyring = given
             .keyring(
                 Some(&memory),
@@ -347,6 +350,7 @@ mod tests {
             )
             .await;
         assert_eq!(keyring.expect("a keyring").preferred().id(), key.id());
+
         let lost = given
             .keyring(
                 None,

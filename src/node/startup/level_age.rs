@@ -144,6 +144,7 @@ mod tests {
             if let Some(stored) = &stored {
                 std::fs::write(&path, stored).expect("written");
             }
+
             assert_eq!(hours_after(&path, starts), expected, "{stored:?}");
         }
     }

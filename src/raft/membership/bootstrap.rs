@@ -660,6 +660,7 @@ mod tests {
             ];
             decide_at_start(&settings("a"), 7, &all)
         };
+
         let other = Step::Wait(BootstrapWaitReason::OtherRootKey {
             node: "b".to_owned(),
             key: RootKeyId([1; 8]),
@@ -734,6 +735,7 @@ mod tests {
             };
             let text = waiting.to_string();
             assert!(text.contains(" (it has another root key): "), "{text}");
+
             let all = [
                 founder_response("a", 7, own != "b"),
                 silent("b"),
@@ -765,6 +767,7 @@ mod tests {
             matches!(step, Step::Wait(BootstrapWaitReason::WrongName { .. })),
             "{step:?}"
         );
+
         let twice = [
             founder_response("a", 7, true),
             founder_response("b", 8, true),
@@ -775,6 +778,7 @@ mod tests {
             matches!(step, Step::Wait(BootstrapWaitReason::ForFounders(_))),
             "{step:?}"
         );
+
         let stranger = settings("d");
         let all = [
             founder_response("a", 7, true),

@@ -254,6 +254,7 @@ mod tests {
             (&[None, None, None, DEAD, DEAD], &[1, 2, 4, 5], false),
             (&[None, None, None], &[1, 9], false),
         ];
+
         for (absences, left, expected) in cases {
             let left = left.iter().copied().collect();
             let decided = decide(&voters(absences), &left, VoterChange::Without("x"));

@@ -102,12 +102,15 @@ mod tests {
             let rounds = rounds.clone();
             task::spawn(async move { rounds.next().await })
         };
+
         let first = ask();
         while asked.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
+
         let late: Vec<_> = (0..50).map(|_| ask()).collect();
         tokio::task::yield_now().await;
+
         gate.add_permits(2);
         assert_eq!(first.await.expect("a task").expect("an answer"), 0);
         for waiter in late {

@@ -202,12 +202,14 @@ mod tests {
     fn retries_stop_only_after_continuous_failures() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
+
         let mut failures = LeaderOutageTracker::default();
         for (seconds, is_over) in [(0, false), (5, false), (10, false), (11, true), (30, true)] {
             // This node hears from the leader, but can't call it.
             let noted = failures.record(1, Duration::ZERO, after(seconds));
             assert_eq!(noted, is_over, "{seconds}");
         }
+
         // No request was made for a long time, so the leader may have been reachable in between.
         assert!(!failures.record(1, Duration::ZERO, after(60)));
         assert!(failures.record(1, Duration::ZERO, after(75)));
@@ -215,6 +217,7 @@ mod tests {
             !failures.record(2, Duration::ZERO, after(76)),
             "an election"
         );
+
         let mut failures = LeaderOutageTracker::default();
         for (seconds, is_over) in [(0, false), (5, false), (11, true)] {
             let silence = Duration::from_secs(seconds);

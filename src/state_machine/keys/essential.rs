@@ -172,12 +172,14 @@ mod tests {
             },
         ];
         apply_ops(&mut state, [version(VersionChange::Disable)]);
+
         for step in [EssentialChange::Mark(key), EssentialChange::End] {
             assert_eq!(apply_ops(&mut state, [change(step)]), [Outcome::Done]);
             for outcome in apply_ops(&mut state, destructive.clone()) {
                 assert_eq!(outcome, Outcome::Rejected(Rejection::Essential));
             }
         }
+
         let delete = change(EssentialChange::Delete(ended_by(&state)));
         let outcomes = apply_ops(&mut state, [delete, Op::DeleteKey { name: name() }]);
         assert_eq!(outcomes, [Outcome::Done, Outcome::Deleted]);

@@ -95,6 +95,7 @@ fn a_command_reports_its_oldest_root_key_epoch() {
             claim_record: claim_record(2, 0),
         },
     ];
+
     for op in with_sealed {
         let later = Op::CreateKey {
             name: "later".to_owned(),
@@ -103,6 +104,7 @@ fn a_command_reports_its_oldest_root_key_epoch() {
         let logged = LoggedCommand::from(command(vec![delete(), later, op.clone()]));
         assert_eq!(logged.oldest_epoch(), Some(2), "{op:?}");
     }
+
     assert_eq!(
         LoggedCommand::from(command(vec![delete()])).oldest_epoch(),
         None

@@ -181,6 +181,7 @@ mod tests {
         let id = RecordId::new(RecordKind::Key, "my-key");
         assert_eq!(id.to_bytes(), b"\x04my-key");
         assert_eq!(RecordId::new(RecordKind::Header, "").to_bytes(), [1]);
+
         for bytes in [
             b"".as_slice(),
             b"\x00a",
@@ -200,6 +201,7 @@ mod tests {
             assert_eq!(RecordId::parse(bytes), None, "{bytes:?}");
         }
         assert_eq!(RecordId::parse(&[4; 300]), None);
+
         let version = RecordId::parse(b"\x07my-key.0000000a");
         assert_eq!(
             version,

@@ -102,6 +102,7 @@ fn damaged_identities_and_other_versions_are_refused() {
     let folder = folder();
     drop(DataDir::open(folder.path()).expect("new"));
     let good = std::fs::read_to_string(folder.path().join(IDENTITY)).expect("read");
+
     for damaged in [
         "",
         "{",
@@ -118,6 +119,7 @@ fn damaged_identities_and_other_versions_are_refused() {
             "{refused}"
         );
     }
+
     for newer in [
         "{\"format\":2,\"node_id\":\"0000000000000001\"}",
         "{\"format\":3,\"node\":{}}",
@@ -133,6 +135,7 @@ fn damaged_identities_and_other_versions_are_refused() {
             "{refused}"
         );
     }
+
     write(&folder, IDENTITY, &good);
     write(&folder, VERSION, "keswick data 2\n");
     let refused = DataDir::open(folder.path()).expect_err("newer");
@@ -140,6 +143,7 @@ fn damaged_identities_and_other_versions_are_refused() {
         matches!(refused, DirError::UnknownVersion { .. }),
         "{refused}"
     );
+
     write(&folder, VERSION, version::LEVEL_0_CONTENT);
     DataDir::open(folder.path()).expect("good again");
 }

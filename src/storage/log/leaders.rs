@@ -172,6 +172,7 @@ mod tests {
                 "{entry}"
             );
         }
+
         let twice = leaders(&[(1, 0), (2, 12)]);
         assert_eq!(
             theirs.contains_entry(log_id(2, 15), &twice, last),

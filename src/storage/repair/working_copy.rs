@@ -417,6 +417,7 @@ mod tests {
             assert_eq!(read(&place.join(kept).join("log")), old);
             assert!(!place.join(COPY_DIR).exists());
         }
+
         // Root may run a recovery for the node's user, on a volume that belongs to root.
         let identity = place.join(IDENTITY);
         if rustix::process::geteuid().is_root() {
@@ -430,6 +431,7 @@ mod tests {
             assert_eq!(owner(&path), owner(&identity), "{}", path.display());
         }
         assert_eq!(owner(&database.join("log")), owner(&identity));
+
         // Simulate an interrupted recovery.
         std::fs::create_dir(place.join(COPY_DIR)).expect("a directory");
         remove_leftover(&DataDir::open(&place).expect("it can be used")).expect("removed");

@@ -128,6 +128,7 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
     let original = folder.path().join("original");
     let before = fill_and_close(&original).await;
     remove_mirror(&original);
+
     let mut refused = 0;
     for number in 0..8 {
         let path = folder.path().join(number.to_string());
@@ -135,6 +136,7 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
         invert_byte(&path.join("db/db"), number, 8);
         let files = || ["", "db", "snapshots"].map(|name| files_in(&path.join(name)));
         let corrupted = files();
+
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks)).unwrap_or_else(|error| {
             let text = error.to_string();
             // Wrong bytes from sled can look like the data of a newer release.
@@ -152,6 +154,7 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
         });
         assert_complete(storage, &before).await;
     }
+
     assert!(refused > 0);
 }
 
@@ -311,6 +314,7 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
         .expect("append");
     let read = |file: PathBuf| (std::fs::read(&file).expect("a file"), file);
     let outdated: Vec<_> = mirror_files(path).into_iter().map(read).collect();
+
     storage
         .log
         .truncate(log_id(2, 202))
@@ -319,6 +323,7 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
     commit(&mut storage, entries(3, 202..210)).await;
     let before = content(&mut storage).await;
     storage.handle.close().await.expect("close");
+
     for (bytes, file) in outdated {
         std::fs::write(file, bytes).expect("written");
     }
@@ -327,9 +332,11 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
         assert_eq!(storage.handle.was_used_by_older_release(), is_outdated);
         assert_complete(storage, &before).await;
     }
+
     invert_byte(&mirror_files(path)[0], 0, 1);
     assert_complete(open(path), &before).await;
     assert!(!path.join("before-recovery").exists());
+
     empty_data_file(path);
     assert_complete(open(path), &before).await;
 }

@@ -197,6 +197,7 @@ async fn corrupted_auxiliary_files_are_quarantined() {
     let before = fill_storage(&original).await;
     // sled writes its summary file when it opens.
     open(&original).handle.close().await.expect("close");
+
     let summary = std::fs::read_dir(original.join("db"))
         .expect("folder")
         .map(|entry| {
@@ -208,11 +209,13 @@ async fn corrupted_auxiliary_files_are_quarantined() {
         })
         .find(|name| name.starts_with("snap."))
         .expect("summary");
+
     let cut = |content: &[u8]| content[..content.len() / 2].to_vec();
     let garbled = |content: &[u8]| content.iter().map(|byte| byte ^ 0x5a).collect();
     let empty = |_: &[u8]| Vec::new();
     let damages: [Damage; 3] = [cut, garbled, empty];
     let both = [summary.as_str(), "conf"];
+
     for (number, damage) in damages.into_iter().enumerate() {
         for files in [&both[..1], &both[1..], &both[..]] {
             let path = folder.path().join(format!("{number}-{}", files.concat()));
@@ -222,6 +225,7 @@ async fn corrupted_auxiliary_files_are_quarantined() {
                 let content = std::fs::read(&file).expect("read");
                 std::fs::write(&file, damage(&content)).expect("write");
             }
+
             let mut storage = open(&path);
             assert_eq!(content(&mut storage).await, before, "{}", path.display());
             storage.handle.close().await.expect("close");

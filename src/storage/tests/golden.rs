@@ -62,6 +62,7 @@ async fn recorded_encodings_stay_readable() {
     };
     let at = log_id(300, 70_000);
     let since = StoredMembership::new(Some(log_id(2, 9)), membership());
+
     golden.check("log id", at);
     golden.check("no log id", None::<LogId>);
     golden.check("vote", Vote::new(3, u64::MAX));
@@ -76,6 +77,7 @@ async fn recorded_encodings_stay_readable() {
             left: vec!["a".to_owned()],
         },
     );
+
     for (name, payload) in [
         ("blank entry", EntryPayload::Blank),
         ("command entry", entry(1, 2).payload),
@@ -84,6 +86,7 @@ async fn recorded_encodings_stay_readable() {
         let log_id = at;
         golden.check(name, Entry { log_id, payload });
     }
+
     let mut tally = StateChecksum::default();
     tally.add(b"id", b"value");
     golden.check(
@@ -109,12 +112,14 @@ async fn recorded_encodings_stay_readable() {
             snapshot_id: "name".to_owned(),
         },
     );
+
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..3)).await;
     let snapshot = build_snapshot(&mut storage).await;
     let file = std::fs::read(snapshot.snapshot.path()).expect("read");
     golden.found.insert("snapshot file".to_owned(), hex(&file));
+
     let found = serde_json::to_string_pretty(&golden.found).expect("JSON");
     assert_eq!(golden.found, golden.stored, "encoded now:\n{found}");
 }

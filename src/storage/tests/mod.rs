@@ -198,25 +198,33 @@ async fn stored_data_survives_each_restart() {
     let path = folder.path();
     let mut storage = reopen_and_compare(path, open(path)).await;
     let node_id = storage.handle.node_id();
+
     storage.log.save_vote(&Vote::new(3, 9)).await.expect("vote");
     storage = reopen_and_compare(path, storage).await;
+
     commit(&mut storage, entries(1, 0..60)).await;
     storage = reopen_and_compare(path, storage).await;
+
     storage
         .log
         .blocking_append(entries(1, 60..70))
         .await
         .expect("append");
     storage = reopen_and_compare(path, storage).await;
+
     storage.log.truncate(log_id(1, 63)).await.expect("truncate");
     storage = reopen_and_compare(path, storage).await;
+
     commit(&mut storage, entries(2, 63..80)).await;
     build_snapshot(&mut storage).await;
     storage = reopen_and_compare(path, storage).await;
+
     storage.log.purge(log_id(1, 50)).await.expect("purge");
     storage = reopen_and_compare(path, storage).await;
+
     commit(&mut storage, entries(2, 80..90)).await;
     storage = reopen_and_compare(path, storage).await;
+
     assert_eq!(storage.handle.node_id(), node_id);
     let content = content(&mut storage).await;
     assert_eq!(
@@ -283,6 +291,7 @@ async fn a_log_with_a_gap_is_rejected() {
         .blocking_append(entries(2, 0..3))
         .await
         .expect("append");
+
     for wrong in [entry(2, 4), entry(2, 2), entry(1, 3)] {
         let refused = storage
             .log
@@ -297,6 +306,7 @@ async fn a_log_with_a_gap_is_rejected() {
         .blocking_append([entry(2, 3)])
         .await
         .expect("append");
+
     storage.state.apply(entries(2, 0..2)).await.expect("apply");
     for wrong in [entry(2, 1), entry(2, 3)] {
         let refused = storage
@@ -386,6 +396,7 @@ async fn a_purge_does_not_wait_for_the_deletions_of_the_previous_purge() {
 async fn sled_creates_no_blob_files() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
+
     for index in 0..120 {
         let name = format!("key-{}", index % 40);
         let payload = command(
@@ -412,6 +423,7 @@ async fn sled_creates_no_blob_files() {
         storage.state.apply(applied).await.expect("apply");
     }
     assert_eq!(storage.handle.applied().load().state.counts().keys, 40);
+
     storage.log.purge(log_id(1, 100)).await.expect("purge");
     storage.handle.close().await.expect("close");
     let blobs = std::fs::read_dir(folder.path().join("db/blobs")).expect("folder");

@@ -76,6 +76,7 @@ async fn a_restore_hides_policies_until_it_finishes() {
     commit(&mut storage, entries(1, 0..2)).await;
     let mut changes = storage.handle.watch_policies();
     changes.mark_unchanged();
+
     let (cluster_id, roots) = {
         let applied = storage.handle.applied().load();
         let id = applied.state.cluster_id().expect("founded");
@@ -89,6 +90,7 @@ async fn a_restore_hides_policies_until_it_finishes() {
     commit(&mut storage, vec![at(2, begin)]).await;
     assert_eq!(*changes.borrow_and_update(), 3);
     assert!(is_unknown_since(&storage, 2), "all are hidden");
+
     let digest = storage.handle.applied().load().state.content_digest();
     let end = Op::EndRestore {
         restore_id: 7,

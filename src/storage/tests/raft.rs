@@ -34,6 +34,7 @@ async fn raft_data_survives_compaction_and_a_restart() {
         .current_leader(id, "elected")
         .await
         .expect("leader");
+
     for index in 1..100 {
         let EntryPayload::Normal(command) = entry(1, index).payload else {
             continue;
@@ -45,6 +46,7 @@ async fn raft_data_survives_compaction_and_a_restart() {
             .await
             .expect("applied");
     }
+
     let applied = handle.applied().load().last_applied.expect("applied");
     raft.trigger().snapshot().await.expect("trigger");
     raft.wait(wait_limit)
@@ -59,6 +61,7 @@ async fn raft_data_survives_compaction_and_a_restart() {
         .metrics(|metrics| metrics.purged.is_some(), "purged")
         .await
         .expect("purged");
+
     let before = handle.applied().load_full();
     raft.shutdown().await.expect("shutdown");
     handle.close().await.expect("close");

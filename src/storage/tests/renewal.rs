@@ -323,6 +323,7 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
         .blocking_append([late.clone()])
         .await
         .expect("append");
+
     let (release, gate) = std::sync::mpsc::channel();
     *held.0.lock().expect("lock") = Some(gate);
     let Storage { log, state, .. } = &mut storage;
@@ -334,10 +335,12 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
         }
         release.send(()).expect("test");
     };
+
     let all = async { tokio::join!(state.apply([late]), renewal.finish(), voting) };
     let (applied, renewed, ()) = tokio::time::timeout(Duration::from_secs(60), all)
         .await
         .expect("votes wait for the state");
+
     applied.expect("applied");
     assert!(renewed.expect("renewed").is_none());
     reopen_and_compare(folder.path(), storage).await;

@@ -61,10 +61,12 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
     let mut follower = open(&path);
     commit(&mut follower, entries(1, 0..10)).await;
     build_snapshot(&mut follower).await;
+
     let received = send(&snapshot, &follower.handle);
     received.verify(&snapshot.meta).expect("whole");
     let mut policies = follower.handle.watch_policies();
     policies.mark_unchanged();
+
     follower
         .state
         .install_snapshot(&snapshot.meta, Box::new(received))
@@ -73,6 +75,7 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
     assert!(policies.has_changed().expect("open"), "any may be another");
     let changed = follower.handle.applied().load_full();
     assert_eq!(changed.policies.since(10), None);
+
     follower.log.purge(log_id(2, 99)).await.expect("purge");
     let mut follower = reopen_and_compare(&path, follower).await;
     let content = content(&mut follower).await;
@@ -81,6 +84,7 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
     assert_eq!(content.last, Some(log_id(2, 99)));
     assert_eq!(content.snapshot, Some(snapshot.meta));
     assert_eq!(files(&path).len(), 1);
+
     commit(&mut follower, entries(2, 100..110)).await;
     reopen_and_compare(&path, follower).await;
 }
@@ -103,6 +107,7 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
     let mut follower = open(&path);
     commit(&mut follower, entries(1, 0..10)).await;
     let before = content(&mut follower).await;
+
     let whole = std::fs::read(snapshot.snapshot.path()).expect("read");
     let mut damaged = vec![
         Vec::new(),
@@ -115,6 +120,7 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
         flipped[at] ^= 0x10;
         damaged.push(flipped);
     }
+
     for bytes in damaged {
         let mut received = follower.handle.receive_snapshot().expect("file");
         received.append(&bytes).expect("append");
@@ -125,6 +131,7 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
             .await
             .expect_err("damaged");
     }
+
     let mut other = snapshot.meta.clone();
     other.last_log_id = Some(log_id(2, 98));
     let received = send(&snapshot, &follower.handle);
@@ -134,6 +141,7 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
         .to_string();
     assert!(refused.contains("announced"), "{refused}");
     drop(received);
+
     assert_eq!(content(&mut follower).await, before);
     assert!(files(&path).is_empty());
     commit(&mut follower, entries(1, 10..12)).await;
@@ -154,19 +162,23 @@ async fn a_restart_discards_a_partial_snapshot_and_accepts_the_next() {
         .save_vote(&Vote::new(1, 1))
         .await
         .expect("vote");
+
     let mut part = follower.handle.receive_snapshot().expect("file");
     let mut buffer = [0; 1000];
     snapshot.snapshot.read_at(0, &mut buffer).expect("read");
     part.append(&buffer).expect("append");
+
     let killed = folder.path().join("killed");
     crash::copy_directory(&path, &killed);
     assert_eq!(files(&killed).len(), 1);
     let before = content(&mut follower).await;
+
     let mut again = open(&killed);
     // The copy may have an older state, so replay the log.
     apply_rest(&mut again).await;
     assert_eq!(content(&mut again).await, before);
     assert!(files(&killed).is_empty());
+
     let received = send(&snapshot, &again.handle);
     again
         .state
@@ -209,6 +221,7 @@ async fn a_damaged_snapshot_goes_to_the_quarantine_and_the_older_one_is_used() {
         commit(&mut storage, entries(1, 10..20)).await;
         let newer = build_snapshot(&mut storage).await;
         storage.handle.close().await.expect("close");
+
         let file = newer.snapshot.path();
         let mut bytes = std::fs::read(file).expect("read");
         match damage {
@@ -217,6 +230,7 @@ async fn a_damaged_snapshot_goes_to_the_quarantine_and_the_older_one_is_used() {
             _ => bytes.clear(),
         }
         std::fs::write(file, bytes).expect("write");
+
         let mut storage = open(&path);
         let found = content(&mut storage).await;
         assert_eq!(found.snapshot, Some(older));
@@ -301,6 +315,7 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
         .await
         .expect("append");
     let received = Box::new(send(&snapshot, &handle));
+
     {
         let purge = log.purge(log_id(2, 99));
         tokio::pin!(purge);
@@ -310,10 +325,12 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
         purged.expect("purge");
         installed.expect("install");
     }
+
     let steps = notes.0.lock().expect("lock").clone();
     let at = |wanted| steps.iter().position(|step| *step == wanted).expect("step");
     assert!(at(Step::InstallFlipSynced) < at(Step::PurgeSynced));
     assert!(at(Step::PurgeSynced) < at(Step::PurgeMarked));
+
     // A failed installation drops the state machine. The purge must not wait for it forever.
     let purge = log.purge(log_id(2, 200));
     drop(state);

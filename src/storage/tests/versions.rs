@@ -67,6 +67,7 @@ async fn data_with_a_newer_encoding_version_is_rejected_and_left_unchanged() {
         storage.log.wait_for_purged_deletion().await;
         let before = content(&mut storage).await;
         storage.handle.close().await.expect("close");
+
         edit(&path, |tables| {
             let (table, key) = place(tables);
             set_version(&table, &key, NEWER)
@@ -81,6 +82,7 @@ async fn data_with_a_newer_encoding_version_is_rejected_and_left_unchanged() {
                 "{refused}"
             );
         }
+
         // With the version restored, all data is still there.
         edit(&path, |tables| {
             let (table, key) = place(tables);
@@ -98,10 +100,12 @@ async fn a_snapshot_with_a_newer_format_version_is_rejected_and_kept() {
     commit(&mut storage, entries(1, 0..20)).await;
     let snapshot = build_snapshot(&mut storage).await;
     storage.handle.close().await.expect("close");
+
     let path = snapshot.snapshot.path();
     let mut bytes = std::fs::read(path).expect("read");
     bytes[8] = NEWER;
     std::fs::write(path, &bytes).expect("write");
+
     let refused = snapshot
         .snapshot
         .verify(&snapshot.meta)
@@ -111,6 +115,7 @@ async fn a_snapshot_with_a_newer_format_version_is_rejected_and_kept() {
         refused.contains("unsupported snapshot version 99: this program supports only version 1"),
         "{refused}"
     );
+
     let mut storage = open(folder.path());
     assert_eq!(content(&mut storage).await.applied, Some(log_id(1, 19)));
     let kept = folder
@@ -187,6 +192,7 @@ async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
     };
     let rest = entries(1, 21..25);
     let all = [entries(1, 0..20), vec![newer], rest].concat();
+
     storage
         .log
         .blocking_append(all.clone())
@@ -194,6 +200,7 @@ async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
         .expect("append");
     let mut log = storage.log.get_log_reader().await;
     assert_eq!(log.try_get_log_entries(0..).await.expect("entries"), all);
+
     let Storage {
         mut state, handle, ..
     } = storage;
@@ -212,10 +219,12 @@ async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
         late.contains(&format!("release {release} or newer")),
         "{late}"
     );
+
     assert!(!applying.is_finished());
     applying.abort();
     let ended = applying.await.expect_err("it ended");
     assert!(ended.is_cancelled(), "{ended}");
+
     handle.close().await.expect("close");
     let refused = open_error_message(folder.path());
     assert!(

@@ -84,17 +84,20 @@ mod tests {
             }
             FakeResponse::json(200, &serde_json::json!({}))
         });
+
         let folder = tempfile::TempDir::new().expect("a folder");
         let path = folder.path().join("config.yml");
         let store = documented_config(&server.url());
         let head = "version: v1\nadmin: {identity: root}\ntls: {key: k, cert: c}\n";
         std::fs::write(&path, format!("{head}{store}")).expect("written");
         let config = config::load(&path).expect("a configuration");
+
         let store = open(config.keystore).await.expect("open");
         assert_eq!(
             store.describe().to_string(),
             "GCP SecretManager: Project=my-project"
         );
+
         let page = store.list("", None, 1).await.expect("a listing");
         assert!(page.names.is_empty());
         let tokens = tokens.lock().expect("tokens");

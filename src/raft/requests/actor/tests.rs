@@ -182,6 +182,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     let members = BTreeMap::from([(own, Member::default())]);
     let (_takes_all, nobody) = FakeVoter::new(true);
     let raft = start_leader(storage, members, nobody).await;
+
     let (called, mut calls) = tokio::sync::mpsc::unbounded_channel();
     let forward: ForwardFn = Arc::new(move |(leader, _), command, _| {
         let (answer, answered) = tokio::sync::oneshot::channel();
@@ -190,6 +191,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
             .expect("the test waits");
         Box::pin(async move { answered.await.expect("an answer") })
     });
+
     let watch = ActorExitGuard::new("cluster store", |_| {});
     let proposer =
         RaftStoreActor::start_with(raft.clone(), forward, Arc::new(RaftStats::new()), watch);
@@ -203,6 +205,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     let first = propose(0, own);
     let (leader, command, answer) = within_test_timeout(calls.recv()).await.expect("a call");
     assert_eq!((leader, command.proposals.len()), (own, 1));
+
     let later = [propose(1, own), propose(2, own)];
     // The caller abandons this proposal.
     drop(propose(9, own));
@@ -217,6 +220,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
         .await
         .expect("an answer")
         .expect("written");
+
     let (_, command, answer) = within_test_timeout(calls.recv()).await.expect("a call");
     assert_eq!(command.proposals.len(), 2);
     answer
@@ -229,6 +233,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
             .expect("written");
         assert_eq!(written.outcomes, [Outcome::Done]);
     }
+
     // When the leader is unreachable, queued proposals fail immediately instead of waiting for
     // another call.
     let unreachable = [propose(4, own), propose(5, own)];
@@ -243,11 +248,13 @@ async fn queued_proposals_are_forwarded_in_one_call() {
         );
         assert!(is_logged, "{failed:?}");
     }
+
     let lost = within_test_timeout(propose(3, own + 1))
         .await
         .expect("an answer");
     let is_logged = matches!(lost, Err(ProposeError::Cluster(ClusterError::NotLeader)));
     assert!(is_logged, "{lost:?}");
+
     proposer.stop().await;
     raft.shutdown().await.expect("a clean end");
 }

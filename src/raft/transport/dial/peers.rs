@@ -473,6 +473,7 @@ mod tests {
             memory_limit: None,
             raise_level_after_seconds: 6,
         };
+
         let described = description(answer(7), 7).expect("a description");
         assert!(described.id == 7 && !described.is_fresh && described.is_disk_full);
         assert!(described.can_join(Some(ClusterId([6; 16]))));
@@ -486,6 +487,7 @@ mod tests {
         assert_eq!(described.support, LevelSupport { level, age, delay });
         assert_eq!(described.root_keys, [RootKeyId([1; 8])]);
         assert_eq!(described.used_root_keys, [RootKeyId([3; 8])]);
+
         assert!(description(answer(8), 7).is_err());
         assert!(description(proto::DescribeResponse::default(), 7).is_err());
     }

@@ -185,9 +185,11 @@ async fn the_first_election_can_be_overruled() {
     let first = VoteResponseTracker::new(Arc::clone(&contact));
     let vote = Vote::new(3, 1);
     let soon = || Instant::now() + Duration::from_secs(1);
+
     // No other voter responds.
     first.record_response(vote, false);
     assert!(first.may_count_vote(vote, 2, false, soon()).await);
+
     // Another voter objects a little later.
     let vote = Vote::new(4, 1);
     first.record_response(vote, false);
@@ -197,12 +199,14 @@ async fn the_first_election_can_be_overruled() {
         late.record_response(vote, true);
     });
     assert!(!counts);
+
     // An objection to an earlier election is ignored.
     let vote = Vote::new(5, 1);
     first.record_response(vote, false);
     first.record_response(Vote::new(4, 1), true);
     first.record_response(vote, false);
     assert!(first.may_count_vote(vote, 2, false, soon()).await);
+
     // The candidate has been a follower, but the voter has just started and may have lost entries
     // that a third node has.
     contact.record_confirmed(Duration::ZERO);

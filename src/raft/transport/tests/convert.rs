@@ -271,8 +271,10 @@ fn invalid_memberships_are_rejected() {
         let entries = vec![entry(position(1, 0), payload)];
         convert::append_request_from(append(entries)).is_ok()
     };
+
     assert!(taken(vec![set(&[1, 2])], vec![node(1), node(2), node(3)]));
     assert!(taken(vec![set(&[1]), set(&[2])], vec![node(1), node(2)]));
+
     for (configs, nodes) in [
         (vec![], vec![]),
         (vec![], vec![node(1)]),

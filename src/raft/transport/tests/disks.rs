@@ -76,6 +76,7 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     let term = nodes[0].raft.metrics().borrow().current_term;
     // These nodes run no read barriers, so record the contact that the first barrier would confirm.
     nodes[2].contact.record_confirmed(Duration::ZERO);
+
     disks[2].fill(&nodes[2], true);
     let mut last = 0;
     for number in 1..20 {
@@ -84,6 +85,7 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     within_test_timeout(nodes[1].storage.wait_applied(last))
         .await
         .expect("applied");
+
     // Keep writing for longer than the follower's election timeout.
     let heard = Instant::now();
     while heard.elapsed() < Duration::from_secs(5) {
@@ -95,9 +97,11 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
             (term, Some(nodes[0].id))
         );
     }
+
     // The follower may have missed a deletion, so heartbeats must not make it count as up to date.
     let age = nodes[2].contact.age().expect("it heard of a leader once");
     assert!(age > Duration::from_secs(4), "{age:?}");
+
     disks[2].fill(&nodes[2], false);
     within_test_timeout(nodes[2].storage.wait_applied(last))
         .await

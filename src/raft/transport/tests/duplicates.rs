@@ -337,6 +337,7 @@ async fn calls_that_arrive_twice_and_late_change_nothing() {
             ),
         ));
     }
+
     for turn in 0..LEADERS {
         write_and_transfer_leadership(&nodes, turn).await;
     }
@@ -352,6 +353,7 @@ async fn calls_that_arrive_twice_and_late_change_nothing() {
     };
     let last = within_test_timeout(last).await;
     drop(late);
+
     let mut digests = Vec::new();
     for node in &nodes {
         within_test_timeout(node.storage.wait_applied(last))

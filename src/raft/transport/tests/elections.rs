@@ -110,6 +110,7 @@ async fn a_node_without_a_leader_votes_immediately() {
             .await
             .expect("applied");
     }
+
     assert!(
         two.elections
             .forget_leader_if_current(three.id)
@@ -117,6 +118,7 @@ async fn a_node_without_a_leader_votes_immediately() {
             .is_err(),
         "not its leader"
     );
+
     one.raft.runtime_config().heartbeat(false);
     for node in &nodes {
         node.elections
@@ -126,6 +128,7 @@ async fn a_node_without_a_leader_votes_immediately() {
         until(|| leader(node).is_none()).await;
         assert!(node.raft.metrics().borrow().last_log_index >= Some(last));
     }
+
     two.raft.trigger().elect().await.expect("asked");
     until(|| leader(two) == Some(two.id)).await;
     let next = two.write(2).await;

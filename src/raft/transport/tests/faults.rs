@@ -150,12 +150,14 @@ async fn timed_hanging_calls_end_when_the_server_stops() {
             dialer.propose(id, &member, &command, LONG).await
         });
         within_test_timeout(two.proposed.notified()).await;
+
         let begun_at = tokio::time::Instant::now();
         if kill {
             two.serving.abort();
         } else {
             drop(two.stop.take());
         }
+
         let ended = within_test_timeout(call).await.expect("a task");
         assert!(
             matches!(

@@ -38,6 +38,7 @@ async fn raft_runs_over_the_transport() {
     for number in 0..5 {
         one.write(number).await;
     }
+
     // Purge the log, so that the second node needs a Raft snapshot.
     one.raft.trigger().snapshot().await.expect("asked");
     let snapshot = one.raft.wait(None);
@@ -48,12 +49,14 @@ async fn raft_runs_over_the_transport() {
     let purged = one.raft.wait(None);
     let purged = purged.metrics(|metrics| metrics.purged.is_some(), "purged");
     within_test_timeout(purged).await.expect("purged");
+
     let learner = one.raft.add_learner(two.id, two.member.clone(), true);
     within_test_timeout(learner).await.expect("a learner");
     let voters = BTreeSet::from([one.id, two.id]);
     within_test_timeout(one.raft.change_membership(voters, false))
         .await
         .expect("voters");
+
     let written = one.write(99).await;
     within_test_timeout(two.storage.wait_applied(written))
         .await
@@ -153,8 +156,10 @@ async fn a_node_with_a_different_root_key_is_rejected() {
 async fn refusals_keep_their_error_kind() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let leader = NodeRef::new(two.id, &two.member);
+
     let asked = one.dialer.read_index(two.id, &two.member, SHORT).await;
     assert!(matches!(asked, Err(ClusterError::NotLeader)));
+
     let asked = one
         .dialer
         .trigger_election(two.id, &two.member, SHORT)
@@ -163,13 +168,16 @@ async fn refusals_keep_their_error_kind() {
         panic!("{asked:?}");
     };
     assert!(reason.text.contains("shutting down"), "{reason}");
+
     let asked = one
         .dialer
         .admit(leader, "three", "three:1", true, SHORT)
         .await;
     assert!(matches!(asked, Err(MembershipError::Conflict(text)) if text == "not now"));
+
     let asked = one.dialer.promote(leader, "three", false, SHORT).await;
     assert!(matches!(asked, Err(MembershipError::NoSuchMember(text)) if text == "three"));
+
     let removal = RemovalRequest {
         name: "three".to_owned(),
         id: None,
@@ -180,6 +188,7 @@ async fn refusals_keep_their_error_kind() {
         asked,
         Err(MembershipError::Cluster(ClusterError::Overloaded))
     ));
+
     let command = Command::default();
     let late = Duration::from_millis(50);
     let asked = one
@@ -190,6 +199,7 @@ async fn refusals_keep_their_error_kind() {
         asked,
         Err(ProposeError::Cluster(ClusterError::TimedOut))
     ));
+
     assert_eq!(one.map.dial_count(), 1);
 }
 
@@ -198,11 +208,14 @@ async fn refusals_keep_their_error_kind() {
 async fn a_non_member_cannot_make_changes() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     two.bootstrap_cluster().await;
+
     let address = &two.member.cluster_address;
     let described = one.dialer.describe(address, SHORT).await;
     assert_eq!(described.expect("a description").id, two.id);
+
     let asked = one.dialer.read_index(two.id, &two.member, SHORT).await;
     assert!(matches!(asked, Err(ClusterError::NotMember)), "{asked:?}");
+
     let command = Command::default();
     let asked = one
         .dialer
@@ -212,6 +225,7 @@ async fn a_non_member_cannot_make_changes() {
         matches!(asked, Err(ProposeError::Cluster(ClusterError::NotMember))),
         "{asked:?}"
     );
+
     let leader = NodeRef::new(two.id, &two.member);
     let asked = one.dialer.admit(leader, "one", "one:1", true, SHORT).await;
     assert!(
@@ -221,6 +235,7 @@ async fn a_non_member_cannot_make_changes() {
         ),
         "{asked:?}"
     );
+
     // A non-member may only request its own removal, because it may not know yet that it was
     // removed.
     for (id, is_asked) in [(None, false), (Some(two.id), false), (Some(one.id), true)] {

@@ -52,6 +52,7 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
         .client_write(command([bootstrap(), Op::RaiseLevel { level }]).into())
         .await
         .expect("raised");
+
     let change = command([Op::DeletePolicy {
         name: "app".to_owned(),
     }]);
@@ -66,10 +67,12 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
         }],
         leader_commit: None,
     };
+
     for (root_key, is_accepted) in [(None, false), (Some(2), false), (Some(1), true)] {
         if let Some(seed) = root_key {
             peer.tls.prove_root_keys(&keyring(seed)).expect("proven");
         }
+
         let timeout = Duration::from_secs(10);
         let proposed = peer
             .dialer
@@ -81,6 +84,7 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
                 assert!(!is_accepted && text.contains("no root key in common"), "{text}");
             }
         }
+
         let mut client = peer.client_of(leader).await;
         let appended = client.append_entries(append.clone(), option(10_000)).await;
         let is_refused = format!("{appended:?}").contains("no root key in common");

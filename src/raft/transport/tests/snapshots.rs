@@ -84,6 +84,7 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
     let chunk = || Part::Chunk(Bytes::from_static(b"image"));
     let big = Bytes::from(vec![0; SNAPSHOT_CHUNK_BYTES + 1]);
     let refused = |parts| send_all(&one, &two, parts);
+
     for parts in [
         vec![],
         vec![chunk()],
@@ -103,12 +104,14 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
             "{refused}"
         );
     }
+
     // The snapshot is complete but not a valid state image, which would make Raft stop.
     let refused = refused(vec![header(&one, 5), chunk(), trailer(b"image")]).await;
     assert!(refused.contains("the snapshot was rejected"), "{refused}");
     assert!(!refused.contains("has stopped"), "{refused}");
     let metrics = two.raft.metrics().borrow().clone();
     assert!(metrics.running_state.is_ok() && metrics.snapshot.is_none());
+
     // The header names another node as the sender.
     let refused = send_all(
         &one,
@@ -212,11 +215,13 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
     let [newest, old] = &nodes;
     newest.bootstrap_cluster().await;
     let committed = newest.write(1).await;
+
     old.bootstrap_cluster().await;
     let mut last = 0;
     while last <= committed {
         last = old.write(2).await;
     }
+
     old.raft.trigger().snapshot().await.expect("asked");
     let vote = old
         .raft
@@ -231,6 +236,7 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
         .await
         .expect("asked")
         .expect("a snapshot");
+
     let mut client = old.client_of(newest).await;
     let sent = client.full_snapshot(vote, snapshot, std::future::pending(), option(10_000));
     let refused = within_test_timeout(sent)

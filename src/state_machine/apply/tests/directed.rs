@@ -58,6 +58,7 @@ fn a_cluster_is_bootstrapped_once() {
     let mut state = bootstrapped_state();
     assert_eq!(state.cluster_id(), Some(CLUSTER));
     assert_eq!(state.current_root(), Some(&root(1)));
+
     let other_cluster = Op::Bootstrap {
         cluster_id: ClusterId([9; 16]),
         root: root(1),
@@ -76,12 +77,14 @@ fn a_cluster_is_bootstrapped_once() {
         root: root(1),
         keys_elsewhere: true,
     };
+
     for op in [other_cluster, other_root, other_place] {
         assert_eq!(
             run(&mut state, op),
             rejected(Rejection::AlreadyBootstrapped)
         );
     }
+
     let late = Op::Bootstrap {
         cluster_id: CLUSTER,
         root: root(2),
@@ -185,14 +188,17 @@ fn a_claim_has_one_holder_at_a_time() {
         Outcome::Claimed { own: true },
         Outcome::Claimed { own: false },
     );
+
     assert_eq!(step(1, take_over(9)), rejected(Rejection::NotFound));
     let create = acquire_claim(PendingKeyChange::Create(sealed(1, 1)));
     assert_eq!(step(2, create.clone()), own);
     assert_eq!(step(3, acquire_claim(PendingKeyChange::Delete)), others);
+
     // Two nodes try to take the claim over from the same holder, and only one succeeds.
     assert_eq!(step(4, take_over(2)), own);
     assert_eq!(step(5, take_over(2)), rejected(Rejection::Changed));
     assert_eq!(step(4, take_over(2)), own, "a retry");
+
     // The former holder can no longer use or release the claim.
     assert_eq!(step(2, create.clone()), others);
     assert_eq!(step(6, release(2)), rejected(Rejection::Changed));
@@ -234,6 +240,7 @@ fn claims_are_sealed_again_like_keys() {
     };
     run(&mut state, acquire_claim);
     run(&mut state, Op::BeginRootRotation { root: root(2) });
+
     let reseal = |old: Sealed, sealed| Op::ResealClaim {
         name: "k".to_owned(),
         expected: old.digest(),
@@ -254,6 +261,7 @@ fn claims_are_sealed_again_like_keys() {
     ] {
         assert_eq!(run(&mut state, op), outcome);
     }
+
     let claim = state.claim_record("k").expect("a claim");
     assert_eq!(claim.sealed(), Some(&sealed(2, 2)));
 }
@@ -507,6 +515,7 @@ fn empty_restore_target() -> State {
 fn a_restored_cluster_is_the_one_that_was_backed_up() {
     let source = state_to_back_up();
     let mut state = empty_restore_target();
+
     let proposals = restore_proposals(&source, 4);
     let (outcomes, _) = state.apply(&command(&proposals));
     assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done));
@@ -515,9 +524,11 @@ fn a_restored_cluster_is_the_one_that_was_backed_up() {
     assert_eq!(state.roots(), source.roots());
     assert!(state.keys_from("").eq(source.keys_from("")));
     assert_eq!(state.restore_in_progress(), None);
+
     // A retry of a creation that preceded the snapshot file is still recognized by its request ID.
     let retried = apply_one(&mut state, &proposal(77, create("old", key(1, 1)))).0;
     assert_eq!(retried, Outcome::Created);
+
     // Late or duplicate proposals of the restore change nothing.
     let after = state.clone();
     for (proposal, outcome) in [
@@ -528,6 +539,7 @@ fn a_restored_cluster_is_the_one_that_was_backed_up() {
         assert_eq!(apply_one(&mut state, proposal).0, outcome);
         assert_eq!(state, after);
     }
+
     let another = &restore_proposals(&source, 5)[0];
     assert_eq!(
         apply_one(&mut state, another).0,
@@ -593,9 +605,11 @@ fn a_migration_waits_for_claims_when_it_begins_and_ends() {
         name: "k".to_owned(),
         holder,
     };
+
     assert_eq!(acquire_claim(&mut state, 1), own);
     assert_eq!(begin(&mut state, 2, true), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::Starting);
+
     let other = Op::AcquireClaim {
         name: "other".to_owned(),
         claim_record: claim_record(1, 1),
@@ -604,6 +618,7 @@ fn a_migration_waits_for_claims_when_it_begins_and_ends() {
     assert_eq!(run(&mut state, other.clone()), paused);
     assert_eq!(run(&mut state, release(1)), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::Copying);
+
     let end = |id, cut_over| Op::EndMigration { id, cut_over };
     assert_eq!(
         run(&mut state, end(2, true)),
@@ -614,10 +629,12 @@ fn a_migration_waits_for_claims_when_it_begins_and_ends() {
         run(&mut state, Op::CompleteMigration { id: 2 }),
         Outcome::Done
     );
+
     assert_eq!(acquire_claim(&mut state, 3), own);
     assert_eq!(run(&mut state, end(2, true)), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::CuttingOver);
     assert_eq!(run(&mut state, other.clone()), paused);
+
     assert_eq!(run(&mut state, release(3)), Outcome::Done);
     assert_eq!(state.key_location(), KeyLocation::InCluster);
     assert_eq!(run(&mut state, other), rejected(Rejection::OtherPlace));
@@ -630,6 +647,7 @@ fn key_changes_must_match_the_location_of_the_keys() {
     assert_eq!(run(&mut state, create("k", key(1, 1))), Outcome::Created);
     let late = proposal(7, create("late", key(1, 1)));
     assert_eq!(apply_one(&mut state, &late).0, Outcome::Created);
+
     assert_eq!(begin(&mut state, 2, false), Outcome::Done);
     let other_place = rejected(Rejection::OtherPlace);
     assert_eq!(run(&mut state, create("other", key(1, 1))), other_place);
@@ -637,8 +655,10 @@ fn key_changes_must_match_the_location_of_the_keys() {
         name: "k".to_owned(),
     };
     assert_eq!(run(&mut state, delete), other_place);
+
     // A retry of a creation that preceded the migration gets its original outcome.
     assert_eq!(apply_one(&mut state, &late).0, Outcome::Created);
+
     let copy = |holder| Op::CreateCopy {
         holder,
         name: "n".to_owned(),
@@ -651,6 +671,7 @@ fn key_changes_must_match_the_location_of_the_keys() {
     assert_eq!(run(&mut state, copy(holder + 1)), changed, "not the holder");
     assert_eq!(run(&mut state, copy(holder)), Outcome::Created);
     assert_eq!(state.for_snapshot(), state, "they are all here");
+
     // The rollback keeps the keys that were created during the migration.
     let end = Op::EndMigration {
         id: 2,
@@ -691,6 +712,7 @@ fn a_cut_over_that_waits_for_a_claim_keeps_the_key_that_its_holder_creates() {
     begin(&mut state, 2, false);
     run(&mut state, Op::CompleteMigration { id: 2 });
     acquire_claim(&mut state, 3);
+
     let (name, holder, record) = (|| "k".to_owned(), 3, key(1, 1));
     let at = record.created_at;
     assert_eq!(run(&mut state, Op::CutOver { id: 2, at }), Outcome::Done);
@@ -709,6 +731,7 @@ fn a_cut_over_that_waits_for_a_claim_keeps_the_key_that_its_holder_creates() {
             holder,
         },
     );
+
     let (_, kept) = state.removed_keys_of("k").next().expect("a removed key");
     let until = state.hour_after(30 * 24);
     assert_eq!(kept.stage, crate::RemovedStage::Kept { until });

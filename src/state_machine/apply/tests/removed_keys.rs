@@ -78,10 +78,12 @@ fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
         )
     };
     let mut state = at_level(REMOVED_KEY_RULES_LEVEL);
+
     assert_eq!(
         run(&mut state, &restorably(2, 0)),
         rejected(Rejection::InvalidRecord)
     );
+
     assert_eq!(run(&mut state, &restorably(3, 5)), Outcome::Deleted);
     for number in 1..KEY_REMOVED_MAX as u128 {
         run(&mut state, &create(number * 10, "k"));
@@ -90,6 +92,7 @@ fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
             Outcome::Deleted
         );
     }
+
     run(&mut state, &create(4, "k"));
     assert_eq!(
         run(&mut state, &restorably(5, 5)),

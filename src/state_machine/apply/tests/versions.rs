@@ -195,6 +195,7 @@ fn keys_with_a_common_name_prefix_have_separate_versions() {
         };
         assert_eq!(run(&mut state, &proposal(id + 10, added)), Outcome::Done);
     }
+
     assert_eq!(state.versions_of("k").count(), 0);
     let several = |state: &State| {
         state
@@ -204,6 +205,7 @@ fn keys_with_a_common_name_prefix_have_separate_versions() {
             .collect::<Vec<_>>()
     };
     assert_eq!(several(&state), ["K", "k-2", "k2", "k_"]);
+
     run(&mut state, &delete(30, "k2"));
     assert_eq!(several(&state), ["K", "k-2", "k_"]);
 }
@@ -278,6 +280,7 @@ fn a_rotation_of_the_root_key_waits_for_all_versions() {
         sealed: sealed(2, 9),
     };
     let end = |id| proposal(id, Op::EndRootRotation { epoch: 2 });
+
     assert_eq!(
         run(&mut state, &proposal(4, reseal(1, sealed(1, 1)))),
         Outcome::Done
@@ -286,6 +289,7 @@ fn a_rotation_of_the_root_key_waits_for_all_versions() {
         run(&mut state, &end(5)),
         rejected(Rejection::RecordsOfOlderEpoch)
     );
+
     let wrong = run(&mut state, &proposal(6, reseal(2, sealed(1, 7))));
     assert_eq!(wrong, rejected(Rejection::Changed));
     assert_eq!(
@@ -293,6 +297,7 @@ fn a_rotation_of_the_root_key_waits_for_all_versions() {
         Outcome::Done
     );
     assert_eq!(run(&mut state, &end(8)), Outcome::Done);
+
     let absent = run(&mut state, &proposal(9, reseal(3, sealed(1, 2))));
     assert_eq!(absent, rejected(Rejection::NotFound));
 }
@@ -323,6 +328,7 @@ fn a_restored_version_needs_its_key() {
         roots: vec![root(1)],
     };
     assert_eq!(run(&mut state, &proposal(3, begin)), Outcome::Done);
+
     let used = VersionRecord {
         stage: VersionStage::Used,
         ..version(1, 2)
@@ -333,8 +339,10 @@ fn a_restored_version_needs_its_key() {
         number,
         record: used.clone(),
     };
+
     let early = run(&mut state, &proposal(4, restore(2)));
     assert_eq!(early, rejected(Rejection::NotFound));
+
     let (name, record) = ("k".to_owned(), key(1, 1));
     let key = Op::LoadKey {
         restore_id,
@@ -343,6 +351,7 @@ fn a_restored_version_needs_its_key() {
     };
     assert_eq!(run(&mut state, &proposal(5, key)), Outcome::Done);
     assert_eq!(run(&mut state, &proposal(6, restore(2))), Outcome::Done);
+
     let first = run(&mut state, &proposal(7, restore(1)));
     assert_eq!(first, rejected(Rejection::InvalidRecord));
     assert_eq!(state.version("k", 2), Some(&used));

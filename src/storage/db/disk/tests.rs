@@ -58,6 +58,7 @@ async fn jobs_that_come_during_an_fsync_share_the_next_one() {
     let disk = gated.disk.clone();
     let first = task::spawn(async move { disk.barrier().await });
     gated.begun.recv().expect("first fsync");
+
     let mut waiting = Vec::new();
     for number in 0..20_u8 {
         let (done, wait) = oneshot::channel();
@@ -70,18 +71,22 @@ async fn jobs_that_come_during_an_fsync_share_the_next_one() {
         assert!(gated.disk.jobs.try_send(job).is_ok());
         waiting.push(wait);
     }
+
     assert!(!first.is_finished());
     gated.release.send(Ok(())).expect("thread");
     first.await.expect("task").expect("durable");
+
     gated.begun.recv().expect("second fsync");
     for wait in &mut waiting {
         assert!(wait.try_recv().is_err(), "acknowledged before its fsync");
     }
+
     gated.release.send(Ok(())).expect("thread");
     for wait in waiting {
         wait.await.expect("told").expect("durable");
     }
     assert_eq!(gated.disk.figures().load().syncs, 2);
+
     gated.release.send(Ok(())).expect("thread");
     gated.disk.close().await.expect("close");
 }
@@ -98,6 +103,7 @@ async fn a_failed_fsync_fails_the_storage_permanently() {
         .write_durably(|tables| put(&tables.meta, b"a", b"x"))
         .await;
     assert!(matches!(failed, Err(DbError::Io { .. })), "{failed:?}");
+
     // The next fsync would succeed, but must not be attempted.
     gated.release.send(Ok(())).expect("thread");
     let refused = gated.disk.barrier().await;
@@ -110,11 +116,13 @@ async fn a_failed_fsync_fails_the_storage_permanently() {
     let refused = gated.disk.write_on_state_thread("write", |_| Ok(())).await;
     assert!(matches!(refused, Err(DbError::Failed(_))), "{refused:?}");
     assert_eq!(gated.disk.figures().load().syncs, 1);
+
     let read = gated
         .disk
         .read("read", |tables| tables.meta.get(b"b"))
         .await;
     assert_eq!(read.expect("still readable"), None);
+
     assert!(gated.disk.watch_failure().borrow().is_some());
     assert!(matches!(gated.disk.close().await, Err(DbError::Failed(_))));
     assert!(matches!(

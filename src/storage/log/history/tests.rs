@@ -100,6 +100,7 @@ fn different_entries_with_the_same_log_id_are_detected() {
         })
         .collect();
     other.record_appended(fingerprints(&others));
+
     for last in [7, 8, 9] {
         let before = log_id(3, last);
         let found = history.compare(&vote, Some(before), &other.fingerprints_up_to(before), &[]);
@@ -112,6 +113,7 @@ fn different_entries_with_the_same_log_id_are_detected() {
         );
         assert_eq!(found.is_ok(), last == 7, "{last}: {found:?}");
     }
+
     assert_eq!(history.compare(&vote, None, &[], &entries), Ok(true));
 }
 
@@ -119,6 +121,7 @@ fn different_entries_with_the_same_log_id_are_detected() {
 fn a_snapshot_must_include_all_committed_entries() {
     let (history, _) = history();
     let vote = Vote::new_committed(4, 2);
+
     for (last, fits) in [
         (log_id(3, 6), true),
         (log_id(4, 20), true),
@@ -130,6 +133,7 @@ fn a_snapshot_must_include_all_committed_entries() {
         let found = history.compare_snapshot(&vote, last, true, LeaderHistory::default());
         assert_eq!(found.is_ok(), fits, "{last}: {found:?}");
     }
+
     let compare = |vote: &Vote, fits: bool, leaders: &[LogId]| {
         let leaders = LeaderHistory::new(leaders.to_vec()).expect("leaders of a log");
         history.compare_snapshot(vote, log_id(4, 20), fits, leaders)
@@ -141,6 +145,7 @@ fn a_snapshot_must_include_all_committed_entries() {
     assert_eq!(compare(&vote, false, &[]), contradiction);
     let old = Vote::new_committed(2, 2);
     assert_eq!(compare(&old, false, &[]), Ok(()));
+
     // Missing keys could have been deleted, but the list of leaders reveals a diverged log.
     assert_eq!(compare(&vote, true, &[log_id(3, 0), log_id(4, 7)]), Ok(()));
     assert_eq!(
@@ -242,15 +247,18 @@ fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
     let delete = |name: &str| Op::DeleteKey {
         name: name.to_owned(),
     };
+
     let own = [(1, found), (2, create("a")), (3, create("b"))];
     let with = |more: &[(u128, Op)]| state_after(&[&own[..], more].concat());
     let before = with(&[]);
     assert_eq!(before.counts().keys, 2);
+
     assert!(is_possible_successor(&State::default(), &before));
     assert!(is_possible_successor(&before, &with(&[(4, create("c"))])));
     assert!(is_possible_successor(&before, &with(&[(4, delete("a"))])));
     let again = [(4, delete("a")), (5, create("a"))];
     assert!(is_possible_successor(&before, &with(&again)));
+
     // Keys are missing or were replaced without a deletion.
     assert!(!is_possible_successor(&before, &state_after(&own[..2])));
     let other = [own[0].clone(), own[1].clone(), (9, create("b"))];
@@ -312,6 +320,7 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
         cluster_id,
         roots: vec![root.clone()],
     };
+
     let restore = |restore_id, name: &str| {
         let mut sealed = vec![7; 100];
         sealed[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
@@ -330,6 +339,7 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
             record,
         }
     };
+
     let interrupted = [
         (1, found),
         (2, begin(5)),
@@ -338,6 +348,7 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
         (5, restore(5, "c")),
     ];
     let repeated = [(6, begin(6)), (7, restore(6, "a"))];
+
     let own = state_after(&interrupted);
     let later = state_after(&[&interrupted[..], &repeated[..]].concat());
     assert_eq!((own.counts().keys, later.counts().keys), (3, 1));
