@@ -103,8 +103,7 @@ fn every_setting_is_in_the_manual() {
 fn only_known_cluster_settings_are_hidden_from_the_listing() {
     let is_hidden = |name: &&str| {
         let yaml = format!("cluster: {{{name}: text}}");
-        crate::file::File::parse(&yaml, &|_| None)
-            .is_ok_and(|file| file.listing.contains("(hidden)"))
+        file::File::parse(&yaml, &|_| None).is_ok_and(|file| file.listing.contains("(hidden)"))
     };
 
     let settings = settings();
