@@ -54,11 +54,8 @@ impl Server {
             start_up: Duration::ZERO,
         };
         loop {
-            let Err(refusal) = timeout(START_TIMEOUT, server.target.connect_http1())
-                .await
-                .map_err(Failure::from)
-                .flatten()
-            else {
+            let attempt = timeout(START_TIMEOUT, server.target.connect_http1()).await;
+            let Err(refusal) = attempt.map_err(Failure::from).flatten() else {
                 break;
             };
             if let Some(status) = server.child.try_wait()? {
@@ -141,10 +138,11 @@ impl Pid {
     /// Returns the resident memory in KiB.
     pub(crate) fn rss_kib(self) -> Result<u64, Failure> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        Ok(line
+        let kib = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmRSS:"))
             .and_then(|line| line.split_whitespace().next())
-            .ok_or("no VmRSS in /proc/PID/status")?
-            .parse()?)
+            .ok_or("no VmRSS in /proc/PID/status")?;
+        Ok(kib.parse()?)
     }
 }

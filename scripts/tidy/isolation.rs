@@ -37,11 +37,9 @@ fn scripts_remove_and_mount_files_only_in_a_namespace() {
     let mut violations = Vec::new();
     for file in files {
         let script = std::fs::read_to_string(&file).expect("a script");
-        violations.extend(
-            unprotected_lines(&script)
-                .into_iter()
-                .map(|line| format!("{}:{line}", file.display())),
-        );
+        for line in unprotected_lines(&script) {
+            violations.push(format!("{}:{line}", file.display()));
+        }
     }
     assert!(
         violations.is_empty(),

@@ -108,10 +108,11 @@ fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Ve
         .split_inclusive('\n')
         .chain(["", ""])
         .collect::<Vec<_>>();
-    let near = lines
+    let text = lines
         .windows(3)
-        .filter(|lines| lines.iter().any(|line| line.contains(".md")));
-    let text = near.map(|lines| lines[0]).collect::<String>();
+        .filter(|lines| lines.iter().any(|line| line.contains(".md")))
+        .map(|lines| lines[0])
+        .collect::<String>();
     // Join the lines of string literals and of comments.
     let text = regex(r"\\\n *|\n *(//[/!]?|#) ").replace_all(&text, " ");
     let text = regex(" +").replace_all(&text, " ");
@@ -154,8 +155,9 @@ fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Ve
 
 /// Returns all broken links and references in `files`, and the pages that the table of contents lacks.
 fn problems(files: &Files) -> Vec<String> {
-    let markdown = files.iter().filter(|(path, _)| path.ends_with(".md"));
-    let pages = markdown
+    let pages = files
+        .iter()
+        .filter(|(path, _)| path.ends_with(".md"))
         .map(|(path, text)| (&**path, Page::parse(text)))
         .collect::<BTreeMap<_, _>>();
     let listed = pages[SUMMARY]

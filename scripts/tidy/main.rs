@@ -492,12 +492,8 @@ fn returns_if_absent(statement: &syn::Stmt) -> bool {
     let syn::Stmt::Local(local) = statement else {
         return false;
     };
-    let Some(syn::Expr::Block(otherwise)) = local
-        .init
-        .as_ref()
-        .and_then(|init| init.diverge.as_ref())
-        .map(|(_, block)| &**block)
-    else {
+    let otherwise = local.init.as_ref().and_then(|init| init.diverge.as_ref());
+    let Some(syn::Expr::Block(otherwise)) = otherwise.map(|(_, block)| &**block) else {
         return false;
     };
     let last = otherwise.block.stmts.last();

@@ -24,9 +24,8 @@ pub(crate) fn find(given: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
     }
 
     let loaded = connect::ca_file().and_then(|file| Some(file.parent()?.to_owned()));
-    Ok(loaded
-        .into_iter()
-        .chain([DEFAULT_DIRECTORY.into()])
+    let mut candidates = loaded.into_iter().chain([DEFAULT_DIRECTORY.into()]);
+    Ok(candidates
         .find(|path| path.join(ADMIN_ENVIRONMENT).is_file() && node_directories(path).is_ok()))
 }
 

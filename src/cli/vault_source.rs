@@ -185,11 +185,9 @@ pub(crate) async fn copy_all(
     if !json {
         let totals = counts
             .iter()
-            .map(|(result, count)| format!("{count} {result}"));
-        output.print(&format!(
-            "{noun}s: {}\n",
-            totals.collect::<Vec<_>>().join(", ")
-        ))?;
+            .map(|(result, count)| format!("{count} {result}"))
+            .collect::<Vec<_>>();
+        output.print(&format!("{noun}s: {}\n", totals.join(", ")))?;
     }
 
     if counts.contains_key(FAILED) {

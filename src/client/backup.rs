@@ -68,12 +68,8 @@ impl Client {
         let requests = self.endpoints.iter().map(|endpoint| async {
             BackupSource::read(self.attempt(endpoint, &call).await?).await
         });
-        join_all(requests)
-            .await
-            .into_iter()
-            .flatten()
-            .max_by_key(BackupSource::rank)
-            .map_or(first, Ok)
+        let others = join_all(requests).await.into_iter().flatten();
+        others.max_by_key(BackupSource::rank).map_or(first, Ok)
     }
 
     /// `GET /v1/cluster/backup/fetch`: passes the file `name` of `member` to `write` in chunks, and

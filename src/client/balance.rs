@@ -57,8 +57,8 @@ impl Balancer {
     pub(crate) fn server_order(&self, start: usize) -> Vec<usize> {
         let count = self.by_nearness.len().max(1);
         let around = (0..self.by_nearness.len()).map(|step| (start % count + step) % count);
-        self.prefers_first
-            .then_some(0)
+        let preferred = self.prefers_first.then_some(0);
+        preferred
             .into_iter()
             .chain(around)
             .map(|place| self.by_nearness[place])

@@ -72,11 +72,10 @@ impl Doubts {
             return result;
         }
 
-        async { result?.into_success().await }
-            .await
-            .map_err(|error| {
-                error.marked_as_unknown("an attempt of this command may have made the change")
-            })
+        let result = async { result?.into_success().await }.await;
+        result.map_err(|error| {
+            error.marked_as_unknown("an attempt of this command may have made the change")
+        })
     }
 }
 

@@ -104,12 +104,8 @@ impl Endpoint {
 
     async fn first_address(&self) -> Option<SocketAddr> {
         let lookup = Resolver::system().resolve(&self.host, self.port, Security::Tls);
-        tokio::time::timeout(LOOKUP_TIMEOUT, lookup)
-            .await
-            .ok()?
-            .ok()?
-            .first()
-            .copied()
+        let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await.ok()?;
+        addresses.ok()?.first().copied()
     }
 }
 

@@ -342,10 +342,10 @@ impl Client {
     pub async fn rotate_key(&self, name: &str) -> Result<u32, ClientError> {
         let call = Call::new(Method::PUT, path(routes::KEY_ROTATE, NameKind::Key, name)?);
         let check = "'kes key info' shows whether the key has a new version";
-        Ok(self
+        let rotation = self
             .send_once(&call, key::parse_key_rotation, check)
-            .await?
-            .version)
+            .await?;
+        Ok(rotation.version)
     }
 
     /// Schedules the rotation of a key every `every_hours` hours. 0 cancels the schedule.
@@ -405,10 +405,10 @@ impl Client {
         purge: &RestoreOrPurgeRequest,
     ) -> Result<Vec<String>, ClientError> {
         let call = put(routes::KEY_PURGE, name, to_go_json(purge))?;
-        Ok(self
+        let response = self
             .send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_purge)
-            .await?
-            .pending)
+            .await?;
+        Ok(response.pending)
     }
 
     /// Deletes a key. Data that was encrypted with it can no longer be decrypted. Returns the

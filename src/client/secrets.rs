@@ -71,10 +71,10 @@ impl Client {
         target: &SecretTargetRequest,
     ) -> Result<Vec<String>, ClientError> {
         let call = call(routes::CLUSTER_KV_PURGE, path, to_go_json(target));
-        Ok(self
+        let response = self
             .send_and_parse(&call, RESPONSE_BYTES_MAX, parse_key_purge)
-            .await?
-            .pending)
+            .await?;
+        Ok(response.pending)
     }
 
     /// Creates a secret with `versions`, unless this is a dry run. Returns whether it already
@@ -92,10 +92,10 @@ impl Client {
         }
 
         let parse = |body: &[u8]| serde_json::from_slice::<SecretImportResponse>(body);
-        Ok(self
+        let response = self
             .send_and_parse(&call, RESPONSE_BYTES_MAX, parse)
-            .await?
-            .existed)
+            .await?;
+        Ok(response.existed)
     }
 }
 

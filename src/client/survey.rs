@@ -96,11 +96,10 @@ impl Client {
     ) -> Result<LogStream<SearchPart>, ClientError> {
         let mut call = Call::new(Method::POST, routes::LOG_SEARCH).with_body(to_go_json(query));
         call.timeout = None;
-        self.attempt_with(&self.transport, &self.endpoints[index], &call)
-            .await?
-            .into_success()
-            .await
-            .map(LogStream::new)
+        let response = self
+            .attempt_with(&self.transport, &self.endpoints[index], &call)
+            .await?;
+        response.into_success().await.map(LogStream::new)
     }
 
     async fn survey(&self, endpoint: &Endpoint, path: &str) -> Result<Survey, ClientError> {

@@ -255,12 +255,11 @@ fn redirect_target(
         }
         _ => false,
     };
-    let Some(location) = response
+    let location = response
         .headers()
         .get(LOCATION)
-        .and_then(|location| location.to_str().ok())
-        .filter(|_| follows)
-    else {
+        .and_then(|location| location.to_str().ok());
+    let Some(location) = location.filter(|_| follows) else {
         return Ok(None);
     };
 

@@ -142,13 +142,10 @@ impl<'a> EnvironmentFile<'a> {
             .sets
             .iter()
             .flat_map(|set| set.names().into_iter().zip(values()));
-        connection
-            .chain(
-                self.default_key
-                    .map(Value::DefaultKey)
-                    .map(|key| (DEFAULT_KEY, key)),
-            )
-            .collect()
+        let default_key = self
+            .default_key
+            .map(|key| (DEFAULT_KEY, Value::DefaultKey(key)));
+        connection.chain(default_key).collect()
     }
 
     /// Returns the shell commands that set the variables.

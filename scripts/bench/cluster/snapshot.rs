@@ -58,8 +58,11 @@ pub(super) async fn measure(nodes: &Nodes) -> Result<(), Failure> {
     println!("\n| longest, ms | while a snapshot is made | before |\n|---|--:|--:|");
     for (what, latencies) in [("read of a cached key", &reads), ("create", &writes)] {
         let longest = |from: Instant, to: Instant| {
-            let within = latencies.iter().filter(|(at, _)| (from..to).contains(at));
-            let longest = within.map(|(_, latency)| *latency).max();
+            let longest = latencies
+                .iter()
+                .filter(|(at, _)| (from..to).contains(at))
+                .map(|(_, latency)| *latency)
+                .max();
             longest.unwrap_or_default().as_secs_f64() * 1e3
         };
         let during = longest(made - WINDOW, made + WINDOW);

@@ -76,7 +76,7 @@ impl Credentials {
         } else {
             return Err(Failure::Refused(format!(
                 "'{}' has other files, and nothing was changed; choose another directory with \
-                     '--out'",
+                 '--out'",
                 given.display()
             )));
         };
@@ -108,14 +108,13 @@ impl Credentials {
         let is_on_linux =
             self.sidecar.is_some() || ca_file.is_some_and(|path| path.starts_with('/'));
         if is_on_linux && self.has_windows_paths() {
-            Err(Failure::Refused(
+            return Err(Failure::Refused(
                 "these files are for Linux, and would get paths of Windows; name their directory \
                  on the service's hosts with '--service-dir'"
                     .to_owned(),
-            ))
-        } else {
-            Ok(())
+            ));
         }
+        Ok(())
     }
 
     /// Gives a new identity the settings of the identity in `first`, if that has any.
@@ -263,8 +262,9 @@ impl Credentials {
             return Vec::new();
         };
 
-        let added = servers.iter().filter(|server| !before.contains(server));
-        let mut changes = added
+        let mut changes = servers
+            .iter()
+            .filter(|server| !before.contains(server))
             .map(|server| format!("added the server {server}"))
             .collect::<Vec<_>>();
         let source = if self.endpoints.is_empty() {

@@ -53,14 +53,13 @@ pub(crate) async fn run(command: &AccessCommand) -> Result<(), Failure> {
 fn application<'a>(arguments: &mut Arguments<'a>) -> Result<&'a str, Failure> {
     let name = arguments.required("application")?;
     arguments.finish()?;
-    if is_valid_name(name) {
-        Ok(name)
-    } else {
-        Err(arguments.usage(format!(
+    if !is_valid_name(name) {
+        return Err(arguments.usage(format!(
             "{} is not a valid name; use up to 80 letters, digits, '-' and '_'",
             quote(name)
-        )))
+        )));
     }
+    Ok(name)
 }
 
 /// Returns the server's login roles that name the policy `name`. Reports it if they can't be read.

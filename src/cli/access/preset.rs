@@ -261,8 +261,9 @@ pub(super) fn recorded_default_key(rules: &Patterns) -> Option<&str> {
     let listed = rules
         .0
         .iter()
-        .filter_map(|rule| rule.strip_prefix(routes::KEY_LIST));
-    match listed.collect::<Vec<_>>()[..] {
+        .filter_map(|rule| rule.strip_prefix(routes::KEY_LIST))
+        .collect::<Vec<_>>();
+    match listed[..] {
         ["*", key] if is_valid_key_name(key) => Some(key),
         _ => None,
     }

@@ -83,10 +83,10 @@ impl Sidecar {
 
         let mut mounts = BTreeSet::from([DEFAULT_MOUNT.to_owned()]);
         let settings = edit::values(split(&old_config).0).unwrap_or_default();
-        let old_mounts = settings.into_iter();
-        mounts.extend(
-            old_mounts.filter_map(|(name, value)| (name == "transit.mount").then_some(value)),
-        );
+        let old_mounts = settings
+            .into_iter()
+            .filter_map(|(name, value)| (name == "transit.mount").then_some(value));
+        mounts.extend(old_mounts);
 
         Ok(Some(Self {
             address,
@@ -178,8 +178,10 @@ impl Sidecar {
 
         let lost = old
             .iter()
-            .filter(|old| !new.contains(old) && !is_generated(old));
-        Vec::from_iter(lost.map(|(name, _)| name.clone()).collect::<BTreeSet<_>>())
+            .filter(|old| !new.contains(old) && !is_generated(old))
+            .map(|(name, _)| name.clone())
+            .collect::<BTreeSet<_>>();
+        lost.into_iter().collect()
     }
 
     /// Returns whether `config` equals the existing configuration.
@@ -191,8 +193,7 @@ impl Sidecar {
 /// Returns the generated part of `config`, and what the user has appended.
 fn split(config: &SecretString) -> (&str, &str) {
     let text = config.expose();
-    let parts = text.split_once(LAST_LINE);
-    parts
+    text.split_once(LAST_LINE)
         .or_else(|| split_without_comments(text))
         .unwrap_or((text, "\n"))
 }

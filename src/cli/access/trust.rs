@@ -227,15 +227,15 @@ async fn merge(
 
 /// Returns the chains of the servers that respond. Blocks.
 fn chains_of(urls: &[String]) -> Vec<Vec<Certificate>> {
-    let servers = urls.iter().filter_map(|url| {
-        let url = url.parse::<http::Uri>().ok()?;
-        Some((
-            url.host()?.trim_matches(['[', ']']).to_owned(),
-            url.port_u16().unwrap_or(443),
-        ))
-    });
-    presented_chains(&servers.collect::<Vec<_>>())
-        .into_iter()
-        .flatten()
-        .collect()
+    let servers = urls
+        .iter()
+        .filter_map(|url| {
+            let url = url.parse::<http::Uri>().ok()?;
+            Some((
+                url.host()?.trim_matches(['[', ']']).to_owned(),
+                url.port_u16().unwrap_or(443),
+            ))
+        })
+        .collect::<Vec<_>>();
+    presented_chains(&servers).into_iter().flatten().collect()
 }

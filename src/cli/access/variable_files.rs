@@ -181,11 +181,12 @@ impl VariableFiles {
         generated: &[&str],
     ) -> WrittenEnvironment {
         let (start, appended) = self.shell.split();
-        let mut kept = start
+        let inserted = start
             .0
             .expose()
             .lines()
-            .filter(|line| !EnvironmentFile::is_generated_line(line, generated))
+            .filter(|line| !EnvironmentFile::is_generated_line(line, generated));
+        let mut kept = inserted
             .chain(appended.0.expose().lines())
             .collect::<Vec<_>>();
         kept.retain(|line| self.may_keep(line));
@@ -238,11 +239,9 @@ impl VariableFiles {
 
         let mut parts = Vec::new();
         for prefix in self.service_prefixes() {
-            parts.extend(
-                values
-                    .iter()
-                    .flat_map(|(name, value)| [prefix, name, "=", value.expose(), "\n"]),
-            );
+            for (name, value) in &values {
+                parts.extend([prefix, name, "=", value.expose(), "\n"]);
+            }
         }
 
         let mut kept = self.service.0.expose().lines().collect::<Vec<_>>();

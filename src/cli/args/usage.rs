@@ -100,8 +100,9 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
                 let others = arguments
                     .iter()
                     .filter(|argument| *argument != "help")
-                    .cloned();
-                return Failure::Help(selected_command(&others.collect::<Vec<_>>()).0);
+                    .cloned()
+                    .collect::<Vec<_>>();
+                return Failure::Help(selected_command(&others).0);
             }
 
             let suggestion = match guesses::meant_command(&path, &name) {
@@ -149,13 +150,8 @@ pub(crate) fn hint(path: &str) -> Option<String> {
     if WITHOUT_HINT.contains(&path) {
         return None;
     }
-    Some(
-        MISPLACED_HINTS
-            .iter()
-            .find(|(command, _)| *command == path)
-            .map_or(path, |(_, other)| other)
-            .to_owned(),
-    )
+    let misplaced = MISPLACED_HINTS.iter().find(|(command, _)| *command == path);
+    Some(misplaced.map_or(path, |(_, other)| other).to_owned())
 }
 
 /// Returns the path and definition of the subcommand that `arguments` select. Subcommand names must

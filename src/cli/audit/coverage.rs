@@ -96,8 +96,9 @@ fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> 
     }
 
     // Before the history began, only the record of the command shows a removal.
-    let of_nodes = logs.iter().filter(|log| !log.server.node.is_empty());
-    let mut recorded = of_nodes
+    let mut recorded = logs
+        .iter()
+        .filter(|log| !log.server.node.is_empty())
         .flat_map(|log| &log.removed_members)
         .collect::<BTreeSet<_>>();
     recorded.retain(|name| {

@@ -35,14 +35,13 @@ pub(super) fn parse_client(text: &str) -> Result<String, &'static str> {
         !text.is_empty() && !text.contains([',', '/', ' '])
     };
 
-    if can_match && !text.contains('*') && !has_key_prefix(text) {
-        Ok(Identity::from_user_input(text).to_string())
-    } else {
-        Err(
+    if !can_match || text.contains('*') || has_key_prefix(text) {
+        return Err(
             "give the name of one policy, login:MOUNT:ROLE, or an identity as 'kes identity of' \
              prints it",
-        )
+        );
     }
+    Ok(Identity::from_user_input(text).to_string())
 }
 
 /// Returns whether the records of `operation` never name a key.

@@ -142,13 +142,12 @@ fn report_logs(logs: &[SearchedLog]) -> Result<(), Failure> {
         }
     }
 
-    if logs.iter().all(|log| log.gaps.is_empty()) {
-        Ok(())
-    } else {
-        Err(Failure::Refused(
+    if logs.iter().any(|log| !log.gaps.is_empty()) {
+        return Err(Failure::Refused(
             "the result is not reliable, because of the gaps above".to_owned(),
-        ))
+        ));
     }
+    Ok(())
 }
 
 /// Prints the records of all `logs`, merged by time.
@@ -322,10 +321,8 @@ mod tests {
         let rows = summary
             .totals
             .iter()
-            .map(|(row, (count, _))| (&*row.policy, &*row.key, *count));
-        assert_eq!(
-            rows.collect::<Vec<_>>(),
-            [("app", "*", 21_000), ("minio", "*", 1)]
-        );
+            .map(|(row, (count, _))| (&*row.policy, &*row.key, *count))
+            .collect::<Vec<_>>();
+        assert_eq!(rows, [("app", "*", 21_000), ("minio", "*", 1)]);
     }
 }

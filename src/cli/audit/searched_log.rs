@@ -156,11 +156,11 @@ pub(super) async fn at_servers(
         ));
     }
 
-    for file in servers
+    let other_files = servers
         .iter()
         .flat_map(|server| &server.other_files)
-        .collect::<BTreeSet<_>>()
-    {
+        .collect::<BTreeSet<_>>();
+    for file in other_files {
         if servers.iter().all(|server| server.file != *file) {
             logs.push(SearchedLog::missing(
                 file,
@@ -203,20 +203,20 @@ async fn at_server(
 
 /// Waits for a server, and describes its failure as a gap.
 async fn respond<T>(response: impl Future<Output = Result<T, ClientError>>) -> Result<T, String> {
-    timeout(SILENCE_MAX, response)
+    let response = timeout(SILENCE_MAX, response)
         .await
-        .map_err(|_| format!("no response within {SILENCE_MAX:?}"))?
-        .map_err(|error| match error {
-            ClientError::Api { status: 404, .. } => {
-                "runs a release without a search; search its directory".to_owned()
-            }
-            ClientError::Api { status: 400, .. } => {
-                "runs a release without repeated filters; search for one value at a time".to_owned()
-            }
-            ClientError::Api { status: 403, .. } => {
-                "only the admin may search; load 'admin.env'".to_owned()
-            }
-            ClientError::Connection { cause, .. } => format!("is unreachable: {cause}"),
-            error => error.to_string(),
-        })
+        .map_err(|_| format!("no response within {SILENCE_MAX:?}"))?;
+    response.map_err(|error| match error {
+        ClientError::Api { status: 404, .. } => {
+            "runs a release without a search; search its directory".to_owned()
+        }
+        ClientError::Api { status: 400, .. } => {
+            "runs a release without repeated filters; search for one value at a time".to_owned()
+        }
+        ClientError::Api { status: 403, .. } => {
+            "only the admin may search; load 'admin.env'".to_owned()
+        }
+        ClientError::Connection { cause, .. } => format!("is unreachable: {cause}"),
+        error => error.to_string(),
+    })
 }

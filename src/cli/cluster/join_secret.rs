@@ -31,8 +31,7 @@ pub(super) fn create(args: &JoinSecretNewArgs) -> Result<(), Failure> {
         output.print(&format!(
             "The join secret is stored at: {}\n",
             path.display()
-        ))
-    } else {
-        Ok(())
+        ))?;
     }
+    Ok(())
 }

@@ -156,14 +156,13 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
         return Ok(output::json(&result, false)? + "\n");
     }
 
-    Ok(if before == after {
-        format!(
+    if before == after {
+        return Ok(format!(
             "{} is a {role} with its data, so nothing was changed\n",
             quote(name)
-        )
-    } else {
-        format!("Replaced {}, which is a {role}\n", quote(name))
-    })
+        ));
+    }
+    Ok(format!("Replaced {}, which is a {role}\n", quote(name)))
 }
 
 /// Removes members one at a time, because each removal needs a majority of the remaining voters.

@@ -487,12 +487,10 @@ impl Request<'_> {
                 remove(client, removal).await?;
                 Ok(warn_about_voters(client, &removal.names).await)
             }
-            Self::Bootstrap => without_output(
-                client
-                    .bootstrap_cluster()
-                    .await
-                    .or_failure("failed to bootstrap the cluster: "),
-            ),
+            Self::Bootstrap => {
+                let bootstrapped = client.bootstrap_cluster().await;
+                without_output(bootstrapped.or_failure("failed to bootstrap the cluster: "))
+            }
             Self::Leave(force, directory) => {
                 let directory = OwnDirectory::find(*directory, client).await?;
                 let text = leave(client, *force).await?;

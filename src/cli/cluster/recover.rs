@@ -63,10 +63,11 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
         // Print the report first, because the recovery may have taken effect even if saving the
         // snapshot file fails.
         print_report(&node, args.json)?;
-        args.save
-            .as_ref()
-            .map_or(Ok(()), |path| node.save(path))
-            .map_err(|error| Failure::Refused(error.to_string()))
+        if let Some(path) = &args.save {
+            node.save(path)
+                .map_err(|error| Failure::Refused(error.to_string()))?;
+        }
+        Ok(())
     })
 }
 

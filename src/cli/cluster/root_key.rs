@@ -162,10 +162,9 @@ pub(super) fn print_wrapped(
         output.print(&format!(
             "Stored at: {}. Copy it to every node as its root key.\n",
             path.display()
-        ))
-    } else {
-        Ok(())
+        ))?;
     }
+    Ok(())
 }
 
 /// Writes the root key to a new file and returns the message to print. Never overwrites a file,
@@ -179,7 +178,7 @@ fn write_key_file(
     let line = Zeroizing::new(format!("{}\n", key.expose()));
     files::write_private(path, line.as_bytes(), false)?;
 
-    Ok(Zeroizing::new(if output.terminal {
+    let text = if output.terminal {
         format!(
             "The root key is stored at: {}\n\n{}",
             path.display(),
@@ -187,12 +186,13 @@ fn write_key_file(
         )
     } else {
         String::new()
-    }))
+    };
+    Ok(Zeroizing::new(text))
 }
 
 /// Formats the root key for printing. Adds advice for the user if the output is a terminal.
 fn format_key(output: &Output, key: &SecretString, advice: Advice) -> Zeroizing<String> {
-    Zeroizing::new(if output.terminal {
+    let text = if output.terminal {
         format!(
             "Your root key:\n\n   {}\n\n{}",
             output.paint(Style::BOLD, key.expose()),
@@ -200,7 +200,8 @@ fn format_key(output: &Output, key: &SecretString, advice: Advice) -> Zeroizing<
         )
     } else {
         format!("{}\n", key.expose())
-    })
+    };
+    Zeroizing::new(text)
 }
 
 /// Makes the cluster re-encrypt all records with its next root key. Then saves a snapshot file if

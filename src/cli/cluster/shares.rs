@@ -269,11 +269,10 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
     let output = Output::detect().with_json(args.call.json);
 
     let mut source = ShareReader::open();
-    let mut next = Some(
-        source
-            .next(PROMPT)?
-            .ok_or_else(|| Failure::Refused("no key share entered".to_owned()))?,
-    );
+    let first = source
+        .next(PROMPT)?
+        .ok_or_else(|| Failure::Refused("no key share entered".to_owned()))?;
+    let mut next = Some(first);
 
     block_on(async {
         // No API key is needed, because the key share itself is the credential.

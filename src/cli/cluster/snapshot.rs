@@ -95,11 +95,10 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
 
     system::binary_output().map_err(Failure::Output)?;
 
-    print_warnings(
-        &with_transfer_progress("Saving the snapshot", client, client.print_snapshot())
-            .await
-            .or_failure(SAVE_CONTEXT)?,
-    );
+    let saved = with_transfer_progress("Saving the snapshot", client, client.print_snapshot())
+        .await
+        .or_failure(SAVE_CONTEXT)?;
+    print_warnings(&saved);
     Ok(())
 }
 

@@ -200,10 +200,8 @@ impl BucketPath {
             let open = |input: &mut dyn io::Read| open_snapshot(input, keyring);
             read_object(&*self.bucket, &self.name, &runtime, open)
         });
-        read.await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())?
-            .0
+        let read = read.await.map_err(|error| error.to_string())?;
+        read.map_err(|error| error.to_string())?.0
     }
 
     /// Opens the object, and returns a function that reads its next part.

@@ -105,10 +105,8 @@ impl File {
 
 /// Lists the snapshots of all clusters in a `folder` of a bucket.
 async fn list_folder(folder: BucketPath, json: bool) -> Result<(), Failure> {
-    let files = folder
-        .list()
-        .await
-        .or_failure("")?
+    let objects = folder.list().await.or_failure("")?;
+    let files = objects
         .into_iter()
         .map(|(object, state)| File {
             path: format!("{}{}", folder.folder_url(), object.name),
@@ -126,12 +124,12 @@ async fn list_folder(folder: BucketPath, json: bool) -> Result<(), Failure> {
     if files.is_empty() {
         print_stderr(&format!("no snapshot in {}\n", folder.folder_url()));
     }
-    let lines = files.iter().map(|file| file.line(!output.terminal));
-    output.print(
-        &lines
-            .map(|line| format!("{}\n", escape_for_display(&line)))
-            .collect::<String>(),
-    )
+    let text = files
+        .iter()
+        .map(|file| file.line(!output.terminal))
+        .map(|line| format!("{}\n", escape_for_display(&line)))
+        .collect::<String>();
+    output.print(&text)
 }
 
 /// Runs `kes cluster snapshot ls`.
@@ -203,25 +201,22 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     if args.call.json {
         output.print_json(&listing, output.terminal)?;
     } else {
-        let lines = listing
+        let text = listing
             .nodes
             .iter()
             .flat_map(|node| node.lines(output.terminal))
-            .chain([String::new(), backup.to_string()]);
-        output.print(
-            &lines
-                .map(|line| format!("{}\n", escape_for_display(&line)))
-                .collect::<String>(),
-        )?;
+            .chain([String::new(), backup.to_string()])
+            .map(|line| format!("{}\n", escape_for_display(&line)))
+            .collect::<String>();
+        output.print(&text)?;
     }
 
-    if listing.nodes.iter().all(|node| node.files.is_some()) {
-        Ok(())
-    } else {
-        Err(Failure::Refused(
+    if listing.nodes.iter().any(|node| node.files.is_none()) {
+        return Err(Failure::Refused(
             "the snapshots of some members are unknown".to_owned(),
-        ))
+        ));
     }
+    Ok(())
 }
 
 impl NodeFiles {

@@ -100,11 +100,12 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
 
         let output = Output::detect();
         let content = Content::of(&state);
-        output.print(&if args.json {
+        let text = if args.json {
             json_text(&output, &content)?
         } else {
             content.text(&output)
-        })
+        };
+        output.print(&text)
     })
 }
 

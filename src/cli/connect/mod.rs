@@ -173,10 +173,9 @@ pub(crate) fn connect_for_service(flags: &ConnectionFlags) -> Result<Connection,
 /// Builds a client like [`connect`]. Returns `None` if that fails, or would prompt for a password.
 pub(crate) fn connect_without_prompt(flags: &ConnectionFlags) -> Option<Client> {
     if Settings::from_environment(flags, None).needs_password() {
-        None
-    } else {
-        Some(connect(flags).ok()?.client)
+        return None;
     }
+    Some(connect(flags).ok()?.client)
 }
 
 /// Builds a client like [`connect`]. Uses a random API key if no credentials are configured.
@@ -198,10 +197,9 @@ pub(crate) fn connect_with_optional_credentials(
 pub(crate) fn credentials_without_prompt() -> Option<Credentials> {
     let settings = Settings::from_environment(&ConnectionFlags::default(), None);
     if settings.needs_password() {
-        None
-    } else {
-        settings.credentials().ok()
+        return None;
     }
+    settings.credentials().ok()
 }
 
 /// Returns the API key in the environment.

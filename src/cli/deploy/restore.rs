@@ -94,14 +94,13 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
 async fn upload(client: &Client, planned: &PlannedRestore) -> Result<RestoreSummary, Failure> {
     let mut file = DigestReader::open(&planned.file)?;
     let next_part = async || {
-        file.next_part()
-            .and_then(|part| {
-                if part.is_empty() && file.digest() != planned.sha256 {
-                    return Err(io::Error::other(HAS_CHANGED));
-                }
-                Ok(part)
-            })
-            .map_err(|source| ClientError::file("read", &planned.file, source))
+        let part = file.next_part().and_then(|part| {
+            if part.is_empty() && file.digest() != planned.sha256 {
+                return Err(io::Error::other(HAS_CHANGED));
+            }
+            Ok(part)
+        });
+        part.map_err(|source| ClientError::file("read", &planned.file, source))
     };
 
     client

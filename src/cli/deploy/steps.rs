@@ -186,7 +186,7 @@ impl Steps<'_> {
                     .map_err(|error| {
                         Failure::Refused(format!(
                             "failed to add {}: {error}. A removed member needs 'kes cluster reset' \
-                         first; see operate/members.md",
+                             first; see operate/members.md",
                             request.name
                         ))
                     })?;

@@ -171,10 +171,9 @@ fn print_result(args: &AddArgs, request: &JoinRequest) -> Result<(), Failure> {
     let JoinRequest { name, address, .. } = request;
     let result = serde_json::json!({ "name": name, "address": address, "added": !args.files_only });
     if args.json {
-        Output::detect().print_json(&result, false)
-    } else {
-        Ok(())
+        Output::detect().print_json(&result, false)?;
     }
+    Ok(())
 }
 
 /// Compares the directory with its cluster, which must respond if there is a `client`.
@@ -200,9 +199,10 @@ async fn compare(
                 .await
                 .or_failure("failed to get the members of the cluster: ")?;
 
-            Ok(RunningCluster::query(client, nodes)
+            let cluster = RunningCluster::query(client, nodes)
                 .await
-                .map_err(Failure::UnknownCluster)?)
+                .map_err(Failure::UnknownCluster)?;
+            Ok(cluster)
         }
     };
 
@@ -300,9 +300,10 @@ fn plan(
 
 /// Returns the port for another local node. A removed member keeps its port, and may still run.
 fn next_port(directory: &Path) -> Result<u16, Failure> {
-    let port = directory
+    let entries = directory
         .read_dir()
-        .map_err(files::failed("open", directory))?
+        .map_err(files::failed("open", directory))?;
+    let port = entries
         .flatten()
         .flat_map(|entry| NodeConfig::read(entry.path())?.node())
         .map(|node| node.port)
@@ -455,11 +456,9 @@ fn write_node(
     let contents = contents
         .iter()
         .map(|(path, content)| (&**path, content.expose()))
-        .chain([(&*config_file, config.text.expose().as_bytes())]);
-    Ok(files::create_tree_of_bytes(
-        &folders,
-        &contents.collect::<Vec<_>>(),
-    )?)
+        .chain([(&*config_file, config.text.expose().as_bytes())])
+        .collect::<Vec<_>>();
+    Ok(files::create_tree_of_bytes(&folders, &contents)?)
 }
 
 /// Returns whether the local `node` uses the key pair that `authority` has put into its folder.

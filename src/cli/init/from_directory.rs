@@ -444,8 +444,9 @@ impl NewDirectory<'_> {
         let contents = paths
             .iter()
             .map(PathBuf::as_path)
-            .zip(self.files.values().map(SecretBytes::expose));
-        files::create_tree_of_bytes(&directories(root, nodes), &contents.collect::<Vec<_>>())?;
+            .zip(self.files.values().map(SecretBytes::expose))
+            .collect::<Vec<_>>();
+        files::create_tree_of_bytes(&directories(root, nodes), &contents)?;
         make_certificates_public(root);
 
         for (_, file) in root_key_archive::read(self.kept) {

@@ -311,8 +311,8 @@ fn restore_instructions(
         ""
     } else {
         "If the root key was rotated, wrapped or split after the directory was kept, begin \
-             again with '--root-key'.\n\
-             If the authority was replaced since then, give all clients this 'servers.crt'.\n"
+         again with '--root-key'.\n\
+         If the authority was replaced since then, give all clients this 'servers.crt'.\n"
     };
     // The `sed` of macOS needs a suffix after `-i`.
     let enable = format!("sed -i.postponed 's/^{POSTPONED_MARKER}//'");

@@ -352,19 +352,18 @@ impl Directory<'_> {
             .as_ref()
             .is_some_and(|authority| is_signed_by(authority, &presented));
         let is_dropped = comparison.has(Subject::DroppedAuthority, &node.config.name());
-        if is_signed
+        let is_known = is_signed
             || is_dropped
             || presented == node.certificate
-            || node.former.contains(&presented)
-        {
-            Ok(Some(presented))
-        } else {
-            Err(refused(&format!(
+            || node.former.contains(&presented);
+        if !is_known {
+            return Err(refused(&format!(
                 "{name} at {url} presents another certificate ({}) than this directory has. If it \
                  is your own, renew it with your CA",
                 subject(&presented)
-            )))
+            )));
         }
+        Ok(Some(presented))
     }
 
     /// Creates the next authority unless it exists, and adds it to the file for clients.
@@ -415,11 +414,9 @@ impl Directory<'_> {
 
     /// Returns whether the file for clients has a later authority than `authority`.
     fn has_successor(&self, authority: &Authority) -> bool {
-        let from_current = self
-            .trusted
+        self.trusted
             .iter()
-            .skip_while(|der| *der != authority.certificate());
-        from_current
+            .skip_while(|der| *der != authority.certificate())
             .skip(1)
             .any(|der| is_own_authority(der) && der != authority.certificate())
     }
@@ -443,15 +440,14 @@ impl Directory<'_> {
     }
 
     fn check_trusted(&self, authority: &Authority) -> Result<(), Failure> {
-        if self.trusted.contains(authority.certificate()) {
-            Ok(())
-        } else {
-            Err(refused(&format!(
+        if !self.trusted.contains(authority.certificate()) {
+            return Err(refused(&format!(
                 "{} lacks the authority, so clients would reject its certificates; begin with \
                  '--new-authority'",
                 self.shown(SERVER_CERTIFICATES)
-            )))
+            )));
         }
+        Ok(())
     }
 
     /// Renews all nodes with the `authority` that they use. With `switch`, renews only those that
@@ -583,11 +579,10 @@ impl Directory<'_> {
             let problem = match &node.presented {
                 _ if !is_signed_by(authority, &node.certificate) => {
                     if self.has_only(authority) {
-                        "has no certificate of the current authority; run 'kes cert renew' \
-                             first"
+                        "has no certificate of the current authority; run 'kes cert renew' first"
                     } else {
                         "has no certificate of the current authority; renew it first with \
-                             '--switch'"
+                         '--switch'"
                     }
                 }
                 Some(presented) if !is_signed_by(authority, presented) => {

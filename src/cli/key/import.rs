@@ -59,10 +59,9 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
         .or_failure(&format!("failed to import {}: ", quote(name)))?;
 
     if args.json {
-        Output::detect().print_fields(&[("name", name)])
-    } else {
-        Ok(())
+        Output::detect().print_fields(&[("name", name)])?;
     }
+    Ok(())
 }
 
 /// Parses a key in base64, which may follow `name` and a colon. Error messages contain nothing of

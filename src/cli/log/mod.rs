@@ -160,11 +160,12 @@ impl EventPrinter<'_> {
     }
 
     fn print_text(&self, text: &str, server: &str) -> Result<(), Failure> {
-        self.output.print(&if self.names_servers {
+        let line = if self.names_servers {
             format!("{text}    server={server}\n")
         } else {
             format!("{text}\n")
-        })
+        };
+        self.output.print(&line)
     }
 }
 

@@ -169,10 +169,9 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
     print_doubts(&migration);
 
     if migration.counts.has_unmigrated_keys(plan.on_conflict) {
-        Err(Failure::LeftOut)
-    } else {
-        Ok(())
+        return Err(Failure::LeftOut);
     }
+    Ok(())
 }
 
 /// Validated arguments of `kes migrate`.
@@ -379,7 +378,7 @@ impl Migration<'_> {
         let total = self.counts.total.get().unwrap_or_default();
         self.counts.total.set(Some(total + names.len() as u64));
 
-        let copied = stream::iter(names)
+        let mut copies = stream::iter(names)
             .take_while(|_| std::future::ready(!self.stopping.get()))
             .map(|name| async move {
                 let copied = match KeyName::parse(&name) {
@@ -392,11 +391,11 @@ impl Migration<'_> {
                 };
                 add_one(&self.counts.done);
                 copied
-            });
+            })
+            .buffer_unordered(CONCURRENT_COPIES);
 
-        let mut copied = copied.buffer_unordered(CONCURRENT_COPIES);
         let mut failed = None;
-        while let Some(result) = copied.next().await {
+        while let Some(result) = copies.next().await {
             match result {
                 // The copy has stopped waiting for a quota, which is not the reason for the stop.
                 Err(MigrateError::Key { source, .. })
@@ -547,10 +546,9 @@ impl Migration<'_> {
         value: SecretBytes,
         found: Result<SecretBytes, StoreError>,
     ) -> Result<(), MigrateError> {
-        let compared = KeyComparison::of(Ok(value.clone()), found);
-        let is_same = !compared
-            .map_err(|source| key_error(name, source))?
-            .is_difference();
+        let comparison = KeyComparison::of(Ok(value.clone()), found)
+            .map_err(|source| key_error(name, source))?;
+        let is_same = !comparison.is_difference();
         if !is_same {
             self.counts.differing.borrow_mut().push(name.to_string());
         }

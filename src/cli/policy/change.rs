@@ -363,13 +363,12 @@ mod tests {
         let policy = read(shown).expect("what `kes policy show` prints");
         assert_eq!(policy.allow, ["/v1/a"].into_iter().collect());
         assert!(policy.deny.is_empty());
-        let utf16 = SecretBytes::new(
-            "\u{feff}"
-                .encode_utf16()
-                .chain(shown.encode_utf16())
-                .flat_map(u16::to_le_bytes)
-                .collect(),
-        );
+        let utf16 = "\u{feff}"
+            .encode_utf16()
+            .chain(shown.encode_utf16())
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        let utf16 = SecretBytes::new(utf16);
         assert_eq!(
             parse(&utf16).expect("a file of Windows").allow,
             policy.allow

@@ -70,13 +70,12 @@ pub(crate) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
         output.print(&summary.to_text())?;
     }
 
-    let message =
-        "not all servers have applied their files; the former settings may still be in effect";
-    if summary.ok {
-        Ok(())
-    } else {
-        Err(Failure::Refused(message.to_owned()))
+    if !summary.ok {
+        let message =
+            "not all servers have applied their files; the former settings may still be in effect";
+        return Err(Failure::Refused(message.to_owned()));
     }
+    Ok(())
 }
 
 impl Summary {
@@ -118,11 +117,12 @@ fn missing_members(reports: &[&ReloadReport]) -> Vec<Row> {
             .any(|report| report.node_id == id || report.node_id.is_empty() && report.node == name)
     };
 
-    let mut rows = reports
+    let missing = reports
         .iter()
         .flat_map(|report| &report.members)
         .filter(|(id, name)| !has_responded(id, name))
-        .collect::<BTreeMap<_, _>>()
+        .collect::<BTreeMap<_, _>>();
+    let mut rows = missing
         .into_values()
         .map(|name| Row {
             node: name.clone(),

@@ -109,13 +109,12 @@ fn with_key(
 
 /// Returns the keys of the root key file `text`, or `None` if one of them is not plain.
 fn plain_keyring(text: &SecretString) -> Option<Keyring> {
-    Keyring::new(
-        text.expose()
-            .lines()
-            .map(|line| RootKey::parse(line).ok())
-            .collect::<Option<_>>()?,
-    )
-    .ok()
+    let keys = text
+        .expose()
+        .lines()
+        .map(|line| RootKey::parse(line).ok())
+        .collect::<Option<_>>()?;
+    Keyring::new(keys).ok()
 }
 
 /// Opens the root keys in `file`, or else those of the node with `config`. Only warns of a key that
@@ -130,14 +129,12 @@ pub(crate) async fn open(
         .iter()
         .filter_map(|key| Some(key.as_ref().err()?.to_string()))
         .collect::<Vec<_>>();
-    let keyring = Keyring::new(
-        opened
-            .iter()
-            .flatten()
-            .map(|opened| opened.key.clone())
-            .collect(),
-    )
-    .map_err(|_| problems.join("; "))?;
+    let keys = opened
+        .iter()
+        .flatten()
+        .map(|opened| opened.key.clone())
+        .collect();
+    let keyring = Keyring::new(keys).map_err(|_| problems.join("; "))?;
 
     for problem in &problems {
         print_labeled_error("WARNING:", problem);

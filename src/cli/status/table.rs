@@ -52,7 +52,8 @@ impl Table {
     /// Queries all servers of `client` concurrently.
     pub(crate) async fn fetch(client: &Client) -> Self {
         let answers = client.status_of_all(STATUS_TIMEOUT).await;
-        Self::of(client.endpoints().iter().map(String::as_str).zip(answers))
+        let endpoints = client.endpoints().iter().map(String::as_str);
+        Self::of(endpoints.zip(answers))
     }
 
     fn of<'a>(

@@ -18,12 +18,7 @@ pub(crate) async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
     let failed = |error: io::Error| Failure::Refused(error.to_string());
     std::thread::Builder::new().spawn(read).map_err(failed)?;
 
-    let answer = line
-        .await
-        .unwrap_or(Ok(None))
-        .map_err(failed)?
-        .unwrap_or_default()
-        .trim()
-        .to_ascii_lowercase();
+    let answer = line.await.unwrap_or(Ok(None)).map_err(failed)?;
+    let answer = answer.unwrap_or_default().trim().to_ascii_lowercase();
     Ok(answer == "y" || answer == "yes")
 }

@@ -29,8 +29,8 @@ pub fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, Deplo
         return Ok(Vec::new());
     }
 
-    Ok(fs::read_dir(&folder)
-        .map_err(files::failed("open", &folder))?
+    let entries = fs::read_dir(&folder).map_err(files::failed("open", &folder))?;
+    let certificates = entries
         .flatten()
         .filter_map(|entry| {
             let file = entry.file_name();
@@ -41,7 +41,8 @@ pub fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, Deplo
                 .strip_suffix(".crt")?;
             Some((number.parse().ok()?, entry.path()))
         })
-        .collect())
+        .collect();
+    Ok(certificates)
 }
 
 /// Gives `node` a new key pair for its former names and the `added_names`. Returns what the user
@@ -102,8 +103,8 @@ pub fn is_from_dropped_authority(
         return false;
     }
 
-    node.node()
-        .and_then(|place| former(directory, &place.name))
+    let former = node.node().and_then(|place| former(directory, &place.name));
+    former
         .into_iter()
         .flatten()
         .map(|(_, path)| path)

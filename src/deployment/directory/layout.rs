@@ -107,20 +107,22 @@ fn services(layout: &Layout<'_>, port: u16) -> Result<Vec<PlannedNode>, String> 
         .iter()
         .flat_map(|list| user_input::split_list(list));
 
-    let nodes = hosts.zip(1..).map(|(host, number)| {
-        check_host(host)?;
-        if !seen.insert(host.to_ascii_lowercase()) {
-            return Err(format!("host {} is specified twice", quote(host)));
-        }
+    hosts
+        .zip(1..)
+        .map(|(host, number)| {
+            check_host(host)?;
+            if !seen.insert(host.to_ascii_lowercase()) {
+                return Err(format!("host {} is specified twice", quote(host)));
+            }
 
-        Ok(PlannedNode {
-            name: format!("node{number}"),
-            host: host.to_owned(),
-            port,
-            home: None,
+            Ok(PlannedNode {
+                name: format!("node{number}"),
+                host: host.to_owned(),
+                port,
+                home: None,
+            })
         })
-    });
-    nodes.collect()
+        .collect()
 }
 
 /// Returns the message of a usage error unless `host` is a host name or an IP address.

@@ -62,14 +62,13 @@ fn node_folders(directory: &Path, is_marked: bool) -> Result<Vec<PathBuf>, Deplo
 pub fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, DeploymentError> {
     let nodes = node_folders(directory, false)?;
     if nodes.is_empty() {
-        Err(DeploymentError::Refused(format!(
+        return Err(DeploymentError::Refused(format!(
             "'{}' is not a directory of 'kes init': none of its subdirectories has the \
              {CONFIG_FILE} of a member",
             directory.display()
-        )))
-    } else {
-        Ok(nodes)
+        )));
     }
+    Ok(nodes)
 }
 
 /// Returns the error of a command that has stopped before its first change.
@@ -80,11 +79,10 @@ pub fn refused(problem: &str) -> DeploymentError {
 /// Fails if ansible-vault has encrypted `content`, the file at `path`.
 pub(crate) fn check_not_encrypted(path: &Path, content: &[u8]) -> Result<(), DeploymentError> {
     if content.starts_with(b"$ANSIBLE_VAULT;") {
-        Err(refused(&format!(
+        return Err(refused(&format!(
             "'{}' is encrypted; run 'ansible-vault decrypt' on it first",
             path.display()
-        )))
-    } else {
-        Ok(())
+        )));
     }
+    Ok(())
 }

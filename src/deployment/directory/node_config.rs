@@ -166,10 +166,8 @@ impl NodeConfig {
     /// set.
     pub fn get(&self, setting: &str) -> Option<String> {
         let (section, key) = split(setting);
-        let (_, value) = edit::settings(self.text.expose(), &section)
-            .ok()?
-            .into_iter()
-            .find(|(name, _)| name == key)?;
+        let settings = edit::settings(self.text.expose(), &section).ok()?;
+        let (_, value) = settings.into_iter().find(|(name, _)| name == key)?;
         match env::reference(&value) {
             Some(variable) => env::process_variable(variable),
             None => Some(value),

@@ -106,10 +106,10 @@ impl RunningCluster {
     /// Queries the servers of `client`, and checks that they are the cluster of the `nodes`.
     pub async fn query(client: &Client, nodes: &[NodeConfig]) -> Result<Self, UnknownCluster> {
         let cluster = Self::of_client(client).await?;
-        if nodes
+        let is_same_cluster = nodes
             .iter()
-            .any(|node| cluster.has_member(node) && cluster.is_origin_of(node))
-        {
+            .any(|node| cluster.has_member(node) && cluster.is_origin_of(node));
+        if is_same_cluster {
             Ok(cluster)
         } else {
             Err(UnknownCluster::Other)

@@ -59,10 +59,8 @@ pub(super) fn check_certificates(
 
     let mut has_new_issuer = false;
     for host in hosts {
-        let Some((old, new)) = chain(&host.installed)
-            .zip(chain(&host.wanted))
-            .filter(|(old, new)| old != new)
-        else {
+        let chains = chain(&host.installed).zip(chain(&host.wanted));
+        let Some((old, new)) = chains.filter(|(old, new)| old != new) else {
             continue;
         };
 

@@ -202,11 +202,7 @@ impl<'a> Host<'a> {
             .files
             .iter()
             .all(|(file, digests)| digests.contains(&digest(&self.installed, file)));
-        let is_own = if self.record.was_removed {
-            is_unchanged && !self.is_blank()
-        } else {
-            true
-        };
+        let is_own = !self.record.was_removed || (is_unchanged && !self.is_blank());
         self.is_unused() || self.changes().is_empty() || (is_own && !self.record.files.is_empty())
     }
 

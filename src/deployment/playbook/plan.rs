@@ -175,9 +175,8 @@ fn decide(
         (host.record.is_new, may_serve, is_reachable, is_leader)
     });
 
-    let required = status
-        .and_then(|status| status.level?.try_into().ok())
-        .and_then(MinimumRelease::of);
+    let level = status.and_then(|status| status.level?.try_into().ok());
+    let required = level.and_then(MinimumRelease::of);
     Ok(Plan {
         oldest_release: required.map_or_else(|| "0".to_owned(), |required| required.release),
         order: hosts.iter().map(|host| host.name.clone()).collect(),
@@ -208,7 +207,7 @@ fn read_hosts<'a>(
     }
 
     let mut deployed = Deployed::read(nodes.directory)?;
-    let hosts = nodes
+    nodes
         .live_configs()
         .map(|config| match config.node()?.home {
             Some(_) => Err(refused("the directory is not from 'kes init --hosts'")),
@@ -217,8 +216,8 @@ fn read_hosts<'a>(
                 deployed.node(&config.name()).clone(),
                 &request.hosts[&config.name()].0,
             ),
-        });
-    hosts.collect()
+        })
+        .collect()
 }
 
 /// Fails if a host has files that the directory doesn't know, unless `keep` chooses a side. Returns
@@ -253,17 +252,16 @@ fn resolve_conflicts(
         }
     }
 
-    if conflicts.is_empty() {
-        Ok(replaced)
-    } else {
-        Err(refused(&format!(
+    if !conflicts.is_empty() {
+        return Err(refused(&format!(
             "these files on the hosts are not those that this directory has deployed:\n    {}\n\
              If your copy of the directory is outdated, get the latest one. Otherwise add \
              '-e kes_keep=hosts' to take the files from the hosts, or '-e kes_keep=directory' to \
              overwrite them",
             conflicts.join("\n    ")
-        )))
+        )));
     }
+    Ok(replaced)
 }
 
 /// Names a conflicting `file` and its first differing line, but not its content.
@@ -324,14 +322,13 @@ fn check_dead_hosts(
 
     let changes_secrets = |host: &Host<'_>| !host.record.is_new && host.changes_shared_secrets();
     if !nodes.dead.is_empty() && (job != Job::Deploy || hosts.iter().any(changes_secrets)) {
-        Err(refused(&format!(
+        return Err(refused(&format!(
             "an upgrade, and a change of root keys or join secrets, needs all hosts; repair or \
              replace {} first",
             nodes.dead.join(", ")
-        )))
-    } else {
-        Ok(())
+        )));
     }
+    Ok(())
 }
 
 fn used_host_problem(name: &str) -> String {
@@ -356,7 +353,7 @@ fn check_members(
             continue;
         }
 
-        return Err(refused(&if removed.iter().any(is_member) {
+        let problem = if removed.iter().any(is_member) {
             format!(
                 "the directory marks the member {name} as removed; run 'kes cluster add \
                  --files-only {name}'"
@@ -366,7 +363,8 @@ fn check_members(
                 "the directory lacks the member {name}; use its latest copy, or copy that node's \
                  files into it, and run 'kes cluster save-id'"
             )
-        }));
+        };
+        return Err(refused(&problem));
     }
 
     let has_no_data =
@@ -421,12 +419,11 @@ fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Deployment
             .is_some_and(|kind| kind == "deb" || kind == "rpm");
 
     if is_needed && !is_package {
-        Err(refused(
+        return Err(refused(
             "name an existing .deb or .rpm package with '-e kes_package=FILE'",
-        ))
-    } else {
-        Ok(())
+        ));
     }
+    Ok(())
 }
 
 /// Checks that all hosts are healthy members, and have no change pending but of their root keys.

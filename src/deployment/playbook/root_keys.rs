@@ -203,16 +203,15 @@ pub(super) fn advance(
     status: &ClusterStatus,
     former: &[String],
 ) -> Result<(), DeploymentError> {
-    let new_file = if new_file.as_os_str().is_empty() {
-        Err(
+    if new_file.as_os_str().is_empty() {
+        return Err(refused(
             "create a key with 'kes cluster root-key new --out new.key', and add '-e \
-             kes_new_root_key=new.key'"
-                .to_owned(),
-        )
-    } else {
-        RootKeyFile::read("kes_new_root_key", new_file).map_err(|error| error.to_string())
-    };
-    let new_file = new_file.map_err(|problem| refused(&problem))?;
+             kes_new_root_key=new.key'",
+        ));
+    }
+
+    let new_file = RootKeyFile::read("kes_new_root_key", new_file)
+        .map_err(|error| refused(&error.to_string()))?;
     let [(new, new_line)] = &new_file.keys().collect::<Vec<_>>()[..] else {
         return Err(refused(
             "the file of 'kes_new_root_key' must have exactly one key",
@@ -296,14 +295,13 @@ fn check_rotation(
     let is_settled = first.to_string() == root.key_id
         && !root.rotating
         && (keys.len() == 1 || root.old_records.is_empty());
-    if first == new.id() || is_settled {
-        Ok(())
-    } else {
-        Err(refused(&format!(
+    if first != new.id() && !is_settled {
+        return Err(refused(&format!(
             "the rotation to root key {first} is unfinished; repeat it with that key, which is in \
              the folder 'root-keys'"
-        )))
+        )));
     }
+    Ok(())
 }
 
 /// Describes which members still need the former root key, or returns `None` if none does.

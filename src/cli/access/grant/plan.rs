@@ -170,16 +170,15 @@ impl Grant<'_> {
         let adds_only_sidecar = has_sidecar
             && changes.len() == 1
             && rules.allow.0.difference(&policy.allow.0).eq([SIDECAR_RULE]);
-        if changes.is_empty() || adds_only_sidecar || self.args.force {
-            Ok(changes)
-        } else {
-            Err(self.refused(&format!(
+        if !changes.is_empty() && !adds_only_sidecar && !self.args.force {
+            return Err(self.refused(&format!(
                 "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to \
                  replace them, with these changes:\n{}",
                 self.name,
                 indented(&changes).trim_end()
-            )))
+            )));
         }
+        Ok(changes)
     }
 
     /// Returns whether the identity in the directory has the policy. Fails if it has other rights,
@@ -202,20 +201,19 @@ impl Grant<'_> {
             Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {
                 // A server without a cluster gets no assignment from this command, so nothing can
                 // be revived there.
-                if self.args.reuse
+                let may_reuse = self.args.reuse
                     || matches!(
                         self.client.cluster_status().await,
                         Err(ClientError::NotClustered)
-                    )
-                {
-                    Ok(false)
-                } else {
-                    Err(self.refused(&format!(
+                    );
+                if !may_reuse {
+                    return Err(self.refused(&format!(
                         "the API key in '{directory}' was revoked, or is for another cluster. For \
                          a new API key, choose another directory with '--out'. \
                          To give this one access, use '--reuse'"
-                    )))
+                    )));
                 }
+                Ok(false)
             }
             Err(error) => Err(error).or_failure(&self.context),
         }

@@ -134,11 +134,8 @@ impl Wanted {
         // If the files disagree, the user has edited the one that differs from the policy.
         let in_files = files.default_keys();
         let unedited = known.as_ref().unwrap_or(&derived);
-        let in_files = in_files
-            .iter()
-            .find(|key| *key != unedited)
-            .or(in_files.first())
-            .copied();
+        let edited = in_files.iter().find(|key| *key != unedited);
+        let in_files = edited.or(in_files.first()).copied();
 
         let implied = known.as_deref().filter(|key| self.allows_key(key));
         let kept = in_files.or(recorded).or(implied);

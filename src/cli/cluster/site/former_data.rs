@@ -37,8 +37,11 @@ pub(super) async fn compared_facts(
         let mut members = member_facts(client, &status.node).await?;
         members.retain(|name, _| is_wanted(name));
 
-        let all = status.members.iter();
-        for member in all.filter(|member| is_wanted(&member.name)) {
+        let wanted = status
+            .members
+            .iter()
+            .filter(|member| is_wanted(&member.name));
+        for member in wanted {
             let name = &member.name;
             let problem = match members.get(name) {
                 None if member.reachable => "is still starting, or does not respond in time",

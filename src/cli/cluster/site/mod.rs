@@ -108,15 +108,14 @@ async fn current_status(client: &Client) -> Result<ClusterStatus, Failure> {
         .cluster_status()
         .await
         .or_failure("failed to get the members of the cluster: ")?;
-    if has_quorum(&status) {
-        Ok(status)
-    } else {
-        Err(Failure::Refused(format!(
+    if !has_quorum(&status) {
+        return Err(Failure::Refused(format!(
             "{} reports '{}'; use a server that has a quorum, or see deploy/two-sites.md",
             status.node,
             status.health.as_str()
-        )))
+        )));
     }
+    Ok(status)
 }
 
 /// Returns the members, or none after reporting an error. Waits briefly for the site of a new

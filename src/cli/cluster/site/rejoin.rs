@@ -94,13 +94,8 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
 
         // The server that confirms the removal may be a follower.
         let is_removed = async || {
-            if client
-                .cluster_status()
-                .await?
-                .members
-                .iter()
-                .any(|member| member.name == *name)
-            {
+            let status = client.cluster_status().await?;
+            if status.members.iter().any(|member| member.name == *name) {
                 Err(NotYet::Pending(format!("{name} is still a member")))
             } else {
                 Ok(())
@@ -227,17 +222,16 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
         learner: true,
     };
     let join = async || Ok(client.join_member(&request).await?);
-    wait_until(&format!("Waiting for {}", node.name), START_TIMEOUT, join)
-        .await
-        .map_err(|error| {
-            error.explained(|error| {
+    let joined = wait_until(&format!("Waiting for {}", node.name), START_TIMEOUT, join).await;
+    joined.map_err(|error| {
+        error.explained(|error| {
             format!(
                 "failed to add {}: {error}. If it runs with its old data, stop it, and repeat this \
              command",
                 node.name
             )
         })
-        })
+    })
 }
 
 /// Prints how the snapshot `files` of the member `name` differ from the cluster, and what to do

@@ -77,11 +77,8 @@ async fn perform_next_step(client: &Client, site: &str) -> Result<Option<Step>, 
         return Err(NotYet::Pending(format!("{} has no quorum", status.node)));
     }
 
-    let Some(step) = remaining_steps(&status, site)
-        .map_err(NotYet::Pending)?
-        .into_iter()
-        .next()
-    else {
+    let steps = remaining_steps(&status, site).map_err(NotYet::Pending)?;
+    let Some(step) = steps.into_iter().next() else {
         return Ok(None);
     };
 
@@ -123,12 +120,8 @@ fn remaining_steps(status: &ClusterStatus, site: &str) -> Result<Vec<Step>, Stri
         steps.push(Step::TransferLeadership(next_leader.name.clone()));
     }
 
-    steps.extend(
-        others
-            .iter()
-            .filter(|member| member.voter)
-            .map(|member| Step::Demote(member.name.clone())),
-    );
+    let voters = others.iter().filter(|member| member.voter);
+    steps.extend(voters.map(|member| Step::Demote(member.name.clone())));
     Ok(steps)
 }
 

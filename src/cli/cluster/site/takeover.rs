@@ -82,7 +82,7 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
              then, '--cancel' undoes this."
         ),
     };
-    print_line(&if args.plan.dry_run && args.force {
+    let text = if args.plan.dry_run && args.force {
         "Nothing was changed.".to_owned()
     } else if args.plan.dry_run {
         "No member objects; nothing was changed.".to_owned()
@@ -91,7 +91,8 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
             "{result}\nWhen the other site returns, run 'kes cluster site rejoin' on each of its \
              hosts before you start their nodes."
         )
-    })
+    };
+    print_line(&text)
 }
 
 fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
@@ -112,12 +113,10 @@ fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
 /// site.
 fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
     let names = |are_kept: bool| {
-        let members = node
-            .remains
+        node.remains
             .others
             .iter()
-            .filter(|(id, _, _)| own_site.contains(id) == are_kept);
-        members
+            .filter(|(id, _, _)| own_site.contains(id) == are_kept)
             .map(|(_, member, _)| member.name.as_str())
             .collect::<Vec<_>>()
             .join(", ")
@@ -144,7 +143,7 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
         "trust the external keystore: keys that it lacks get 404, and can be created again"
     } else {
         "respond with 503 to unknown keys, creates and rotations until 'kes cluster site \
-             end-takeover'"
+         end-takeover'"
     };
     steps.push(unknown_keys.to_owned());
     steps

@@ -154,7 +154,7 @@ fn default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
         .map(|version| {
             let message = format!(
                 "version {} of the default key is {}: MinIO may need it at its next start, for its \
-             users, settings, tiers and replication",
+                 users, settings, tiers and replication",
                 version.version,
                 version.state.name()
             );

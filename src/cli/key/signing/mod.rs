@@ -100,11 +100,7 @@ pub(super) async fn verify(
     let (versions, tried) = match args.key_version.or(signature.version) {
         Some(version) => (vec![version], format!("version {version}")),
         None => (
-            public_keys
-                .iter()
-                .rev()
-                .map(|key| key.version)
-                .collect::<Vec<_>>(),
+            public_keys.iter().rev().map(|key| key.version).collect(),
             "any enabled version".to_owned(),
         ),
     };

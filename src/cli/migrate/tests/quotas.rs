@@ -59,11 +59,10 @@ impl Service {
                 client_id: "client".to_owned(),
                 client_secret: SecretString::new(azure::CLIENT_SECRET.to_owned()),
             };
-            return Arc::new(
-                AzureStore::open(AzureConfig { endpoint, login }, environment)
-                    .await
-                    .expect("a vault"),
-            );
+            let store = AzureStore::open(AzureConfig { endpoint, login }, environment)
+                .await
+                .expect("a vault");
+            return Arc::new(store);
         }
         let store = GcpStore::new(GcpSettings {
             project_id: gcp::PROJECT.to_owned(),

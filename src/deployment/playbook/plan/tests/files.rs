@@ -124,11 +124,8 @@ fn a_join_secret_is_used_only_after_all_nodes_accept_it() {
             cluster.deploy(index, CONFIG_FILE, &text);
             cluster.deploy(index, "join.secret", &loaded.join("\n"));
 
-            cluster.secrets.join_secrets.loaded =
-                KeptConfig::evaluate(&text, &cluster.directory.path().join(name))
-                    .unwrap()
-                    .join_secrets
-                    .unwrap();
+            let kept = KeptConfig::evaluate(&text, &cluster.directory.path().join(name)).unwrap();
+            cluster.secrets.join_secrets.loaded = kept.join_secrets.unwrap();
             cluster.write(&format!("{name}/join.secret"), &wanted.join("\n"));
         }
 
