@@ -1,6 +1,6 @@
 //! Black-box tests of the whole product: they start the `kes` binary, talk to it over real TLS sockets and kill it. The
 //! assertions come from the documented contract and from the exchanges recorded in `data/`. They must not use the crate
-//! itself, which `scripts/tidy/main.rs` enforces; only `access_matrix` and `references` read its route tables. The folders
+//! itself, which `scripts/tidy` enforces; only `access_matrix` and `references` read its route tables. The folders
 //! `fuzz` and `simulation` are separate test programs.
 //!
 //! Tests start in alphabetical order. Modules with long tests should sort early, so that they overlap with the other

@@ -45,7 +45,7 @@ fn imports_from_other_test_folders_are_found() {
 
     for (file, code, expected) in cases {
         let path = format!("cluster-tests/{file}");
-        let found = super::inspect(&path, &format!("//! x\n{code}"));
+        let found = super::source::inspect(&path, &format!("//! x\n{code}"));
         assert_eq!(found.len(), expected, "{file}: {code}\n{found:?}");
     }
 }

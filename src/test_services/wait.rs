@@ -1,4 +1,4 @@
-//! Polling with timeouts. This is the only test module that may sleep, which `scripts/tidy/main.rs`
+//! Polling with timeouts. This is the only test module that may sleep, which `scripts/tidy`
 //! enforces.
 
 use std::fmt::Display;

@@ -4,7 +4,7 @@
 #
 #     cluster-tests/rigs/crash/clock.sh KES
 #
-# `scripts/tidy/main.rs` already enforces that consensus, storage and caches don't depend on the wall clock. This script
+# `scripts/tidy` already enforces that consensus, storage and caches don't depend on the wall clock. This script
 # covers the rest: certificates and libraries.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --loopback bash "$0" "$@"

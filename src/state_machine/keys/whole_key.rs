@@ -1,7 +1,7 @@
 //! Types that gather all parts of a key, which the state stores as several kinds of records.
 //!
 //! Code that copies or compares keys destructures these types without `..`, so a new field does not
-//! compile until all of that code handles it. `scripts/tidy/main.rs` checks this.
+//! compile until all of that code handles it. `scripts/tidy` checks this.
 
 use std::collections::BTreeSet;
 
