@@ -22,29 +22,32 @@
 //! determines the total time. If its quota is used up, the command waits.
 
 pub(crate) mod args;
+mod error;
+mod plan;
 pub(crate) mod report;
 pub(crate) mod store;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use keswick_base::name::{KeyName, has_dots};
 use keswick_base::os::signals::{Signal, SignalKind};
 use keswick_base::secret::SecretBytes;
-use keswick_config::{self as config, ConfigError};
+use keswick_config::{self as config};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::comparison::{KeyComparison, find_keys, is_written_value, read_key};
 use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
 use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::{KeyStore, StoreError};
 
+pub(crate) use self::error::MigrateError;
+use self::plan::Plan;
 use self::report::{MigrationCounts, add_one, print_doubts, progress, summary, summary_json};
 use super::args::MigrateArgs;
 use super::failure::Failure;
-use super::glob::{BadPattern, Glob};
+use super::glob::Glob;
 use super::signals::listening_failed;
 use super::terminal::output::Output;
 use crate::terminal::output::print_note;
@@ -58,66 +61,6 @@ const CONCURRENT_COPIES: usize = 16;
 /// Maximum number of unreadable source entries that are skipped. More than this indicates a failure
 /// of the keystore itself.
 const UNREADABLE_MAX: usize = 100;
-
-/// Error of a migration.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum MigrateError {
-    /// A configuration file is invalid or cannot be read.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// A keystore cannot be opened.
-    #[error("'{}': {reason}", config.display())]
-    Open {
-        /// Configuration file that describes the keystore.
-        config: PathBuf,
-        reason: String,
-    },
-    /// The name pattern is invalid.
-    #[error(transparent)]
-    Pattern(#[from] BadPattern),
-    /// The target keystore already has a key with this name. Scripts match this message.
-    #[error("key already exists")]
-    Exists,
-    /// A keystore operation on one key failed.
-    #[error("key '{name}': {source}")]
-    Key { name: String, source: StoreError },
-    /// The keystore cannot be listed.
-    #[error(transparent)]
-    List(StoreError),
-    /// All keys were copied, but the target is still marked as incomplete.
-    #[error(
-        "all keys were copied, but the entry '{note}', which marks the target as incomplete, could \
-         not be removed: {0}; run this again with '--merge', or remove that entry",
-        note = KeyName::INCOMPLETE
-    )]
-    Note(StoreError),
-    /// The target lacks a key at the end of the migration.
-    #[error(
-        "key '{0}' is not in the target: it was created in the source, or lost in the target, \
-         during the migration. The target stays marked as incomplete; run this again with '--merge'"
-    )]
-    Missing(String),
-    /// Two source keys map to the same name in a case-insensitive target, so one would replace the
-    /// other.
-    #[error(
-        "key '{0}': the target ignores the case of names, and the source has a different key whose \
-         name differs only in case; select one of them with a pattern"
-    )]
-    SameName(String),
-    /// Reading a key back from the target returned a different value than was written.
-    #[error("key '{0}': the target returns a different value than was written")]
-    Verification(String),
-    /// A key was deleted at the target, and then neither the new nor the old value could be
-    /// written.
-    #[error("key '{name}': {source}; failed to restore the previous value: {restore}")]
-    Restore {
-        name: String,
-        /// Error from writing the new value.
-        source: StoreError,
-        /// Error from writing the old value back.
-        restore: StoreError,
-    },
-}
 
 /// How to handle a key name that already exists at the target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -172,80 +115,6 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
         return Err(Failure::LeftOut);
     }
     Ok(())
-}
-
-/// Validated arguments of `kes migrate`.
-struct Plan<'a> {
-    from: &'a PathBuf,
-    to: &'a PathBuf,
-    glob: Glob,
-    on_conflict: OnConflict,
-}
-
-impl<'a> Plan<'a> {
-    /// Validates the arguments, in the same order as MinIO KES.
-    fn check(args: &'a MigrateArgs) -> Result<Self, Failure> {
-        let refused = |message: &str| Failure::Refused(message.to_owned());
-        let pattern = match args.rest.as_slice() {
-            [] => "*",
-            [pattern] => pattern,
-            _ => return Err(refused("too many arguments")),
-        };
-
-        let from = args
-            .from
-            .as_ref()
-            .ok_or_else(|| refused("no source specified. Use '--from' flag"))?;
-
-        let given = |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
-        let to = match &args.to {
-            Some(to) => {
-                let conflicts = [
-                    ("-s / --server", given(&args.server)),
-                    ("-e / --enclave", given(&args.enclave)),
-                    ("-a / --api-key", given(&args.api_key)),
-                    ("-k / --insecure", args.insecure),
-                ];
-                if let Some((flag, _)) = conflicts.iter().find(|(_, given)| *given) {
-                    return Err(refused(&format!("cannot use '{flag}' and '--to' flag")));
-                }
-                Ok(to)
-            }
-            None if !given(&args.server) => {
-                return Err(refused(
-                    "missing migration target. Use '--to' or '--server'",
-                ));
-            }
-            None if !given(&args.enclave) => {
-                return Err(refused("no KMS enclave specified. Use '--enclave'"));
-            }
-            None if !given(&args.api_key) => {
-                return Err(refused("no KMS API key specified. Use '--api-key'"));
-            }
-            None => Err(refused(
-                "a MinIO KMS server cannot be a migration target: it is another product with \
-                 another protocol; use '--to'",
-            )),
-        };
-
-        let on_conflict = match (args.force, args.merge) {
-            (true, true) => {
-                return Err(refused(
-                    "'--force' and '--merge' flags are mutually exclusive",
-                ));
-            }
-            (true, false) => OnConflict::Replace,
-            (false, true) => OnConflict::Skip,
-            (false, false) => OnConflict::Fail,
-        };
-
-        Ok(Self {
-            from,
-            to: to?,
-            glob: Glob::parse(pattern).map_err(MigrateError::from)?,
-            on_conflict,
-        })
-    }
 }
 
 /// State of a running migration.

@@ -1,4 +1,4 @@
-//! Tests of `kes migrate`: the order of argument checks, and name conflicts with each flag.
+//! Tests of `kes migrate`: name conflicts with each flag.
 
 #[cfg(feature = "gcp")]
 mod quotas;
@@ -12,74 +12,7 @@ use keswick_keystore::testing::memory::MemoryStore;
 use keswick_keystore::{Extension, KeystoreGuarantees, Page, StoreDescription, StoreFuture};
 
 use super::*;
-use crate::args::Command;
 use crate::terminal::output::ColorSupport;
-
-fn check_arguments(line: &str) -> Result<(), String> {
-    let line = format!("kes migrate {line}");
-    let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
-    let command = crate::args::usage::parse(&words)
-        .expect("arguments")
-        .command;
-    let Some(Command::Migrate(args)) = command else {
-        panic!("not migrate");
-    };
-    Plan::check(&args)
-        .map(drop)
-        .map_err(|failure| failure.to_string())
-}
-
-#[test]
-fn arguments_are_checked_in_order() {
-    for (line, message) in [
-        ("a b", "too many arguments"),
-        (
-            "--to t -f --merge",
-            "no source specified. Use '--from' flag",
-        ),
-        (
-            "--from f --to t -s h -e e",
-            "cannot use '-s / --server' and '--to' flag",
-        ),
-        (
-            "--from f --to t -e e -a a",
-            "cannot use '-e / --enclave' and '--to' flag",
-        ),
-        (
-            "--from f --to t -a a -k",
-            "cannot use '-a / --api-key' and '--to' flag",
-        ),
-        (
-            "--from f --to t -k -f --merge",
-            "cannot use '-k / --insecure' and '--to' flag",
-        ),
-        (
-            "--from f -f --merge",
-            "missing migration target. Use '--to' or '--server'",
-        ),
-        ("--from f -s h", "no KMS enclave specified. Use '--enclave'"),
-        (
-            "--from f -s h -e e",
-            "no KMS API key specified. Use '--api-key'",
-        ),
-        (
-            "--from f -s h -e e -a a -f --merge",
-            "'--force' and '--merge' flags are mutually exclusive",
-        ),
-        (
-            "--from f --to t -f --merge",
-            "'--force' and '--merge' flags are mutually exclusive",
-        ),
-        ("--from f --to t [", "syntax error in pattern"),
-    ] {
-        assert_eq!(check_arguments(line), Err(message.to_owned()), "{line}");
-    }
-    assert!(
-        check_arguments("--from f -s h -e e -a a")
-            .is_err_and(|text| text.contains("another product"))
-    );
-    assert_eq!(check_arguments("--from f --to t --merge my*"), Ok(()));
-}
 
 fn name(text: &str) -> KeyName<'_> {
     KeyName::parse(text).expect(text)

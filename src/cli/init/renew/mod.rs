@@ -1,24 +1,20 @@
 //! `kes cert renew`: renews the certificates of the nodes in a directory of `kes init`, or replaces
 //! their authority.
-//!
-//! A new authority takes three steps: clients trust it, the nodes switch to it, and clients drop
-//! what they trusted before. Each step has its own flag, so that a repeated command never starts
-//! the next one.
+
+mod authority;
+mod clocks;
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 use std::slice;
 
-use keswick_base::clock::Timestamp;
 use keswick_base::os::files;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
-use keswick_crypto::tls::certificate::{CLOCK_SKEW_ALLOWANCE, is_ca, validity};
+use keswick_deployment::directory::DEFAULT_DIRECTORY;
 use keswick_deployment::directory::certificates::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, add_trusted,
-    encode_certificates, is_own_authority, is_signed_by, names_of, new_authority, read_authority,
-    read_certificates, subject, verifies,
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, is_signed_by,
+    names_of, read_authority, read_certificates, subject, verifies,
 };
 use keswick_deployment::directory::comparison::{Comparison, Subject};
 use keswick_deployment::directory::deployed::Deployed;
@@ -27,9 +23,9 @@ use keswick_deployment::directory::key_pairs::{self, FORMER_PAIRS};
 use keswick_deployment::directory::layout::PlannedNode;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::{RunningCluster, Verification};
-use keswick_deployment::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
+use self::clocks::clock_warning;
 use super::args::RenewArgs;
 use crate::connect::credentials_without_prompt;
 use crate::failure::{Failure, refused};
@@ -195,46 +191,6 @@ fn check_differences(
     Ok(())
 }
 
-/// Returns a warning if the clock of a node is far from the local one, which dates the
-/// certificates.
-fn clock_warning(comparison: &Comparison) -> Option<String> {
-    let now = Timestamp::now().seconds;
-    let (name, time) = node_clocks(comparison)
-        .find(|(_, time)| time.abs_diff(now) > CLOCK_SKEW_ALLOWANCE.as_secs())?;
-
-    Some(format!(
-        "this machine's clock shows {}, but that of {name} shows {}. Correct the wrong clock \
-         before you deploy or distribute any file. If it is this machine's, repeat this command, \
-         and discard a new authority first with '--cancel'",
-        Timestamp::from_seconds(now),
-        Timestamp::from_seconds(time)
-    ))
-}
-
-/// Fails if the `next` authority is not valid yet for a node, which would serve its certificate
-/// after a restart.
-fn check_has_begun(next: &Authority, comparison: &Comparison) -> Result<(), Failure> {
-    let start = validity(next.certificate()).map_or(i64::MIN, |period| *period.start());
-    match node_clocks(comparison).find(|(_, time)| *time < start) {
-        None => Ok(()),
-        Some((name, time)) => Err(refused(&format!(
-            "the new authority is not valid before {}, but the clock of {name} shows {}. If that \
-             is right, use '--cancel', and then '--new-authority'",
-            Timestamp::from_seconds(start),
-            Timestamp::from_seconds(time)
-        ))),
-    }
-}
-
-/// Returns the name and the Unix time of each node that has responded.
-fn node_clocks(comparison: &Comparison) -> impl Iterator<Item = (&String, i64)> {
-    comparison
-        .cluster
-        .iter()
-        .flat_map(|cluster| &cluster.reports)
-        .filter_map(|(name, report)| Some((name, report.time?)))
-}
-
 /// A node whose certificate this command may replace.
 struct Node {
     config: NodeConfig,
@@ -366,90 +322,6 @@ impl Directory<'_> {
         Ok(Some(presented))
     }
 
-    /// Creates the next authority unless it exists, and adds it to the file for clients.
-    fn introduce_authority(&self) -> Result<String, Failure> {
-        let path = self.path.join(NEXT_AUTHORITY_FILE);
-        let next = match read_authority(&path)? {
-            Some(next) => next,
-            None => {
-                let next = new_authority()?;
-                files::write_private(&path, next.to_pem().expose().as_bytes(), false)?;
-                next
-            }
-        };
-        add_trusted(self.path, next.certificate())?;
-
-        Ok(format!(
-            "No certificate was renewed yet: clients must first trust the new authority {}.\n\n\
-             1. {}\n\
-             2. When all of them have it, let the nodes switch to the new authority:\n\n    {}\n",
-            subject(next.certificate()),
-            self.step_for_clients(),
-            self.command("--switch")
-        ))
-    }
-
-    /// Deletes the next authority, which has signed nothing.
-    fn cancel_authority(&self) -> Result<String, Failure> {
-        let path = self.path.join(NEXT_AUTHORITY_FILE);
-        let next = read_authority(&path)?
-            .ok_or_else(|| refused("no new authority waits for '--switch'"))?;
-
-        self.drop_trusted(|der| der == next.certificate())?;
-        files::remove(&path)?;
-        Ok(format!(
-            "Deleted {}.\nTo take it from an application, delete its {SERVER_CERTIFICATES}, and \
-             repeat 'kes access grant'.\n",
-            subject(next.certificate())
-        ))
-    }
-
-    /// Returns whether nothing is left of a time before `authority`.
-    fn has_only(&self, authority: &Authority) -> bool {
-        !self
-            .trusted
-            .iter()
-            .any(|der| self.is_outdated(authority, der))
-    }
-
-    /// Returns whether the file for clients has a later authority than `authority`.
-    fn has_successor(&self, authority: &Authority) -> bool {
-        self.trusted
-            .iter()
-            .skip_while(|der| *der != authority.certificate())
-            .skip(1)
-            .any(|der| is_own_authority(der) && der != authority.certificate())
-    }
-
-    /// Makes the next authority the current one, and renews the certificates with it.
-    fn switch_authority(&self, comparison: &Comparison) -> Result<String, Failure> {
-        let from = self.path.join(NEXT_AUTHORITY_FILE);
-        let to = self.path.join(AUTHORITY_FILE);
-        let next = read_authority(&from)?.ok_or_else(|| refused("there is no new authority"))?;
-        self.check_trusted(&next)?;
-        check_has_begun(&next, comparison)?;
-
-        fs::rename(&from, &to).map_err(files::failed("rename", &from))?;
-        files::sync_parent(&to)?;
-
-        let renewed = self.renew(&next, true)?;
-        Ok(format!(
-            "{renewed}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe \
-             place.\n"
-        ))
-    }
-
-    fn check_trusted(&self, authority: &Authority) -> Result<(), Failure> {
-        if !self.trusted.contains(authority.certificate()) {
-            return Err(refused(&format!(
-                "{} lacks the authority, so clients would reject its certificates; begin with \
-                 '--new-authority'",
-                self.shown(SERVER_CERTIFICATES)
-            )));
-        }
-        Ok(())
-    }
-
     /// Renews all nodes with the `authority` that they use. With `switch`, renews only those that
     /// don't use it yet.
     fn renew(&self, authority: &Authority, switch: bool) -> Result<String, Failure> {
@@ -559,76 +431,6 @@ impl Directory<'_> {
             ". Copy two files to {host}, and run there:\n{}{}",
             install("tls.key", KEY_FILE),
             install("tls.cert", CERTIFICATE_FILE)
-        )
-    }
-
-    /// Returns whether the `trusted` certificate is a former authority, or that of a server which
-    /// `authority` has not signed.
-    fn is_outdated(&self, authority: &Authority, trusted: &Certificate) -> bool {
-        let was_used = self.nodes.iter().any(|node| node.former.contains(trusted));
-        let is_foreign_ca =
-            is_ca(trusted).unwrap_or(false) && !has_keswick_issuer(trusted) && !was_used;
-        !is_foreign_ca && trusted != authority.certificate() && !is_signed_by(authority, trusted)
-    }
-
-    /// Removes the outdated certificates from the file for clients. With `force`, nodes need not be
-    /// reachable.
-    fn drop_old(&self, authority: &Authority, force: bool) -> Result<String, Failure> {
-        self.check_trusted(authority)?;
-        for node in &self.nodes {
-            let problem = match &node.presented {
-                _ if !is_signed_by(authority, &node.certificate) => {
-                    if self.has_only(authority) {
-                        "has no certificate of the current authority; run 'kes cert renew' first"
-                    } else {
-                        "has no certificate of the current authority; renew it first with \
-                         '--switch'"
-                    }
-                }
-                Some(presented) if !is_signed_by(authority, presented) => {
-                    "still presents its former certificate; install its new files"
-                }
-                None if !node.is_local && !force => {
-                    "was not reached; if it has its new files, or was removed, use '--force'"
-                }
-                _ => continue,
-            };
-            return Err(refused(&format!("{} {problem}", node.place.name)));
-        }
-
-        self.drop_trusted(|der| self.is_outdated(authority, der))
-    }
-
-    /// Removes the certificates that `is_dropped` selects from the file for clients.
-    fn drop_trusted(
-        &self,
-        is_dropped: impl FnMut(&Certificate) -> bool,
-    ) -> Result<String, Failure> {
-        let (dropped, kept): (Vec<_>, Vec<_>) = self.trusted.iter().cloned().partition(is_dropped);
-        files::rewrite(
-            &self.path.join(SERVER_CERTIFICATES),
-            &encode_certificates(&kept),
-        )?;
-
-        let lines = dropped
-            .iter()
-            .map(|der| format!("Dropped {}\n", subject(der)));
-        Ok(format!(
-            "{}Update your copy of this directory in a safe place.\n\
-             Each client accepts the former certificates until it has the new file.\n{}",
-            lines.collect::<String>(),
-            self.step_for_clients()
-        ))
-    }
-
-    fn step_for_clients(&self) -> String {
-        format!(
-            "Give {} to all clients, edge servers and clusters that unseal with this one.\n   \
-             'kes access grant APPLICATION' updates the copy in an application's directory. MinIO \
-             needs a restart.\n   \
-             A named admin is a client too: load {} after your own 'env'.\n",
-            self.shown(SERVER_CERTIFICATES),
-            self.shown(ADMIN_ENVIRONMENT)
         )
     }
 

@@ -1,9 +1,20 @@
 //! Definitions of the commands and flags of `kes cluster`.
 
+mod root_key;
+mod snapshot;
+
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::root_key::{
+    RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs, RootKeyRotateArgs, RootKeySplitArgs,
+    RootKeyWrapArgs, UnsealArgs,
+};
+pub(crate) use self::snapshot::{
+    ObjectStoreFlag, RestoreArgs, SnapshotCommand, SnapshotMergeArgs, SnapshotSaveArgs,
+    SnapshotShowArgs,
+};
 use crate::args::flags::DirectoryFlag;
 use crate::args::{ColorFlag, ConnectionFlags, DiagnoseArgs, EnclaveFlag, WaitFlag, WatchFlag};
 use crate::deploy::args::DeployStepArgs;
@@ -215,27 +226,6 @@ pub(crate) struct CutOverArgs {
     pub(crate) call: ServerCommandArgs,
 }
 
-/// The commands under `kes cluster snapshot`.
-#[derive(Subcommand)]
-pub(crate) enum SnapshotCommand {
-    Save(SnapshotSaveArgs),
-    #[command(alias = "list")]
-    Ls(super::snapshot_ls::SnapshotListArgs),
-    Show(SnapshotShowArgs),
-    Restore(RestoreArgs),
-    Merge(SnapshotMergeArgs),
-}
-
-/// The commands under `kes cluster root-key`.
-#[derive(Subcommand)]
-pub(crate) enum RootKeyCommand {
-    New(RootKeyNewArgs),
-    Wrap(RootKeyWrapArgs),
-    Split(RootKeySplitArgs),
-    Combine(RootKeyCombineArgs),
-    Rotate(RootKeyRotateArgs),
-}
-
 /// Server flags and positional arguments, shared by the commands that contact a server.
 #[derive(Args)]
 pub(crate) struct ServerCommandArgs {
@@ -249,15 +239,6 @@ pub(crate) struct ServerCommandArgs {
     pub(crate) enclave: EnclaveFlag,
     #[arg(hide = true, num_args = 0..)]
     pub(crate) rest: Vec<String>,
-}
-
-/// The flag that describes the object store of an `s3://` URL.
-#[derive(Args)]
-pub(crate) struct ObjectStoreFlag {
-    /// For an s3:// URL, use 'cluster.snapshots.s3' of this configuration instead of the AWS
-    /// environment variables
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
 }
 
 /// Erase deleted and expired keys from the members' disks now
@@ -472,134 +453,6 @@ pub(crate) struct RecoverArgs {
     pub(crate) rest: Vec<String>,
 }
 
-/// Verify a snapshot and list its content, without a server
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster snapshot show [options] <file>",
-    after_help = "The snapshot is encrypted, so the command needs its root key. It prints no key \
-                  material.\n\n\
-                  Examples:\n    $ kes cluster snapshot show kes.snapshot\n    \
-                  $ kes cluster snapshot show --key root.key --json kes.snapshot\n    \
-                  $ kes cluster snapshot show s3://backups/kes/before-upgrade"
-)]
-pub(crate) struct SnapshotShowArgs {
-    /// Use the root keys, unseal services and object store of this configuration;
-    /// /etc/kes/config.yml unless '--key' is given, or else the root key in ./kes-cluster
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// Use the root keys in this file instead. Wrapped keys need the services of '--config'
-    #[arg(long, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
-    /// Print the content as JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-    #[arg(hide = true, num_args = 0..)]
-    pub(crate) rest: Vec<String>,
-}
-
-/// Save a snapshot of a cluster to a file
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster snapshot save [options] <file>",
-    after_help = "The snapshot is encrypted with the root key of the cluster; keep a copy of that \
-                  key in another\n\
-                  place. The file appears once it is complete, and replaces only an older snapshot \
-                  or an empty\n\
-                  file. If the older one is of another cluster, has lost keys or more than twice \
-                  as many keys, it\n\
-                  stays, the new snapshot is saved as FILE.new, and the command fails. If it \
-                  cannot be compared,\n\
-                  it is kept as FILE.*.unverified. Without a quorum, a single server saves the \
-                  data that it has,\n\
-                  and a warning says how old that may be. The file '-' is standard output. An \
-                  object in a bucket\n\
-                  is read back, and is replaced only with '--force'.\n\n\
-                  Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F)\n    \
-                  $ kes cluster snapshot save --config /etc/kes/config.yml \
-                  s3://backups/kes/before-upgrade"
-)]
-pub(crate) struct SnapshotSaveArgs {
-    /// Overwrite an existing file regardless of its contents
-    #[arg(short, long)]
-    pub(crate) force: bool,
-    #[command(flatten)]
-    pub(crate) store: ObjectStoreFlag,
-    #[command(flatten)]
-    pub(crate) call: ServerCommandArgs,
-}
-
-/// Restore a snapshot into an empty cluster
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster snapshot restore [options] <file> | <folder>",
-    after_help = "The nodes must have the root key that the snapshot is encrypted with. The \
-                  cluster must have no\n\
-                  keys, policies or identities; those left by an interrupted restore are \
-                  replaced.\n\
-                  The file '-' is standard input. Of a folder, the newest scheduled snapshot is \
-                  restored. The command\n\
-                  prints how to bring back the admins and essential keys that 'kes backup' has \
-                  recorded there.\n\n\
-                  Examples:\n    $ kes cluster snapshot restore kes.snapshot\n    \
-                  $ kes cluster snapshot restore /mnt/backup"
-)]
-pub(crate) struct RestoreArgs {
-    #[command(flatten)]
-    pub(crate) store: ObjectStoreFlag,
-    #[command(flatten)]
-    pub(crate) call: ServerCommandArgs,
-}
-
-/// Add keys from a snapshot that are missing from the cluster
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster snapshot merge [options] <file>",
-    after_help = "Use this for keys that only a former member has: 'kes cluster recover --save' \
-                  saves a snapshot of\n\
-                  its data. Keys keep their state: what is disabled or removed stays so. A key \
-                  that was deleted\n\
-                  long ago can reappear; check with '--dry-run' first. The exit code is 3 if \
-                  anything is left out,\n\
-                  for example because the cluster has a different key under one of the names.\n\n\
-                  Examples:\n    $ kes cluster snapshot merge --dry-run node2.backup"
-)]
-pub(crate) struct SnapshotMergeArgs {
-    #[command(flatten)]
-    pub(crate) store: ObjectStoreFlag,
-    /// Show what would be added, without changing anything
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    #[command(flatten)]
-    pub(crate) call: ServerCommandArgs,
-}
-
-/// Create a root key for the nodes of a cluster
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster root-key new [options]",
-    after_help = "All nodes of a cluster need the same root key. This command contacts no server \
-                  and changes nothing.\n\n\
-                  Examples:\n    $ kes cluster root-key new --out /etc/kes/root.key\n    \
-                  $ export KES_ROOT_KEY=$(kes cluster root-key new)"
-)]
-pub(crate) struct RootKeyNewArgs {
-    /// Write the root key to this file, which must not exist yet
-    #[arg(short, long, value_name = "FILE")]
-    pub(crate) out: Option<PathBuf>,
-    /// Output the root key only in wrapped form, using the 'cluster.root_key.unseal' services in
-    /// this configuration
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// With '--config', wrap the root key only with this service; may be repeated
-    #[arg(long, value_name = "NAME", requires = "config")]
-    pub(crate) service: Vec<String>,
-    /// Print JSON
-    #[arg(long, conflicts_with = "out")]
-    pub(crate) json: bool,
-    #[arg(hide = true, num_args = 0..)]
-    pub(crate) rest: Vec<String>,
-}
-
 /// Create a join secret for the nodes of a cluster
 #[derive(Args)]
 #[command(
@@ -618,139 +471,4 @@ pub(crate) struct JoinSecretNewArgs {
     pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
     pub(crate) rest: Vec<String>,
-}
-
-/// Wrap a node's root keys with external services that unwrap them at startup
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster root-key wrap [options] --config <file>",
-    after_help = "Prints each root key of the configuration, wrapped by the services in \
-                  'cluster.root_key.unseal'.\n\
-                  A key keeps its key shares.\n\
-                  Replace the root keys of all nodes with the output, and keep one copy of the old \
-                  file in a safe place:\n\
-                  if the services lose their keys, nothing else can decrypt the data of the \
-                  cluster.\n\n\
-                  Examples:\n    $ kes cluster root-key wrap --config /etc/kes/config.yml --out \
-                  /etc/kes/root.key.wrapped"
-)]
-pub(crate) struct RootKeyWrapArgs {
-    /// Configuration file of a node
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// Wrap the root keys in this file instead of the configured ones
-    #[arg(long, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
-    /// Wrap the root keys only with this service; may be repeated
-    #[arg(long, value_name = "NAME")]
-    pub(crate) service: Vec<String>,
-    /// Write the wrapped root keys to this file, which must not exist yet
-    #[arg(short, long, value_name = "FILE")]
-    pub(crate) out: Option<PathBuf>,
-    /// Print JSON
-    #[arg(long, conflicts_with = "out")]
-    pub(crate) json: bool,
-    #[arg(hide = true, num_args = 0..)]
-    pub(crate) rest: Vec<String>,
-}
-
-/// Create a root key and split it into key shares for unsealing nodes
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster root-key split [options] --shares <n> --threshold <n> --out \
-                      <file>",
-    after_help = "Prints the shares; give each to a different person. Use FILE as the root key of \
-                  all nodes: it only\n\
-                  identifies the shares, and decrypts nothing. A node that starts is sealed until \
-                  enough shares were\n\
-                  entered with 'kes cluster unseal'.\n\n\
-                  Examples:\n    $ kes cluster root-key split --shares 5 --threshold 3 --out \
-                  /etc/kes/root.key"
-)]
-pub(crate) struct RootKeySplitArgs {
-    /// Number of shares
-    #[arg(long, value_name = "N")]
-    pub(crate) shares: u8,
-    /// Number of shares required to reconstruct the root key
-    #[arg(long, value_name = "N")]
-    pub(crate) threshold: u8,
-    /// Write the root key file for the nodes to this path, which must not exist yet
-    #[arg(short, long, value_name = "FILE")]
-    pub(crate) out: PathBuf,
-    /// Split the root key in this file instead of generating a new one
-    #[arg(long, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
-    /// Also wrap the root key with the 'cluster.root_key.unseal' services in this configuration
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// With '--config', wrap the root key only with this service; may be repeated
-    #[arg(long, value_name = "NAME", requires = "config")]
-    pub(crate) service: Vec<String>,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-    #[arg(hide = true, num_args = 0..)]
-    pub(crate) rest: Vec<String>,
-}
-
-/// Reconstruct the root key from key shares
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster root-key combine [options]",
-    after_help = "Asks for one key share after the other, or reads one from each line of standard \
-                  input. Nodes do not need\n\
-                  this command. Use it without a running node, for example to recover a cluster or \
-                  to stop using shares.\n\n\
-                  Examples:\n    $ kes cluster root-key combine --out root.key"
-)]
-pub(crate) struct RootKeyCombineArgs {
-    /// Write the root key to this file, which must not exist yet
-    #[arg(short, long, value_name = "FILE")]
-    pub(crate) out: Option<PathBuf>,
-    /// Print JSON
-    #[arg(long, conflicts_with = "out")]
-    pub(crate) json: bool,
-    #[arg(hide = true, num_args = 0..)]
-    pub(crate) rest: Vec<String>,
-}
-
-/// Submit a root key share to sealed servers
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster unseal [options]",
-    after_help = "Asks for your key share without showing it, or reads one from each line of \
-                  standard input, and sends it to\n\
-                  all servers that are specified. You need no API key. A server starts to serve \
-                  when it has enough\n\
-                  shares.\n\n\
-                  Examples:\n    $ kes cluster unseal --server \
-                  node1.example.org:7373,node2.example.org:7373,node3.example.org:7373"
-)]
-pub(crate) struct UnsealArgs {
-    #[command(flatten)]
-    pub(crate) call: ServerCommandArgs,
-}
-
-/// Rotate the root key and re-encrypt all records with the new one
-#[derive(Args)]
-#[command(
-    override_usage = "kes cluster root-key rotate [options]",
-    after_help = "First, give every node the new root key in addition to the old one, which \
-                  existing snapshots still\n\
-                  need. Keys remain available during the rotation. If the command or its node is \
-                  interrupted,\n\
-                  repeat the command. 'kes diagnose' names the next step.\n\n\
-                  Examples:\n    $ kes cluster root-key rotate --save /backup/kes-$(date +%F)"
-)]
-pub(crate) struct RootKeyRotateArgs {
-    /// After the rotation, save a snapshot that requires only the new root key
-    #[arg(long, value_name = "FILE")]
-    pub(crate) save: Option<PathBuf>,
-    /// Allow rotating back to a previously used root key
-    #[arg(long)]
-    pub(crate) allow_former_key: bool,
-    #[command(flatten)]
-    pub(crate) directory: DirectoryFlag,
-    #[command(flatten)]
-    pub(crate) call: ServerCommandArgs,
 }

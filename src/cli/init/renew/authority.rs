@@ -1,0 +1,178 @@
+//! Replaces the authority that signs the certificates of the nodes.
+//!
+//! A new authority takes three steps: clients trust it, the nodes switch to it, and clients drop
+//! what they trusted before. Each step has its own flag, so that a repeated command never starts
+//! the next one.
+
+use std::fs;
+
+use keswick_base::os::files;
+use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
+use keswick_crypto::tls::certificate::is_ca;
+use keswick_deployment::directory::ADMIN_ENVIRONMENT;
+use keswick_deployment::directory::certificates::{
+    AUTHORITY_FILE, Certificate, NEXT_AUTHORITY_FILE, add_trusted, encode_certificates,
+    is_own_authority, is_signed_by, new_authority, read_authority, subject,
+};
+use keswick_deployment::directory::comparison::Comparison;
+use keswick_deployment::environment_file::SERVER_CERTIFICATES;
+
+use super::Directory;
+use super::clocks::check_has_begun;
+use crate::failure::{Failure, refused};
+
+impl Directory<'_> {
+    /// Creates the next authority unless it exists, and adds it to the file for clients.
+    pub(super) fn introduce_authority(&self) -> Result<String, Failure> {
+        let path = self.path.join(NEXT_AUTHORITY_FILE);
+        let next = match read_authority(&path)? {
+            Some(next) => next,
+            None => {
+                let next = new_authority()?;
+                files::write_private(&path, next.to_pem().expose().as_bytes(), false)?;
+                next
+            }
+        };
+        add_trusted(self.path, next.certificate())?;
+
+        Ok(format!(
+            "No certificate was renewed yet: clients must first trust the new authority {}.\n\n\
+             1. {}\n\
+             2. When all of them have it, let the nodes switch to the new authority:\n\n    {}\n",
+            subject(next.certificate()),
+            self.step_for_clients(),
+            self.command("--switch")
+        ))
+    }
+
+    /// Deletes the next authority, which has signed nothing.
+    pub(super) fn cancel_authority(&self) -> Result<String, Failure> {
+        let path = self.path.join(NEXT_AUTHORITY_FILE);
+        let next = read_authority(&path)?
+            .ok_or_else(|| refused("no new authority waits for '--switch'"))?;
+
+        self.drop_trusted(|der| der == next.certificate())?;
+        files::remove(&path)?;
+        Ok(format!(
+            "Deleted {}.\nTo take it from an application, delete its {SERVER_CERTIFICATES}, and \
+             repeat 'kes access grant'.\n",
+            subject(next.certificate())
+        ))
+    }
+
+    /// Returns whether nothing is left of a time before `authority`.
+    pub(super) fn has_only(&self, authority: &Authority) -> bool {
+        !self
+            .trusted
+            .iter()
+            .any(|der| self.is_outdated(authority, der))
+    }
+
+    /// Returns whether the file for clients has a later authority than `authority`.
+    pub(super) fn has_successor(&self, authority: &Authority) -> bool {
+        self.trusted
+            .iter()
+            .skip_while(|der| *der != authority.certificate())
+            .skip(1)
+            .any(|der| is_own_authority(der) && der != authority.certificate())
+    }
+
+    /// Makes the next authority the current one, and renews the certificates with it.
+    pub(super) fn switch_authority(&self, comparison: &Comparison) -> Result<String, Failure> {
+        let from = self.path.join(NEXT_AUTHORITY_FILE);
+        let to = self.path.join(AUTHORITY_FILE);
+        let next = read_authority(&from)?.ok_or_else(|| refused("there is no new authority"))?;
+        self.check_trusted(&next)?;
+        check_has_begun(&next, comparison)?;
+
+        fs::rename(&from, &to).map_err(files::failed("rename", &from))?;
+        files::sync_parent(&to)?;
+
+        let renewed = self.renew(&next, true)?;
+        Ok(format!(
+            "{renewed}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe \
+             place.\n"
+        ))
+    }
+
+    pub(super) fn check_trusted(&self, authority: &Authority) -> Result<(), Failure> {
+        if !self.trusted.contains(authority.certificate()) {
+            return Err(refused(&format!(
+                "{} lacks the authority, so clients would reject its certificates; begin with \
+                 '--new-authority'",
+                self.shown(SERVER_CERTIFICATES)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the `trusted` certificate is a former authority, or that of a server which
+    /// `authority` has not signed.
+    fn is_outdated(&self, authority: &Authority, trusted: &Certificate) -> bool {
+        let was_used = self.nodes.iter().any(|node| node.former.contains(trusted));
+        let is_foreign_ca =
+            is_ca(trusted).unwrap_or(false) && !has_keswick_issuer(trusted) && !was_used;
+        !is_foreign_ca && trusted != authority.certificate() && !is_signed_by(authority, trusted)
+    }
+
+    /// Removes the outdated certificates from the file for clients. With `force`, nodes need not be
+    /// reachable.
+    pub(super) fn drop_old(&self, authority: &Authority, force: bool) -> Result<String, Failure> {
+        self.check_trusted(authority)?;
+        for node in &self.nodes {
+            let problem = match &node.presented {
+                _ if !is_signed_by(authority, &node.certificate) => {
+                    if self.has_only(authority) {
+                        "has no certificate of the current authority; run 'kes cert renew' first"
+                    } else {
+                        "has no certificate of the current authority; renew it first with \
+                         '--switch'"
+                    }
+                }
+                Some(presented) if !is_signed_by(authority, presented) => {
+                    "still presents its former certificate; install its new files"
+                }
+                None if !node.is_local && !force => {
+                    "was not reached; if it has its new files, or was removed, use '--force'"
+                }
+                _ => continue,
+            };
+            return Err(refused(&format!("{} {problem}", node.place.name)));
+        }
+
+        self.drop_trusted(|der| self.is_outdated(authority, der))
+    }
+
+    /// Removes the certificates that `is_dropped` selects from the file for clients.
+    pub(super) fn drop_trusted(
+        &self,
+        is_dropped: impl FnMut(&Certificate) -> bool,
+    ) -> Result<String, Failure> {
+        let (dropped, kept): (Vec<_>, Vec<_>) = self.trusted.iter().cloned().partition(is_dropped);
+        files::rewrite(
+            &self.path.join(SERVER_CERTIFICATES),
+            &encode_certificates(&kept),
+        )?;
+
+        let lines = dropped
+            .iter()
+            .map(|der| format!("Dropped {}\n", subject(der)));
+        Ok(format!(
+            "{}Update your copy of this directory in a safe place.\n\
+             Each client accepts the former certificates until it has the new file.\n{}",
+            lines.collect::<String>(),
+            self.step_for_clients()
+        ))
+    }
+
+    fn step_for_clients(&self) -> String {
+        format!(
+            "Give {} to all clients, edge servers and clusters that unseal with this one.\n   \
+             'kes access grant APPLICATION' updates the copy in an application's directory. MinIO \
+             needs a restart.\n   \
+             A named admin is a client too: load {} after your own 'env'.\n",
+            self.shown(SERVER_CERTIFICATES),
+            self.shown(ADMIN_ENVIRONMENT)
+        )
+    }
+}

@@ -1,0 +1,154 @@
+//! Validates the arguments of `kes migrate`.
+
+use std::path::PathBuf;
+
+use super::{MigrateError, OnConflict};
+use crate::args::MigrateArgs;
+use crate::failure::Failure;
+use crate::glob::Glob;
+
+/// Validated arguments of `kes migrate`.
+pub(super) struct Plan<'a> {
+    pub(super) from: &'a PathBuf,
+    pub(super) to: &'a PathBuf,
+    pub(super) glob: Glob,
+    pub(super) on_conflict: OnConflict,
+}
+
+impl<'a> Plan<'a> {
+    /// Validates the arguments, in the same order as MinIO KES.
+    pub(super) fn check(args: &'a MigrateArgs) -> Result<Self, Failure> {
+        let refused = |message: &str| Failure::Refused(message.to_owned());
+        let pattern = match args.rest.as_slice() {
+            [] => "*",
+            [pattern] => pattern,
+            _ => return Err(refused("too many arguments")),
+        };
+
+        let from = args
+            .from
+            .as_ref()
+            .ok_or_else(|| refused("no source specified. Use '--from' flag"))?;
+
+        let given = |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
+        let to = match &args.to {
+            Some(to) => {
+                let conflicts = [
+                    ("-s / --server", given(&args.server)),
+                    ("-e / --enclave", given(&args.enclave)),
+                    ("-a / --api-key", given(&args.api_key)),
+                    ("-k / --insecure", args.insecure),
+                ];
+                if let Some((flag, _)) = conflicts.iter().find(|(_, given)| *given) {
+                    return Err(refused(&format!("cannot use '{flag}' and '--to' flag")));
+                }
+                Ok(to)
+            }
+            None if !given(&args.server) => {
+                return Err(refused(
+                    "missing migration target. Use '--to' or '--server'",
+                ));
+            }
+            None if !given(&args.enclave) => {
+                return Err(refused("no KMS enclave specified. Use '--enclave'"));
+            }
+            None if !given(&args.api_key) => {
+                return Err(refused("no KMS API key specified. Use '--api-key'"));
+            }
+            None => Err(refused(
+                "a MinIO KMS server cannot be a migration target: it is another product with \
+                 another protocol; use '--to'",
+            )),
+        };
+
+        let on_conflict = match (args.force, args.merge) {
+            (true, true) => {
+                return Err(refused(
+                    "'--force' and '--merge' flags are mutually exclusive",
+                ));
+            }
+            (true, false) => OnConflict::Replace,
+            (false, true) => OnConflict::Skip,
+            (false, false) => OnConflict::Fail,
+        };
+
+        Ok(Self {
+            from,
+            to: to?,
+            glob: Glob::parse(pattern).map_err(MigrateError::from)?,
+            on_conflict,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Command;
+
+    fn check_arguments(line: &str) -> Result<(), String> {
+        let line = format!("kes migrate {line}");
+        let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
+        let command = crate::args::usage::parse(&words)
+            .expect("arguments")
+            .command;
+        let Some(Command::Migrate(args)) = command else {
+            panic!("not migrate");
+        };
+        Plan::check(&args)
+            .map(drop)
+            .map_err(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn arguments_are_checked_in_order() {
+        for (line, message) in [
+            ("a b", "too many arguments"),
+            (
+                "--to t -f --merge",
+                "no source specified. Use '--from' flag",
+            ),
+            (
+                "--from f --to t -s h -e e",
+                "cannot use '-s / --server' and '--to' flag",
+            ),
+            (
+                "--from f --to t -e e -a a",
+                "cannot use '-e / --enclave' and '--to' flag",
+            ),
+            (
+                "--from f --to t -a a -k",
+                "cannot use '-a / --api-key' and '--to' flag",
+            ),
+            (
+                "--from f --to t -k -f --merge",
+                "cannot use '-k / --insecure' and '--to' flag",
+            ),
+            (
+                "--from f -f --merge",
+                "missing migration target. Use '--to' or '--server'",
+            ),
+            ("--from f -s h", "no KMS enclave specified. Use '--enclave'"),
+            (
+                "--from f -s h -e e",
+                "no KMS API key specified. Use '--api-key'",
+            ),
+            (
+                "--from f -s h -e e -a a -f --merge",
+                "'--force' and '--merge' flags are mutually exclusive",
+            ),
+            (
+                "--from f --to t -f --merge",
+                "'--force' and '--merge' flags are mutually exclusive",
+            ),
+            ("--from f --to t [", "syntax error in pattern"),
+        ] {
+            assert_eq!(check_arguments(line), Err(message.to_owned()), "{line}");
+        }
+        assert!(
+            check_arguments("--from f -s h -e e -a a")
+                .is_err_and(|text| text.contains("another product"))
+        );
+        assert_eq!(check_arguments("--from f --to t --merge my*"), Ok(()));
+    }
+}
