@@ -1,68 +1,194 @@
 //! Renders the help texts, which clap generates, as the page `reference/commands.md` of the manual.
+//!
+//! Options that many commands describe with the same words appear once, at the top of the page.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::GENERATED_NOTICE;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
 
+/// Number of commands that must have the same option for the page to describe it only once.
+const SHARING_COMMANDS_MIN: usize = 10;
+
+/// Help text of one command.
+struct CommandHelp {
+    /// Full name, such as `kes key create`.
+    name: String,
+    purpose: String,
+    /// Full name and purpose of each subcommand.
+    subcommands: Vec<(String, String)>,
+    /// All other paragraphs: usage, options, notes and examples.
+    paragraphs: Vec<String>,
+}
+
+/// One line below the heading `Options:`, without its padding.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct OptionHelp<'a> {
+    /// Long flag, such as `--server`.
+    name: &'a str,
+    /// All flags and the value, such as `-s, --server <HOST[:PORT]>`.
+    syntax: &'a str,
+    description: &'a str,
+}
+
 pub(super) fn render() -> String {
+    let commands = read_all(&TestDirectory::new(), "kes");
+    let shared = shared_options(&commands);
+
     let mut page = format!(
         "{GENERATED_NOTICE}\n# Commands\n\n`kes COMMAND --help` prints the same texts, and so does `man` if a package is \
          installed.\n"
     );
-    add_command(&TestDirectory::new(), "kes", &mut page);
+    page.push_str(&shared_section(&shared));
+    for command in &commands {
+        page.push_str(&command.section(&shared));
+    }
     page
 }
 
-/// Adds the section of `command`, such as `kes key`, and the sections of its subcommands.
-fn add_command(run: &TestDirectory, command: &str, page: &mut String) {
-    let args = command
-        .split(' ')
-        .skip(1)
-        .chain(["--help"])
-        .collect::<Vec<_>>();
-    let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
-    let help = String::from_utf8(output.stdout).expect("text");
-    let mut paragraphs = help.trim_end().split("\n\n").collect::<Vec<_>>();
-    let usage = paragraphs[0].strip_prefix("Usage:\n").expect(&help);
-    assert!(usage.trim().starts_with(command), "{command}: {help}");
-    let purpose = paragraphs.remove(1);
-    let level = if args.len() > 2 { "###" } else { "##" };
-    page.push_str(&format!("\n{level} {command}\n\n{}.\n", escape(purpose)));
-
-    let lists = paragraphs.extract_if(.., |text| {
-        text.starts_with("Commands:") || text.contains(" commands:\n  ")
-    });
-    let subcommands = lists
-        .flat_map(|list| list.lines().skip(1))
-        .map(|line| {
-            let (name, purpose) = line.trim().split_once(' ').expect("a command");
-            (format!("{command} {name}"), escape(purpose.trim()))
-        })
-        .collect::<Vec<_>>();
-    if !subcommands.is_empty() {
-        page.push_str("\n| command | purpose |\n|---|---|\n");
-    }
-    for (name, purpose) in &subcommands {
-        let anchor = name.replace(' ', "-");
-        page.push_str(&format!("| [{name}](#{anchor}) | {purpose} |\n"));
-    }
-
-    // Every command has `--help`, so the page leaves it out.
-    let rest = paragraphs
+/// Returns the help of the command `name`, followed by that of all commands below it.
+fn read_all(run: &TestDirectory, name: &str) -> Vec<CommandHelp> {
+    let command = CommandHelp::read(run, name);
+    let below: Vec<_> = command
+        .subcommands
         .iter()
-        .map(|paragraph| {
-            paragraph
-                .lines()
-                .filter(|line| !line.starts_with("  -h, --help "))
-                .collect::<Vec<_>>()
-                .join("\n")
+        .flat_map(|(name, _)| read_all(run, name))
+        .collect();
+    std::iter::once(command).chain(below).collect()
+}
+
+/// Returns the options that at least [`SHARING_COMMANDS_MIN`] commands describe with the same words.
+fn shared_options(commands: &[CommandHelp]) -> BTreeSet<OptionHelp<'_>> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for option in commands.iter().flat_map(CommandHelp::options) {
+        *counts.entry(option).or_default() += 1;
+    }
+    counts.retain(|_, count| *count >= SHARING_COMMANDS_MIN);
+
+    // Commands refer to a shared option only by its name.
+    let names: BTreeSet<_> = counts.keys().map(|option| option.name).collect();
+    assert_eq!(
+        names.len(),
+        counts.len(),
+        "one of {names:?} has two common descriptions"
+    );
+
+    counts.into_keys().collect()
+}
+
+fn shared_section(shared: &BTreeSet<OptionHelp<'_>>) -> String {
+    let mut text =
+        "\n## Shared options\n\nEach command names the shared options that it takes.\n\n\
+                    | option | description |\n|---|---|\n"
+            .to_owned();
+    for option in shared {
+        let description = escape(option.description);
+        text.push_str(&format!("| `{}` | {description} |\n", option.syntax));
+    }
+    text
+}
+
+impl CommandHelp {
+    /// Runs the command `name` with `--help`.
+    fn read(run: &TestDirectory, name: &str) -> Self {
+        let args: Vec<_> = name.split(' ').skip(1).chain(["--help"]).collect();
+        let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
+        let help = String::from_utf8(output.stdout).expect("text");
+
+        let mut paragraphs: Vec<_> = help.trim_end().split("\n\n").collect();
+        let usage = paragraphs[0].strip_prefix("Usage:\n").expect(&help);
+        assert!(usage.trim().starts_with(name), "{name}: {help}");
+        let purpose = paragraphs.remove(1);
+
+        let lists = paragraphs.extract_if(.., |text| {
+            text.starts_with("Commands:") || text.contains(" commands:\n  ")
+        });
+        let subcommands = lists
+            .flat_map(|list| list.lines().skip(1))
+            .map(|line| {
+                let (word, purpose) = line.trim().split_once(' ').expect("a command");
+                (format!("{name} {word}"), purpose.trim().to_owned())
+            })
+            .collect();
+
+        Self {
+            name: name.to_owned(),
+            purpose: purpose.to_owned(),
+            subcommands,
+            paragraphs: paragraphs.into_iter().map(str::to_owned).collect(),
+        }
+    }
+
+    /// Returns the options in the order of the help text. Omits `--help`, which every command has.
+    fn options(&self) -> impl Iterator<Item = OptionHelp<'_>> {
+        self.paragraphs
+            .iter()
+            .filter_map(|paragraph| paragraph.strip_prefix("Options:\n"))
+            .flat_map(str::lines)
+            .filter_map(OptionHelp::parse)
+            .filter(|option| option.name != "--help")
+    }
+
+    /// Returns the section of the page for this command, without the sections of its subcommands.
+    fn section(&self, shared: &BTreeSet<OptionHelp<'_>>) -> String {
+        let is_nested = self.name.split(' ').count() > 2;
+        let level = if is_nested { "###" } else { "##" };
+        let mut text = format!("\n{level} {}\n\n{}.\n", self.name, escape(&self.purpose));
+
+        if !self.subcommands.is_empty() {
+            text.push_str("\n| command | purpose |\n|---|---|\n");
+        }
+        for (name, purpose) in &self.subcommands {
+            let anchor = name.replace(' ', "-");
+            text.push_str(&format!("| [{name}](#{anchor}) | {} |\n", escape(purpose)));
+        }
+
+        let names: Vec<_> = self
+            .options()
+            .filter(|option| shared.contains(option))
+            .map(|option| format!("`{}`", option.name))
+            .collect();
+        if !names.is_empty() {
+            let names = names.join(", ");
+            text.push_str(&format!("\n[Shared options](#shared-options): {names}\n"));
+        }
+
+        text.push_str(&format!("\n```text\n{}\n```\n", self.own_text(shared)));
+        text
+    }
+
+    /// Returns the paragraphs without the lines of `--help` and of the `shared` options.
+    fn own_text(&self, shared: &BTreeSet<OptionHelp<'_>>) -> String {
+        let is_omitted = |line: &str| {
+            OptionHelp::parse(line)
+                .is_some_and(|option| option.name == "--help" || shared.contains(&option))
+        };
+
+        self.paragraphs
+            .iter()
+            .map(|paragraph| {
+                let lines: Vec<_> = paragraph.lines().filter(|line| !is_omitted(line)).collect();
+                lines.join("\n")
+            })
+            .filter(|paragraph| paragraph != "Options:")
+            .collect::<Vec<_>>()
+            .join("\n\n")
+    }
+}
+
+impl<'a> OptionHelp<'a> {
+    /// Parses a line of a help text. Returns `None` if it doesn't describe an option.
+    fn parse(line: &'a str) -> Option<Self> {
+        let (syntax, description) = line.trim().split_once("  ")?;
+        let name = syntax
+            .split([' ', '['])
+            .find(|word| word.starts_with("--"))?;
+        syntax.starts_with('-').then_some(Self {
+            name,
+            syntax,
+            description: description.trim(),
         })
-        .filter(|paragraph| paragraph != "Options:")
-        .collect::<Vec<_>>()
-        .join("\n\n");
-    page.push_str(&format!("\n```text\n{rest}\n```\n"));
-    for (name, _) in &subcommands {
-        add_command(run, name, page);
     }
 }
 
