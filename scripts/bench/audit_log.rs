@@ -74,6 +74,7 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
         node: "node1".to_owned(),
     };
     let watch = ActorExitGuard::new("audit log", |_| {});
+
     let began = Instant::now();
     let trail = writer::start(settings, |_| None, metrics.enable_audit_metrics(), watch)?;
     for number in 0..args.records {
@@ -86,6 +87,7 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
         }
     }
     trail.close(Duration::from_secs(60)).await;
+
     println!("{} records in {:?}", args.records, began.elapsed());
     Ok(())
 }

@@ -248,6 +248,7 @@ impl Head {
         let Some(at) = received.windows(END.len()).position(|bytes| bytes == END) else {
             return Ok(None);
         };
+
         let text = std::str::from_utf8(&received[..at])?;
         let mut lines = text.split("\r\n");
         let status: u16 = lines
@@ -261,6 +262,7 @@ impl Head {
                 .then(|| value.trim())
         });
         let is_chunked = length.is_none() && text.contains(": chunked");
+
         Ok(Some(Self {
             status,
             is_chunked,

@@ -159,6 +159,7 @@ async fn measure(args: &Args) -> Result<ExitCode, Failure> {
         }
         None => {}
     }
+
     let directory = tempfile::tempdir()?;
     let programs = args.programs()?;
     let credentials = Credentials::generate()?;
@@ -178,9 +179,11 @@ async fn measure(args: &Args) -> Result<ExitCode, Failure> {
         has_audit: args.audit,
         traces: sink.as_ref().map(|sink| sink.address),
     };
+
     let (servers, requests) = Servers::start(&settings, &credentials).await?;
     println!("{}", servers.describe()?);
     println!("\n{}", report::HEAD);
+
     let operations: &[Operation] = if args.all {
         &Operation::ALL
     } else {
@@ -194,10 +197,12 @@ async fn measure(args: &Args) -> Result<ExitCode, Failure> {
             worst = worst.max(row.ratio);
         }
     }
+
     println!("\n{}", servers.describe_end()?);
     if let Some(sink) = &sink {
         println!("Traces: {} KiB received.", sink.received() / 1024);
     }
+
     let limit = match settings.against {
         Baseline::Bare(_) => RATIO_MAX,
         Baseline::Plain => AUDIT_AND_TRACES_RATIO_MAX,
@@ -221,6 +226,7 @@ async fn measure_shape(
         RequestSlots::open(shape, &servers.other.target).await?,
     ];
     let processes = [servers.ours.pid(), servers.other.pid()];
+
     let mut rows = Vec::with_capacity(operations.len());
     for operation in operations {
         let load = requests.encoded_request(*operation)?;

@@ -43,6 +43,7 @@ impl Server {
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
+
         let started = Instant::now();
         let child = command
             .spawn()
@@ -53,6 +54,7 @@ impl Server {
             target,
             start_up: Duration::ZERO,
         };
+
         loop {
             let attempt = timeout(START_TIMEOUT, server.target.connect_http1()).await;
             let Err(refusal) = attempt.map_err(Failure::from).flatten() else {
@@ -67,6 +69,7 @@ impl Server {
             }
             tokio::time::sleep(START_POLL).await;
         }
+
         server.start_up = started.elapsed();
         Ok(server)
     }

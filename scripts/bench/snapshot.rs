@@ -53,10 +53,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Ok(Keyring::new(vec![key])?)
     };
     let seals = RecordSealer::new(keyring()?);
+
     let mut state = State::default();
     apply(&mut state, 1, seals.bootstrap_op(false)?)?;
     let level = supported();
     apply(&mut state, 2, Op::RaiseLevel { level })?;
+
     for number in 0..args.keys {
         let name = format!("key-{number}");
         let key = u128::from(number) << 32 | 1 << 31;
@@ -75,6 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             record,
         };
         apply(&mut state, key, create)?;
+
         for number in 2..=args.versions {
             let id = version_id(&name, number);
             let sealed = seals.seal(&state, "key version", &id, &value()?)?;
@@ -93,6 +96,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             apply(&mut state, key + u128::from(number), add)?;
         }
     }
+
     write_snapshot(
         &state,
         keyring()?,

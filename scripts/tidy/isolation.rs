@@ -34,6 +34,7 @@ fn scripts_remove_and_mount_files_only_in_a_namespace() {
     let of_packages = ["preinstall.sh", "postinstall.sh", "preremove.sh"]
         .map(|name| root.join("scripts/packages").join(name));
     files.retain(|file| !of_packages.contains(file));
+
     let mut violations = Vec::new();
     for file in files {
         let script = std::fs::read_to_string(&file).expect("a script");
@@ -41,6 +42,7 @@ fn scripts_remove_and_mount_files_only_in_a_namespace() {
             violations.push(format!("{}:{line}", file.display()));
         }
     }
+
     assert!(
         violations.is_empty(),
         "run these commands through scripts/testing/isolate.sh: {violations:#?}"

@@ -103,6 +103,7 @@ fn link_problem(
 /// with an anchor, or with quoted headings and the word "in" before it.
 fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Vec<String> {
     let regex = |pattern| Regex::new(pattern).expect("a pattern");
+
     // Search only the lines with a page, and the two lines before each, because the patterns are slow.
     let lines = text
         .split_inclusive('\n')
@@ -116,15 +117,18 @@ fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Ve
     // Join the lines of string literals and of comments.
     let text = regex(r"\\\n *|\n *(//[/!]?|#) ").replace_all(&text, " ");
     let text = regex(" +").replace_all(&text, " ");
+
     let quoted = r#"['"]([A-Z][^'"\n]*)['"]"#;
     let reference =
         format!(r"(?:{quoted}(?: and {quoted})? in `?)?([\w./:$-]*\w\.md)\b(?:#([\w-]+))?");
+
     let mut broken = Vec::new();
     for found in regex(&reference).captures_iter(&text) {
         let name = &found[3];
         if name.contains("://") || OTHER_FILES.iter().any(|end| name.ends_with(end)) {
             continue;
         }
+
         let in_manual = name
             .rsplit_once("docs/")
             .or(name.rsplit_once("doc/keswick/"))
@@ -136,6 +140,7 @@ fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Ve
                 && file.ends_with(".sh")
                 && path.ends_with(&format!("/{name}"))
         };
+
         let mut named = pages.iter().filter(|(path, _)| {
             **path == name || path.strip_prefix(MANUAL) == Some(in_manual) || is_copy(path)
         });
@@ -227,6 +232,7 @@ fn broken_links_are_found() {
         ("LICENSE", ""),
     ];
     let page = "src/docs/use/b.md";
+
     for (file, text, expected) in [
         (
             page,

@@ -140,6 +140,7 @@ async fn read_request(stream: &mut TlsStream<TcpStream>) -> Option<Request> {
     let head = String::from_utf8(text[..head_end].to_vec())
         .ok()?
         .to_ascii_lowercase();
+
     let length = head
         .lines()
         .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())
@@ -149,6 +150,7 @@ async fn read_request(stream: &mut TlsStream<TcpStream>) -> Option<Request> {
             return None;
         }
     }
+
     let first = String::from_utf8(text.clone()).ok()?;
     let line = first
         .lines()
@@ -160,6 +162,7 @@ async fn read_request(stream: &mut TlsStream<TcpStream>) -> Option<Request> {
         Some(leaf) => certificate::identity_of(leaf).ok()?,
         None => Identity::unknown(),
     };
+
     Some(Request {
         line,
         head,

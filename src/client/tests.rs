@@ -72,6 +72,7 @@ fn refusal(status: u16, message: &str) -> Vec<u8> {
 async fn calls_are_sent_as_the_official_client_sends_them() {
     let server = Server::start(|_, _| json(200, "{}")).await;
     let (client, _) = client(&[&server]);
+
     client.version().await.expect("version");
     client.ready().await.expect("ready");
     client.create_key("my-key").await.expect("create");
@@ -95,6 +96,7 @@ async fn calls_are_sent_as_the_official_client_sends_them() {
     client.describe_identity("i").await.expect("identity");
     client.describe_self().await.expect("self");
     client.metrics().await.expect("metrics");
+
     let sent: Vec<(String, String)> = server
         .requests()
         .into_iter()
@@ -148,11 +150,13 @@ async fn responses_are_parsed() {
     })
     .await;
     let (client, _) = client(&[&server]);
+
     let key = client.generate_key("k", b"").await.expect("generate");
     assert_eq!(
         (key.plaintext.expose(), &*key.ciphertext),
         (&b"p"[..], &b"c"[..])
     );
+
     assert_eq!(
         client
             .decrypt("k", b"", b"")
@@ -162,6 +166,7 @@ async fn responses_are_parsed() {
         b"p"
     );
     assert_eq!(client.hmac("k", b"").await.expect("hmac"), b"h");
+
     let (status, round_trip) = client.status().await.expect("status");
     assert_eq!((&*status.version, status.uptime), ("v", 3));
     assert!(round_trip > Duration::ZERO);
@@ -179,25 +184,30 @@ async fn error_responses_keep_the_message_of_the_server() {
     })
     .await;
     let (client, pauses) = client(&[&server]);
+
     let refused = client
         .describe_key_with_versions("k")
         .await
         .expect_err("404");
     assert!(refused.is_api(404, error::KEY_NOT_FOUND));
     assert_eq!(refused.to_string(), "key does not exist");
+
     let refused = client.version().await.expect_err("404");
     assert_eq!(
         (refused.status(), &*refused.to_string()),
         (Some(404), "404 page not found\n")
     );
+
     let refused = client.encrypt("k", b"", b"").await.expect_err("500");
     assert_eq!(refused.status(), Some(500));
+
     assert_eq!(
         client.version().await.expect_err("empty").to_string(),
         "EOF"
     );
     let invalid = client.version().await.expect_err("a number");
     assert!(matches!(invalid, ClientError::InvalidResponse(_)));
+
     assert_eq!(
         pauses.load(Ordering::Relaxed),
         0,
@@ -209,6 +219,7 @@ async fn error_responses_keep_the_message_of_the_server() {
 async fn names_cannot_change_the_route() {
     let server = Server::start(|_, _| refusal(400, "key name '' is wrong")).await;
     let (client, _) = client(&[&server]);
+
     for name in ["", "a/b", "../x", "a?b", "a#b", "é", "a b", "*", "%2e"] {
         client.create_key(name).await.expect_err(name);
     }
@@ -226,6 +237,7 @@ async fn names_cannot_change_the_route() {
             "POST /v1/key/create/%252e",
         ]
     );
+
     for name in [".", ".."] {
         let refused = client.delete_key(name).await.expect_err(name);
         let text = format!("key name '{name}' is empty, too long or contains invalid characters");
@@ -377,11 +389,13 @@ async fn a_rotation_skips_servers_that_are_not_ready_and_is_sent_once() {
             }
         })
         .await;
+
         let error = client(&[&sealed, &server])
             .0
             .rotate_key("k")
             .await
             .expect_err("no result");
+
         assert!(
             error.to_string().contains("the result is unknown"),
             "{error}"
@@ -506,6 +520,7 @@ async fn redirects_cannot_change_the_origin_or_the_method() {
     })
     .await;
     let (client, _) = client(&[&server]);
+
     for location in ["https://attacker.example/v1/key/list/", "http://127.0.0.1/"] {
         let refused = client.list_keys("").await.expect_err("another server");
         let text = format!(
@@ -514,12 +529,14 @@ async fn redirects_cannot_change_the_origin_or_the_method() {
         );
         assert_eq!(refused.to_string(), text);
     }
+
     let refused = client
         .create_key("k")
         .await
         .expect_err("a POST must not become a GET");
     assert_eq!(refused.status(), Some(301));
     assert_eq!(server.request_lines().len(), 3);
+
     client.list_keys("").await.expect_err("a loop");
     assert_eq!(server.request_lines().len(), 3 + 11);
 }
@@ -565,12 +582,14 @@ async fn logs_are_read_event_by_event() {
         "0\r\n\r\n".to_owned(),
     ]
     .concat();
+
     let server = Server::start(move |_, request| match request.line.as_str() {
         "GET /v1/log/audit" => audit.clone().into_bytes(),
         _ => cut.clone().into_bytes(),
     })
     .await;
     let (client, _) = client(&[&server]);
+
     let mut log = client.audit_log().await.expect("a log");
     let first = log.next().await.expect("an event").expect("valid");
     assert_eq!(
@@ -638,6 +657,7 @@ async fn an_untrusted_server_is_rejected_unless_verification_is_disabled() {
             pauses,
         )
     };
+
     let (client, pauses) = with_trust(TrustedServerCertificates::Pinned(Vec::new()));
     let refused = client.create_key("my-key").await.expect_err("unknown");
     assert_eq!(
@@ -652,8 +672,10 @@ async fn an_untrusted_server_is_rejected_unless_verification_is_disabled() {
         (server.request_lines().len(), pauses.load(Ordering::Relaxed)),
         (0, 0)
     );
+
     let (client, _) = with_trust(TrustedServerCertificates::Insecure);
     assert_eq!(client.version().await.expect("any server").version, "v");
+
     let (client, _) = with_trust(TrustedServerCertificates::Pinned(vec![
         server.certificate.clone(),
     ]));
@@ -725,12 +747,14 @@ async fn a_server_without_tls_is_distinguished_from_an_unreachable_server() {
             .expect("written");
         tcp // Keep the connection open until the client has read the reply.
     });
+
     let client = client_with(
         vec![address.to_string()],
         Credentials::None,
         TrustedServerCertificates::Insecure,
         counting_sleep().0,
     );
+
     let refused = client.ready().await.expect_err("no TLS");
     assert_eq!(
         refused.to_string(),
@@ -739,6 +763,7 @@ async fn a_server_without_tls_is_distinguished_from_an_unreachable_server() {
              handshake"
         )
     );
+
     drop(clear.await.expect("the server"));
 }
 

@@ -125,11 +125,13 @@ impl State {
             ("GET", [""]) => return FakeResponse::empty(403),
             _ => {}
         }
+
         if !self.is_authorized(request) {
             let challenge = format!(r#"Bearer authorization="{base}/tenant", resource="{base}""#);
             return error_response(401, "Unauthorized", None)
                 .header("WWW-Authenticate", &challenge);
         }
+
         let lacks_algorithm =
             request.path.ends_with("wrapkey") && text(request, "alg") != "RSA-OAEP-256";
         if request.parameter("api-version") != Some("7.5")
@@ -138,6 +140,7 @@ impl State {
         {
             return error_response(400, "BadParameter", None);
         }
+
         let quota = match request.method.as_str() {
             "PUT" => &mut self.write_quota,
             _ => &mut self.other_quota,
@@ -146,6 +149,7 @@ impl State {
             return error_response(429, "Throttled", None)
                 .header("Retry-After", &seconds.to_string());
         }
+
         // A trailing slash, which selects the latest version, was trimmed above.
         match (request.method.as_str(), &parts[..]) {
             ("GET", ["secrets"]) => self.list(request, &base),
@@ -348,6 +352,7 @@ impl State {
         if self.is_busy(name) {
             return error_response(409, "Conflict", Some("ObjectIsBeingDeleted"));
         }
+
         let body = request.json();
         let value = body["value"].as_str().unwrap_or_default();
         let is_name = name
@@ -356,6 +361,7 @@ impl State {
         if value.is_empty() || value.len() > VALUE_BYTES_MAX || !is_name {
             return error_response(400, "BadParameter", None);
         }
+
         let id = format!("{:032x}", fastrand::u128(..));
         let attributes =
             json!({ "enabled": true, "created": now.as_second(), "updated": now.as_second() });
@@ -365,6 +371,7 @@ impl State {
         };
         let versions = self.secrets.entry(name.to_owned()).or_default();
         versions.insert(id.clone(), version);
+
         let id = format!("{base}/secrets/{name}/{id}");
         FakeResponse::json(
             200,

@@ -342,6 +342,7 @@ impl Bao {
         stream
             .set_read_timeout(Some(WAIT_TIMEOUT))
             .expect("time-out");
+
         let body = if body.is_null() {
             String::new()
         } else {
@@ -354,6 +355,7 @@ impl Bao {
              Content-Length: {length}\r\n\r\n{body}"
         );
         stream.write_all(request.as_bytes()).ok()?;
+
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;
         let (head, body) = answer.split_once("\r\n\r\n")?;

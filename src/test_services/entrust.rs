@@ -59,6 +59,7 @@ impl Service for State {
         if request.method != "POST" || !operation.ends_with('/') {
             return FakeResponse::empty(405);
         }
+
         let body = request.json();
         if operation == format!("Login/{VAULT}/") {
             let is_good = body["username"] == USER && body["password"] == PASSWORD;
@@ -69,6 +70,7 @@ impl Service for State {
                 error_response(401, "Invalid username or password")
             };
         }
+
         let token = request.header("x-vault-auth").unwrap_or_default();
         if self
             .tokens
@@ -77,6 +79,7 @@ impl Service for State {
         {
             return error_response(401, "Invalid session");
         }
+
         match operation {
             "Renew/" => self.renew(),
             _ if !self.has_box || body["box_id"] != BOX => error_response(404, "Box not found"),

@@ -240,12 +240,14 @@ impl State {
         if !request.has_content_type("application/json") {
             return error(400, "INVALID_ARGUMENT", "Invalid JSON payload received.");
         }
+
         if let Some((key, action @ ("encrypt" | "decrypt"))) = request.path.rsplit_once(':')
             && key.contains("/cryptoKeys/")
             && request.method == "POST"
         {
             return self.use_key(key, action, &request.json());
         }
+
         let prefix = format!("/v1/projects/{PROJECT}/secrets");
         let Some(path) = request.path.strip_prefix(&prefix) else {
             return error(
@@ -254,6 +256,7 @@ impl State {
                 "Permission denied on the project.",
             );
         };
+
         let path = path.trim_start_matches('/');
         let (path, action) = path.split_once(':').unwrap_or((path, ""));
         let (name, version) = path.split_once("/versions/").unwrap_or((path, ""));
@@ -266,10 +269,12 @@ impl State {
             ("DELETE", _, "") => "delete",
             _ => return FakeResponse::empty(404),
         };
+
         if self.forbidden.contains(&kind) {
             let said = format!("Permission '{kind}' denied for resource.");
             return error(403, "PERMISSION_DENIED", &said);
         }
+
         let quota = match kind {
             "access" => &mut self.access_quota,
             "list" | "describe" => &mut self.read_quota,
@@ -278,6 +283,7 @@ impl State {
         if quota.take().is_err() {
             return error(429, "RESOURCE_EXHAUSTED", "Quota exceeded.");
         }
+
         match kind {
             "create" => self.create(request),
             "add" => self.add(name, &request.json()),

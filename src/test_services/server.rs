@@ -463,6 +463,7 @@ async fn read_request(
     };
     let head = String::from_utf8_lossy(&unread[..end]).into_owned();
     unread.drain(..end);
+
     let mut lines = head.split("\r\n");
     let mut words = lines.next().unwrap_or_default().split(' ');
     let method = words.next().unwrap_or_default().to_owned();
@@ -479,6 +480,7 @@ async fn read_request(
         headers,
         body: Vec::new(),
     };
+
     let length: usize = request
         .header("content-length")
         .and_then(|length| length.parse().ok())

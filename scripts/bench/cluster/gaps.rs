@@ -94,6 +94,7 @@ async fn measure_leader_loss(
         kes_create_requests(),
     ));
     tokio::time::sleep(STEADY_LOAD_DURATION).await;
+
     let server = nodes.take(leader)?;
     let ended = Instant::now();
     let stopping = match ending {
@@ -111,6 +112,7 @@ async fn measure_leader_loss(
             Some(tokio::task::spawn_blocking(move || server.wait()))
         }
     };
+
     let mut seen = Observations {
         writes: until_resumed(&mut writes, ended).await?,
         ..Observations::default()
@@ -119,6 +121,7 @@ async fn measure_leader_loss(
         stopping.await??;
     }
     tokio::time::sleep(STEADY_LOAD_DURATION).await;
+
     stop.store(true, Ordering::Relaxed);
     while let Ok(at) = writes.try_recv() {
         seen.writes.push(at);

@@ -46,6 +46,7 @@ pub(super) async fn measure(
 ) -> Result<(), Failure> {
     let leader = nodes.until_healthy().await?;
     let mut connection = nodes.targets[leader].connect_http1().await?;
+
     let login = transit::request(
         "",
         "PUT",
@@ -56,6 +57,7 @@ pub(super) async fn measure(
     let token = response["auth"]["client_token"]
         .as_str()
         .ok_or("the login failed")?;
+
     let with_key = transit::decrypt_request(&mut connection, nodes.admin_key.expose()).await?;
     let with_token = transit::decrypt_request(&mut connection, token).await?;
     reads::compare(

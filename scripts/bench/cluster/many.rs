@@ -15,6 +15,7 @@ pub(super) async fn measure(nodes: &mut Nodes, keys: u64) -> Result<(), Failure>
     nodes.restart_all().await?;
     let leader = nodes.until_healthy().await?;
     let before = resident_memory(nodes)?;
+
     let started = Instant::now();
     let each = StopCondition::Count(keys.div_ceil(CLIENTS as u64));
     let created = create(
@@ -29,6 +30,7 @@ pub(super) async fn measure(nodes: &mut Nodes, keys: u64) -> Result<(), Failure>
         started.elapsed().as_secs_f64(),
         created.rate
     );
+
     nodes.until_healthy().await?;
     let after = resident_memory(nodes)?;
     let mut lines = Vec::new();
@@ -45,6 +47,7 @@ pub(super) async fn measure(nodes: &mut Nodes, keys: u64) -> Result<(), Failure>
             after[index],
         ));
     }
+
     println!(
         "\n| {keys} keys | start to ready, ms | RSS before, KiB | after | bytes a key | after a restart, KiB |"
     );

@@ -48,6 +48,7 @@ impl Nodes {
         write("server.crt", &credentials.server_certificate_pem())?;
         write("server.key", credentials.server_key_pem().expose())?;
         write("root.key", RootKey::generate()?.to_text().expose())?;
+
         let ports = [(); COUNT].map(|()| free_port());
         let members = cluster_config::members(0, &ports);
         let mut nodes = Self {
@@ -57,6 +58,7 @@ impl Nodes {
             directory: directory.to_owned(),
             kes: kes.to_owned(),
         };
+
         for (index, port) in ports.into_iter().enumerate() {
             let target = Target::new(free_address(), &credentials)?;
             let (address, admin) = (target.address, credentials.admin_identity());
@@ -80,6 +82,7 @@ impl Nodes {
             nodes.targets.push(target);
             nodes.servers.push(None);
         }
+
         nodes.restart_all().await?;
         Ok(nodes)
     }

@@ -71,6 +71,7 @@ struct Contender {
 pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     floor::measure(directory.path())?;
+
     let theirs = Cluster::OpenBao(OpenBao::start(directory.path(), &args.openbao)?);
     let mut contenders = vec![
         Contender::start(&directory.path().join("ours"), &programs.kes).await?,
@@ -83,6 +84,7 @@ pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), 
     if let Some(program) = &args.against {
         contenders.push(Contender::start(&directory.path().join("other"), program).await?);
     }
+
     let mut results = Vec::from(["Keswick", "OpenBao", "other build"].map(ClusterResults::new));
     results.truncate(contenders.len());
     let figures = if args.only.is_empty() {
@@ -90,6 +92,7 @@ pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), 
     } else {
         &args.only
     };
+
     for number in 0..args.rounds.max(args.failovers) {
         let is_due = |figure: &&Figure| {
             number
@@ -108,6 +111,7 @@ pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), 
             }
         }
     }
+
     comparison::print_table(&results);
     if let Some(path) = &args.chart {
         std::fs::write(path, comparison::chart(&results[..2]))?;

@@ -33,6 +33,7 @@ type Latencies = Vec<(Instant, Duration)>;
 pub(super) async fn measure(nodes: &Nodes) -> Result<(), Failure> {
     let leader = nodes.until_healthy().await?;
     let target = &nodes.targets[leader];
+
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = JoinSet::new();
     for _ in 0..WRITERS {
@@ -40,6 +41,7 @@ pub(super) async fn measure(nodes: &Nodes) -> Result<(), Failure> {
     }
     let read = http1_request("PUT", &format!("/v1/key/hmac/{KEY_NAME}"), b"{}");
     let reader = tokio::spawn(client(target.clone(), Some(read), Arc::clone(&stop)));
+
     let began = Instant::now();
     let made = loop {
         let made = until_new_snapshot(&nodes.snapshots(leader)).await?;
@@ -49,12 +51,14 @@ pub(super) async fn measure(nodes: &Nodes) -> Result<(), Failure> {
         }
     };
     tokio::time::sleep(WINDOW).await;
+
     stop.store(true, Ordering::Relaxed);
     let mut writes = Latencies::new();
     while let Some(ended) = writers.join_next().await {
         writes.extend(ended??);
     }
     let reads = reader.await??;
+
     println!("\n| longest, ms | while a snapshot is made | before |\n|---|--:|--:|");
     for (what, latencies) in [("read of a cached key", &reads), ("create", &writes)] {
         let longest = |from: Instant, to: Instant| {

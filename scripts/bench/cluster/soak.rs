@@ -70,6 +70,7 @@ async fn soak(nodes: &Nodes, args: &Args) -> Result<(), Failure> {
         requests.encoded_request(Operation::Generate)?,
         requests.encoded_request(Operation::Decrypt)?,
     ];
+
     let progress = Arc::new(Progress::default());
     let mut clients = JoinSet::new();
     for target in &nodes.targets {
@@ -87,6 +88,7 @@ async fn soak(nodes: &Nodes, args: &Args) -> Result<(), Failure> {
             ));
         }
     }
+
     let term = nodes.term().await?;
     let watched = sample_resources(nodes, length, &mut clients).await;
     progress.stop.store(true, Ordering::Relaxed);
@@ -94,6 +96,7 @@ async fn soak(nodes: &Nodes, args: &Args) -> Result<(), Failure> {
     while let Some(ended) = clients.join_next().await {
         ended??;
     }
+
     println!(
         "{} uses and {} changes in {} s, none failed.",
         progress.uses.load(Ordering::Relaxed),
@@ -102,6 +105,7 @@ async fn soak(nodes: &Nodes, args: &Args) -> Result<(), Failure> {
     );
     let elections = nodes.term().await? - term;
     println!("{elections} elections.");
+
     check_growth_and_errors(nodes, &looks, length)?;
     match elections {
         0 => Ok(()),
@@ -176,6 +180,7 @@ async fn sample_resources(
             }
             () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
         }
+
         let mut look = ResourceSample {
             after: began.elapsed(),
             rss_kib: [0; COUNT],
@@ -186,6 +191,7 @@ async fn sample_resources(
             look.rss_kib[index] = process.rss_kib()?;
             look.descriptors[index] = process.descriptors()?;
         }
+
         if looks.len() % SAMPLES_PER_LINE == 0 {
             let (seconds, memory) = (look.after.as_secs(), &look.rss_kib);
             eprintln!("after {seconds} s: RSS {memory:?} KiB");
@@ -205,9 +211,11 @@ fn check_growth_and_errors(
         let span = part * number..part * (number + 1) + SAMPLE_INTERVAL;
         looks.iter().filter(move |look| span.contains(&look.after))
     };
+
     let mut complaints = Vec::new();
     println!("\n| | RSS, KiB, third fifth | last fifth | growth | descriptors | at the end |");
     println!("|---|--:|--:|--:|--:|--:|");
+
     for index in 0..COUNT {
         let memory = |number| {
             let samples = within(number).map(|look| look.rss_kib[index] as f64);
@@ -223,6 +231,7 @@ fn check_growth_and_errors(
             open_before.unwrap_or_default(),
             open_after.unwrap_or_default(),
         );
+
         // Use `<=` instead of `>`, so that NaN, the mean of no samples, also fails.
         let is_flat = growth <= GROWTH_MAX;
         if !is_flat {
@@ -235,6 +244,7 @@ fn check_growth_and_errors(
             complaints.push(format!("node{index} logged: {line}"));
         }
     }
+
     if complaints.is_empty() {
         Ok(())
     } else {

@@ -126,6 +126,7 @@ impl Source {
         if self.test_depth == 0 {
             self.siblings.extend(self.sibling(segments));
         }
+
         let first = segments.first().map(String::as_str).unwrap_or_default();
         if first == "actix"
             && self.test_depth == 0
@@ -137,6 +138,7 @@ impl Source {
                 &format!("`actix` may be used only in {}", ACTORS.join(", ")),
             );
         }
+
         let is_black_box = self.path.starts_with(BLACK_BOX)
             && !WHITE_BOX.iter().any(|place| self.path.starts_with(place));
         if first.starts_with("keswick") && first != "keswick_test_services" && is_black_box {
@@ -145,6 +147,7 @@ impl Source {
                 "a black-box test knows nothing of the product's crates",
             );
         }
+
         let tail: Vec<&str> = segments.iter().rev().take(2).map(String::as_str).collect();
         let is_of_one_system = |pair: &[String]| {
             matches!(
@@ -156,16 +159,19 @@ impl Source {
         if is_system_crate || segments.windows(2).any(is_of_one_system) {
             self.report_system_specific(span);
         }
+
         let reads_environment = matches!(tail[..], ["var" | "var_os" | "vars" | "vars_os", "env"]);
         if reads_environment && !self.below_src.is_empty() && !self.lies_in(ENVIRONMENT) {
             let places = ENVIRONMENT.join(", ");
             self.violation(span, &format!("the environment is read only in {places}"));
         }
+
         let tells_time = matches!(tail[..], ["now", "SystemTime" | "Timestamp" | "UnixTime"]);
         let is_timeless = self.lies_in(NO_WALL_CLOCK) && !self.lies_in(WALL_CLOCK_EXCEPTIONS);
         if tells_time && self.test_depth == 0 && is_timeless {
             self.violation(span, "the time of day jumps: use `Instant`");
         }
+
         let is_simulated =
             self.lies_in(SIMULATED) && self.test_depth == 0 && !self.path.contains("/tests/");
         if is_simulated && segments == ["std", "time", "Instant"] {
@@ -174,6 +180,7 @@ impl Source {
                 "the simulation can't control this clock: use `tokio::time::Instant`",
             );
         }
+
         let starts_thread = matches!(
             tail[..],
             ["spawn_blocking" | "spawn_blocking_on", _]
@@ -185,11 +192,13 @@ impl Source {
                 "the simulation has no threads: use `storage::BlockingJobs`",
             );
         }
+
         let sleeps = matches!(tail[..], ["sleep", "thread" | "time"]);
         let allowed = MAY_SLEEP.iter().any(|(path, _)| *path == self.path);
         if sleeps && self.test_depth > 0 && !allowed {
             self.violation(span, "a test must not sleep: wait for a condition");
         }
+
         if self.hot
             && segments
                 .iter()

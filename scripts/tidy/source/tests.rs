@@ -17,6 +17,7 @@ fn the_source_tree_keeps_its_rules() {
     }
     files.retain(|file| !file.starts_with(root.join(proto_digest::GENERATED)));
     files.sort();
+
     let mut violations = Vec::new();
     for file in &files {
         let text = std::fs::read_to_string(file).expect("source");
@@ -27,6 +28,7 @@ fn the_source_tree_keeps_its_rules() {
             .into_owned();
         violations.extend(inspect(&path, &text));
     }
+
     assert!(files.len() > 10, "the source tree was not found");
     assert!(
         violations.is_empty(),
@@ -41,6 +43,7 @@ fn the_files_of_the_api_form_no_cycle_and_only_one_imports_the_front_ends() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
     files_with(&["rs"], &root.join("src/api"), &mut files);
+
     let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
     for file in files {
         let text = std::fs::read_to_string(&file).expect("source");
@@ -54,6 +57,7 @@ fn the_files_of_the_api_form_no_cycle_and_only_one_imports_the_front_ends() {
                 .extend(source.siblings);
         }
     }
+
     for front_end in ["aws", "kes", "transit"] {
         let users: Vec<_> = imports
             .iter()
@@ -62,6 +66,7 @@ fn the_files_of_the_api_form_no_cycle_and_only_one_imports_the_front_ends() {
             .collect();
         assert_eq!(users, ["front_ends"], "{front_end}");
     }
+
     // Repeatedly remove files that import none of the remaining files. Only cycles, and files that import them, remain.
     for _ in 0..imports.len() {
         let left: BTreeSet<String> = imports.keys().cloned().collect();

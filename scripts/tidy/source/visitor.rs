@@ -140,6 +140,7 @@ impl Source {
             }
             path.clear();
         };
+
         for token in tokens {
             match token {
                 TokenTree::Ident(ident) => {

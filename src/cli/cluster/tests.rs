@@ -353,6 +353,7 @@ async fn the_status_shows_what_blocks_the_next_feature_level() {
         let levels = format!("{{\"level\":1,{next}\"cluster_id\"");
         let status = STATUS.replacen("{\"cluster_id\"", &levels, 1);
         let server = Server::start(move |_, _| json(200, &status)).await;
+
         let text = run_and_capture("kes cluster status", &server, &PIPE)
             .await
             .expect("a status");
@@ -399,6 +400,7 @@ async fn changes_print_nothing_and_errors_name_the_operation() {
         ),
         ("status", ""),
     ];
+
     let refusing = Server::start(|_, _| json(409, "{\"message\":\"not now\"}")).await;
     for (line, context) in lines {
         let line = format!("kes cluster {line}");
@@ -407,6 +409,7 @@ async fn changes_print_nothing_and_errors_name_the_operation() {
             .expect_err(&line);
         assert_eq!(failure, format!("{context}not now"), "{line}");
     }
+
     let obliging = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     for (line, _) in &lines[..4] {
         let line = format!("kes cluster {line}");
@@ -450,6 +453,7 @@ async fn results_are_printed_as_rows_or_as_json() {
         _ => http_response(200, "text/plain", ""),
     })
     .await;
+
     let people = Output {
         palette: ColorSupport::None,
         ..TERMINAL
@@ -461,6 +465,7 @@ async fn results_are_printed_as_rows_or_as_json() {
         format!("kes cluster snapshot save {file}"),
         format!("kes cluster snapshot restore {file}"),
     );
+
     for (line, for_people, for_programs) in [
         (
             "kes cluster root-key rotate",
@@ -493,9 +498,11 @@ async fn results_are_printed_as_rows_or_as_json() {
         let prepare = || {
             std::fs::write(&file, if *line == restore { "sealed" } else { "" }).expect("written");
         };
+
         prepare();
         let text = run_and_capture(line, &server, &people).await;
         assert_eq!(text, Ok(for_people), "{line}");
+
         prepare();
         let text = run_and_capture(line, &server, &PIPE).await;
         assert_eq!(text.as_deref(), Ok(for_programs), "{line}");
@@ -577,6 +584,7 @@ async fn only_the_data_of_a_removed_member_is_moved_aside() {
         );
         assert!(kept("data"), "{health}");
     }
+
     let refusing = Server::start(|_, _| json(403, "{\"message\":\"not allowed\"}")).await;
     let failure = run_and_capture(&line, &refusing, &PIPE)
         .await

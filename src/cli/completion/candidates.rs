@@ -271,6 +271,7 @@ mod tests {
         ] {
             assert_eq!(candidates(line), expected, "{line}");
         }
+
         let commands = candidates("kes ");
         assert_eq!(
             commands[..7],

@@ -42,6 +42,7 @@ fn credential_settings_are_validated_in_order() {
         ("MINIO_KES_KEY_FILE", "nokey"),
         ("MINIO_KES_CERT_FILE", "nocert"),
     );
+
     for (variables, message) in [
         (
             &[][..],
@@ -86,6 +87,7 @@ fn credential_settings_are_validated_in_order() {
             "{variables:?}"
         );
     }
+
     assert_eq!(credentials_error(&[key]), None);
 }
 

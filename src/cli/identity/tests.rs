@@ -126,6 +126,7 @@ fn certificate_options_require_output_files() {
              flag"
         )
     };
+
     for (line, message) in [
         (
             "--key k",

@@ -145,6 +145,7 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
         };
         initialize(&args).map_err(|failure| failure.to_string())
     };
+
     init(&path("old"), &["a,b,c"]).expect("files");
     let more = format!(
         "  id: '{:032}'\n  join_secret:\n    file: /etc/kes/join.secret\nkeys:\n  \
@@ -157,7 +158,9 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     )
     .expect("written");
     fs::write(path("old/node1/join.secret"), "secret").expect("written");
+
     restore("new", "d").expect("files");
+
     for file in [
         "admin.apikey",
         "authority.key",
@@ -171,10 +174,12 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
             "{file}"
         );
     }
+
     let config = config::load(&path("new/node1/config.yml")).expect("a configuration");
     let cluster = config.cluster.expect("a cluster");
     assert!(config.keys.is_empty() && cluster.id.is_none() && cluster.join_secrets.is_some());
     assert_eq!(cluster.members, [("node1".to_owned(), "d:7374".to_owned())]);
+
     let [trusted, chain] = ["old/servers.crt", "new/node1/server.crt"].map(|file| {
         keswick_deployment::directory::certificates::read_certificates(&path(file))
             .expect("certificates")

@@ -145,6 +145,7 @@ mod tests {
         ] {
             assert_eq!(check_arguments(line), Err(message.to_owned()), "{line}");
         }
+
         assert!(
             check_arguments("--from f -s h -e e -a a")
                 .is_err_and(|text| text.contains("another product"))

@@ -273,6 +273,7 @@ async fn no_copy_starts_after_an_error() {
 async fn a_dry_run_reports_the_changes_without_writing() {
     let from = store(&[("a", "1"), ("b", "2"), ("c", "3")]).await;
     let to = store(&[("b", "2"), ("c", "other")]).await;
+
     for (on_conflict, expected) in [
         (
             OnConflict::Fail,

@@ -359,10 +359,12 @@ mod tests {
             let content = SecretBytes::new(text.as_bytes().to_vec());
             parse(&content).map_err(|error| error.to_string())
         };
+
         let shown = r#"{"allow":{"/v1/a":{}},"created_at":"t","created_by":"x"}"#;
         let policy = read(shown).expect("what `kes policy show` prints");
         assert_eq!(policy.allow, ["/v1/a"].into_iter().collect());
         assert!(policy.deny.is_empty());
+
         let utf16 = "\u{feff}"
             .encode_utf16()
             .chain(shown.encode_utf16())
@@ -373,10 +375,13 @@ mod tests {
             parse(&utf16).expect("a file of Windows").allow,
             policy.allow
         );
+
         let older = read(r#"{"Allow":[],"Deny":["/v1/b"]}"#).expect("an older file");
         assert_eq!(older.deny, ["/v1/b"].into_iter().collect());
+
         let spaced = read(r#"{"deny":[" /v1/key/create/ab* "]}"#).expect("a policy");
         assert_eq!(spaced.deny, ["/v1/key/create/ab*"].into_iter().collect());
+
         for (text, message) in [
             (
                 r#"{"allow":["/v1/a"],"denny":["/v1/b"]}"#,
@@ -398,6 +403,7 @@ mod tests {
         ] {
             assert_eq!(read(text), Err(message.to_owned()), "{text}");
         }
+
         for (text, cause) in [
             ("", "EOF while parsing a value at line 1 column 0"),
             ("{} x", "trailing characters at line 1 column 4"),

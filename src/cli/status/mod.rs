@@ -412,9 +412,11 @@ mod tests {
             palette: ColorSupport::None,
             width: None,
         };
+
         let text = details(&output, &status, 3);
         let expected = "  Phase    sealed\n  Keystore ok\n  · Store  Cluster\n";
         assert!(text.ends_with(expected), "{text}");
+
         let json = json(&StatusJson::of(&status), false).expect("JSON");
         let expected = "\"phase\":\"sealed\",\"cluster\":{\"node\":\"node1\",\"role\":\"follower\"";
         assert!(json.contains(expected), "{json}");
@@ -454,6 +456,7 @@ mod tests {
             palette: ColorSupport::None,
             width: None,
         };
+
         let text = details(&output, &status, 3);
         let expected = "  Keystore unreachable\n  \
                         · Store  Hashicorp Vault: https://vault:8200\n  \
@@ -466,6 +469,7 @@ mod tests {
                         Cache    2 keys, offline since 2026-01-02T03:04:06Z, kept until \
                         2026-01-02T03:05:06Z\n";
         assert!(text.ends_with(expected), "{text}");
+
         let json = json(&StatusJson::of(&status), false).expect("JSON");
         assert!(json.contains("\"state\":\"circuit open\""), "{json}");
     }

@@ -257,6 +257,7 @@ mod tests {
             Ok(status("follower", "no quorum", 40)),
         ]);
         assert!(!table.is_ok());
+
         let output = Output {
             terminal: false,
             palette: ColorSupport::None,
@@ -272,6 +273,7 @@ mod tests {
                         ● c:7373  up     no quorum  v1       3ms      follower  7     2    \
                         ok        0s\n";
         assert_eq!(table.to_text(&output), expected);
+
         let line = table.to_json(false).expect("JSON");
         assert_eq!(line.lines().count(), 1, "{line}");
         assert!(

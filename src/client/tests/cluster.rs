@@ -56,11 +56,13 @@ fn content(path: &Path) -> String {
 async fn calls_are_sent_as_documented() {
     let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
+
     let status = client.cluster_status().await.expect("status");
     assert_eq!(
         (&*status.node, status.health),
         ("n1", ClusterHealth::Degraded)
     );
+
     let request = JoinRequest {
         name: "n4".to_owned(),
         address: "h:7374".to_owned(),
@@ -72,6 +74,7 @@ async fn calls_are_sent_as_documented() {
     client.leave_cluster(false).await.expect("leave");
     let rotation = client.rotate_root_key(false).await.expect("rotate");
     assert_eq!((rotation.epoch, rotation.resealed), (2, 9));
+
     assert_eq!(
         server.request_lines(),
         [
@@ -83,6 +86,7 @@ async fn calls_are_sent_as_documented() {
             "POST /v1/cluster/root-key/rotate",
         ]
     );
+
     assert_eq!(server.requests()[3].body, "{\"force\":true}\n");
     assert_eq!(server.requests()[2].body, "");
     let join = &server.requests()[1];
@@ -91,6 +95,7 @@ async fn calls_are_sent_as_documented() {
         join.body,
         "{\"name\":\"n4\",\"address\":\"h:7374\",\"learner\":false}\n"
     );
+
     let refused = client.remove_member("..", false).await.expect_err("dots");
     assert!(refused.is_api(
         400,
@@ -190,6 +195,7 @@ async fn a_failed_snapshot_download_keeps_the_existing_file() {
     let place = TestDir::new();
     let path = place.file("backup");
     std::fs::write(&path, "older").expect("written");
+
     let mut problems = Vec::new();
     for _ in 0..4 {
         let failed = client
@@ -198,6 +204,7 @@ async fn a_failed_snapshot_download_keeps_the_existing_file() {
             .expect_err("no snapshot");
         problems.push(failed.to_string());
     }
+
     assert!(
         problems[0].starts_with("kes: connection error: Get "),
         "{problems:?}"
@@ -238,11 +245,13 @@ async fn a_restore_sends_the_chunks_in_order() {
     let path = place.file("backup");
     let text = "s".repeat(RESTORE_CHUNK_BYTES_MAX) + "rest";
     std::fs::write(&path, &text).expect("written");
+
     let summary = client.restore_snapshot(&path).await.expect("restored");
     assert_eq!(
         (summary.keys, summary.policies, summary.identities),
         (3, 2, 1)
     );
+
     assert_eq!(
         server.request_lines(),
         [
@@ -252,6 +261,7 @@ async fn a_restore_sends_the_chunks_in_order() {
             "POST /v1/cluster/restore/commit/a%2F7",
         ]
     );
+
     let sent: String = server
         .requests()
         .into_iter()

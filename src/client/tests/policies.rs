@@ -13,11 +13,13 @@ async fn changes_are_sent_as_documented() {
         allow: ["/v1/key/*"].into_iter().collect(),
         ..WritePolicyRequest::default()
     };
+
     client.write_policy("app", &policy).await.expect("write");
     client.assign_policy("a/b", "amy").await.expect("assign");
     client.delete_policy("app").await.expect("delete");
     client.delete_unused_policy("app").await.expect("delete");
     client.delete_identity("amy").await.expect("delete");
+
     assert_eq!(
         server.request_lines(),
         [
@@ -28,6 +30,7 @@ async fn changes_are_sent_as_documented() {
             "DELETE /v1/identity/delete/amy",
         ]
     );
+
     let requests = server.requests();
     for request in &requests[..2] {
         assert!(request.head.contains("content-type: application/json"));
@@ -37,6 +40,7 @@ async fn changes_are_sent_as_documented() {
         "{\"allow\":[\"/v1/key/*\"],\"deny\":[]}\n"
     );
     assert_eq!(requests[1].body, "{\"identity\":\"amy\"}\n");
+
     let refused = client.delete_identity("..").await.expect_err("dots");
     assert!(refused.is_api(
         400,

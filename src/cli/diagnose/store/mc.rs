@@ -218,6 +218,7 @@ mod tests {
                 aliases.join(",")
             )
         };
+
         for (file, content) in [
             (
                 "env",
@@ -234,6 +235,7 @@ mod tests {
             fs::create_dir_all(path(file).parent().expect("a parent")).expect("created");
             fs::write(path(file), content).expect("written");
         }
+
         let variables = |name: &str| match name {
             "HOME" => Some(home.path().display().to_string()),
             "MC_CONFIG_ENV_FILE" => Some(path("env").display().to_string()),
