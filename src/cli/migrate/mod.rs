@@ -35,7 +35,7 @@ use futures_util::{StreamExt as _, stream};
 use keswick_base::name::{KeyName, has_dots};
 use keswick_base::os::signals::{Signal, SignalKind};
 use keswick_base::secret::SecretBytes;
-use keswick_config::{self as config};
+use keswick_config as config;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::comparison::{KeyComparison, find_keys, is_written_value, read_key};
 use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};

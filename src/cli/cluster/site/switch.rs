@@ -131,8 +131,11 @@ fn is_ready(member: &MemberStatus) -> bool {
 
 /// Checks that all future voters are ready, so that the switch doesn't stop halfway.
 fn check_ready(status: &ClusterStatus, site: &str) -> Result<(), Failure> {
-    let mut members = status.members.iter();
-    match members.find(|member| member.site == site && !is_ready(member)) {
+    let unready = status
+        .members
+        .iter()
+        .find(|member| member.site == site && !is_ready(member));
+    match unready {
         None => Ok(()),
         Some(member) => Err(Failure::Refused(format!(
             "{} of site {site} is not ready; start it or remove it, and repeat this command",
