@@ -42,8 +42,12 @@ impl Glob {
                     let mut ranges = Vec::new();
                     while ranges.is_empty() || chars.next_if_eq(&']').is_none() {
                         let low = class_char(&mut chars)?;
-                        let ranged = chars.next_if_eq(&'-').is_some();
-                        let high = if ranged { class_char(&mut chars)? } else { low };
+                        let is_range = chars.next_if_eq(&'-').is_some();
+                        let high = if is_range {
+                            class_char(&mut chars)?
+                        } else {
+                            low
+                        };
                         ranges.push((low, high));
                     }
                     Token::Class { negated, ranges }
@@ -63,26 +67,26 @@ impl Glob {
     pub(crate) fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().collect();
         let mut token = 0;
-        let mut at = 0;
+        let mut position = 0;
         // Position to backtrack to if the last `*` has to consume one more character.
         let mut retry = None;
 
         loop {
-            match (self.0.get(token), name.get(at)) {
+            match (self.0.get(token), name.get(position)) {
                 (None, None) => return true,
                 (Some(Token::Any), _) => {
-                    retry = Some((token + 1, at));
+                    retry = Some((token + 1, position));
                     token += 1;
                 }
-                (Some(one), Some(&c)) if one.matches_char(c) => {
+                (Some(pattern_token), Some(&c)) if pattern_token.matches_char(c) => {
                     token += 1;
-                    at += 1;
+                    position += 1;
                 }
                 _ => match retry {
-                    Some((after, from)) if from < name.len() => {
-                        retry = Some((after, from + 1));
-                        token = after;
-                        at = from + 1;
+                    Some((token_after_star, star_end)) if star_end < name.len() => {
+                        retry = Some((token_after_star, star_end + 1));
+                        token = token_after_star;
+                        position = star_end + 1;
                     }
                     _ => return false,
                 },
@@ -131,7 +135,7 @@ mod tests {
 
     #[test]
     fn matches_as_a_shell_does() {
-        for (pattern, yes, no) in [
+        for (pattern, matching, not_matching) in [
             ("*", &["", "a", "my-key"][..], &[][..]),
             ("my*", &["my", "my-key"], &["m", "amy"]),
             ("*-key", &["my-key", "-key", "a-key-key"], &["my-keys"]),
@@ -143,10 +147,10 @@ mod tests {
             ("", &[""], &["a"]),
         ] {
             let glob = Glob::parse(pattern).expect(pattern);
-            for name in yes {
+            for name in matching {
                 assert!(glob.matches(name), "{pattern} {name}");
             }
-            for name in no {
+            for name in not_matching {
                 assert!(!glob.matches(name), "{pattern} {name}");
             }
         }

@@ -87,11 +87,8 @@ fn run_command() -> ExitCode {
         Err(failure) => return failure.report(),
     };
 
-    if let Some(Err(error)) = cli
-        .command
-        .as_ref()
-        .and_then(unix_function)
-        .map(require_unix)
+    if let Some(function) = cli.command.as_ref().and_then(unix_function)
+        && let Err(error) = require_unix(function)
     {
         return Failure::from(error).report();
     }
@@ -181,17 +178,17 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
         return Err(Failure::Refused(message.to_owned()));
     }
 
-    let without_effect = [
+    let obsolete_flags = [
         ("--key", &args.key, "the private key"),
         ("--cert", &args.cert, "the certificate"),
         ("--auth", &args.auth, "how clients are verified"),
     ];
-    for (flag, _, what) in without_effect
+    for (flag, _, setting) in obsolete_flags
         .iter()
         .filter(|(_, value, _)| value.is_some())
     {
         let message = format!(
-            "'{flag}' flag is deprecated and no longer honored. Set {what} in the config file"
+            "'{flag}' flag is deprecated and no longer honored. Set {setting} in the config file"
         );
         terminal::output::print_labeled_error("WARNING:", &message);
     }

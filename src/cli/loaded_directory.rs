@@ -1,4 +1,5 @@
-//! Finds the directory of `kes init` that the user works with, and the members that it has missed.
+//! Finds the directory of `kes init` that the user works with, and adds members that have rejoined
+//! the cluster to its lists.
 
 use std::path::{Path, PathBuf};
 
@@ -15,31 +16,33 @@ use crate::terminal::output::{print_labeled_error, print_note, with_warnings};
 /// Names a change of such a directory for [`require_unix`].
 pub(crate) const CHANGE: &str = "writing the directory of 'kes init'";
 
-/// Returns the `given` directory, or else the one of the loaded `admin.env`, or else `kes-cluster`.
-/// Returns `None` if there is none, and fails only for a `given` one.
-pub(crate) fn find(given: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
-    if let Some(given) = given {
-        node_directories(given)?;
-        return Ok(Some(given.to_owned()));
+/// Returns `explicit_path`, or else the directory of the loaded `admin.env`, or else `kes-cluster`.
+/// Returns `None` if there is no such directory, and fails only for an invalid `explicit_path`.
+pub(crate) fn find(explicit_path: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
+    if let Some(explicit_path) = explicit_path {
+        node_directories(explicit_path)?;
+        return Ok(Some(explicit_path.to_owned()));
     }
 
-    let loaded = connect::ca_file().and_then(|file| Some(file.parent()?.to_owned()));
-    let mut candidates = loaded.into_iter().chain([DEFAULT_DIRECTORY.into()]);
+    let loaded_path = connect::ca_file().and_then(|file| Some(file.parent()?.to_owned()));
+    let mut candidates = loaded_path.into_iter().chain([DEFAULT_DIRECTORY.into()]);
     Ok(candidates
         .find(|path| path.join(ADMIN_ENVIRONMENT).is_file() && node_directories(path).is_ok()))
 }
 
-/// Lists the nodes again that `directory` marks as removed, but that have joined without it, and
-/// returns them. Changes nothing unless the leader confirms that, and never the inventory.
+/// Finds the nodes that `directory` marks as removed, but that have joined the cluster again
+/// without updating it. Adds them back to its lists, and returns them.
+///
+/// Changes nothing unless the leader confirms their membership, and never changes the inventory.
 pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
     if require_unix(CHANGE).is_err() {
         return Vec::new();
     }
 
-    let returned = Box::pin(find_returned(directory, credentials_without_prompt))
+    let returned_nodes = Box::pin(find_returned(directory, credentials_without_prompt))
         .await
         .unwrap_or_default();
-    for node in &returned {
+    for node in &returned_nodes {
         let name = node.name();
         let path = directory.display();
         match with_warnings(|warnings| list_without_host(directory, node, warnings)) {
@@ -52,7 +55,7 @@ pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
             ),
         }
     }
-    returned
+    returned_nodes
 }
 
 /// Connects as `flags` say. If the servers are those of the usual directory, adds the members that
@@ -70,17 +73,17 @@ pub(crate) async fn connect_to_all(flags: &ConnectionFlags) -> Result<Connection
             .map(|node| node.url())
             .collect::<Vec<_>>()
     };
-    let given = connection.client.endpoints();
-    let listed = urls_of(NodeConfig::read_all(&directory).unwrap_or_default());
-    if !listed.iter().all(|url| given.contains(url)) {
+    let endpoints = connection.client.endpoints();
+    let directory_urls = urls_of(NodeConfig::read_all(&directory).unwrap_or_default());
+    if !directory_urls.iter().all(|url| endpoints.contains(url)) {
         return Ok(connection);
     }
 
-    let mut returned = urls_of(list_returned(&directory).await);
-    returned.retain(|url| !given.contains(url));
-    if !returned.is_empty() {
+    let mut returned_urls = urls_of(list_returned(&directory).await);
+    returned_urls.retain(|url| !endpoints.contains(url));
+    if !returned_urls.is_empty() {
         connection = connect::connect(&ConnectionFlags {
-            server: Some([given, &returned].concat().join(",")),
+            server: Some([endpoints, &returned_urls].concat().join(",")),
             insecure: flags.insecure,
         })?;
     }

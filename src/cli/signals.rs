@@ -10,7 +10,7 @@ use super::failure::Failure;
 /// Returns a future that completes when the process gets a signal to stop.
 pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
     let mut signals = StopSignals::listen().map_err(listening_failed)?;
-    // A handler would end the protection of `nohup`.
+    // Don't listen for SIGHUP if the process may ignore it, because a handler would defeat `nohup`.
     let hangup = (!system::may_ignore_hangup())
         .then(|| Signal::listen(SignalKind::Hangup))
         .transpose()

@@ -1,7 +1,8 @@
 //! Warns of the members that have not confirmed a change of access.
 //!
-//! A change succeeds once a quorum has it. Another member serves by its old state until it applies
-//! the change. No time is certain to end that: the member may decrypt without a quorum.
+//! A change succeeds once a quorum has it. Any other member serves with its old state until it
+//! applies the change. That can take any time, because a member may be configured to decrypt
+//! without a quorum.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -27,11 +28,12 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(2700);
 /// doesn't wait for the earlier ones, which a silent node may delay.
 const REQUEST_TIMES: [u64; 7] = [0, 50, 150, 400, 900, 1500, 2200];
 
-/// What the responses so far prove.
+/// Tracks which members have applied the change, according to the responses so far.
 #[derive(Default)]
 struct Confirmations {
-    /// The lowest log index that is known to cover the change, and the latest status with one.
-    known: Option<(u64, ClusterStatus)>,
+    /// The log index that a member must apply, which is the lowest one that is known to include the
+    /// change, and the latest status that has reported such an index.
+    target: Option<(u64, ClusterStatus)>,
     /// The highest index that each member has reported as applied, by the member's ID.
     applied: BTreeMap<String, u64>,
 }
@@ -39,33 +41,35 @@ struct Confirmations {
 impl Confirmations {
     fn add(&mut self, status: ClusterStatus) {
         // The index of an unreachable member shows only what it has received.
-        let reporting = status
+        let reporting_members = status
             .members
             .iter()
             .filter(|member| member.reachable && !member.rejects_leader);
-        for member in reporting.clone() {
+        for member in reporting_members.clone() {
             let applied = self.applied.entry(member.id.clone()).or_default();
             *applied = member.applied.unwrap_or(0).max(*applied);
         }
 
         // Older releases report no `read_index`, and neither does a node that can't catch up.
-        let has_leader = reporting.clone().any(|member| member.name == status.leader);
-        let fallback = reporting
+        let has_leader = reporting_members
+            .clone()
+            .any(|member| member.name == status.leader);
+        let fallback = reporting_members
             .filter_map(|member| member.applied)
             .max()
             .filter(|_| has_leader && status.has_quorum());
         if let Some(index) = status.read_index.or(fallback) {
             let lowest = self
-                .known
+                .target
                 .as_ref()
-                .map_or(index, |(known, _)| index.min(*known));
-            self.known = Some((lowest, status));
+                .map_or(index, |(earlier, _)| index.min(*earlier));
+            self.target = Some((lowest, status));
         }
     }
 
     /// Returns the members that have not confirmed the change, or `None` if that is unknown.
     fn missing(&self) -> Option<Vec<&MemberStatus>> {
-        let (index, status) = self.known.as_ref()?;
+        let (index, status) = self.target.as_ref()?;
         let is_behind = |member: &&MemberStatus| self.applied.get(&member.id) < Some(index);
         Some(status.members.iter().filter(is_behind).collect())
     }
@@ -82,7 +86,7 @@ impl Confirmations {
             (member.name.clone(), condition)
         });
 
-        let (_, status) = self.known.as_ref()?;
+        let (_, status) = self.target.as_ref()?;
         let former = status
             .former_members
             .iter()
@@ -98,14 +102,14 @@ pub(crate) async fn warn_of_members(client: &Client) -> Option<Vec<String>> {
         .await
         .or_report("whether all members have the change")?;
     if !members.is_empty() {
-        let described = members
+        let descriptions = members
             .iter()
             .map(|(name, condition)| format!("{name} ({condition})"))
             .collect::<Vec<_>>();
         let warning = format!(
             "these members have not confirmed the change, and may serve clients as before: {}. \
              Repair or stop them; see 'kes cluster status'",
-            described.join(", ")
+            descriptions.join(", ")
         );
         print_labeled_error("WARNING:", &warning);
     }
@@ -163,7 +167,8 @@ async fn find(client: &Client) -> Result<Vec<(String, &'static str)>, Unchecked>
 
             // Only a member that responds is worth waiting for.
             let missing = confirmations.missing();
-            let is_final = missing.is_some_and(|missing| missing.iter().all(|one| !one.reachable));
+            let is_final =
+                missing.is_some_and(|missing| missing.iter().all(|member| !member.reachable));
             if is_final || !problem.is_unfinished() {
                 return;
             }

@@ -112,7 +112,7 @@ fn variable(name: &str) -> Option<String> {
     value("BAO").or_else(|| value("VAULT"))
 }
 
-/// Why a key or secret was not copied or not proven.
+/// Why a key or secret was not copied, or its copy could not be verified.
 pub(crate) enum CopyError {
     /// The problem concerns only this key or secret.
     Single(String),
@@ -134,8 +134,8 @@ impl From<RemoteError> for CopyError {
 impl From<ClientError> for CopyError {
     fn from(error: ClientError) -> Self {
         match error.status() {
-            // An older server takes the request for the import of a single secret, and misses the
-            // cipher.
+            // An older server mistakes the request for the import of a plain key, and rejects it
+            // because it names no cipher.
             Some(406) => Self::Server("the server is too old to import keys from Vault".to_owned()),
             _ if error.is_refusal() => Self::Single(format!("cluster: {error}")),
             _ => Self::Server(format!("cluster: {error}")),
@@ -158,9 +158,9 @@ pub(crate) async fn copy_all(
 
     let output = Output::detect();
     let mut counts = BTreeMap::<_, usize>::new();
-    while let Some((index, (name, copied))) = copies.next().await {
-        let (result, reason) = match copied {
-            Ok(done) => done,
+    while let Some((index, (name, copy_result))) = copies.next().await {
+        let (result, reason) = match copy_result {
+            Ok(outcome) => outcome,
             Err(CopyError::Single(reason)) => (FAILED, reason),
             Err(CopyError::Server(reason)) => {
                 return Err(Failure::Refused(format!(
@@ -197,20 +197,20 @@ pub(crate) async fn copy_all(
     }
 }
 
-/// Prints a note with the `names` that only the cluster has, unless there are none. `what` says
+/// Prints a note with the `names` that only the cluster has, unless there are none. `noun` says
 /// what they are, and `advice` how to stop their use.
-pub(crate) fn note_only_in_cluster(what: &str, names: &[String], advice: &str) {
+pub(crate) fn note_only_in_cluster(noun: &str, names: &[String], advice: &str) {
     if names.is_empty() {
         return;
     }
 
-    let shown = names.get(..NOTED_NAMES_MAX).unwrap_or(names).join(", ");
+    let first_names = names.get(..NOTED_NAMES_MAX).unwrap_or(names).join(", ");
     let more = match names.len().saturating_sub(NOTED_NAMES_MAX) {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
     print_note(&format!(
-        "the cluster has {what} that the source lacks: {shown}{more}. If they were deleted there, \
-         they still work here; {advice}"
+        "the cluster has {noun} that the source lacks: {first_names}{more}. If they were deleted \
+         there, they still work here; {advice}"
     ));
 }

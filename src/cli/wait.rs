@@ -64,7 +64,7 @@ pub(crate) async fn wait_until<T>(
     check: impl AsyncFn() -> Result<T, NotYet>,
 ) -> Result<T, Failure> {
     let mut last_state = "no response".to_owned();
-    let shown = RefCell::new(last_state.clone());
+    let progress_text = RefCell::new(last_state.clone());
     let checks = async {
         loop {
             let (progress, state) = match check().await {
@@ -73,7 +73,7 @@ pub(crate) async fn wait_until<T>(
                 Err(NotYet::Pending(state)) => (state.clone(), state),
                 Err(NotYet::Starting { progress, state }) => (progress, state),
             };
-            shown.replace(progress);
+            progress_text.replace(progress);
             last_state = state;
             sleep(PAUSE).await;
         }
@@ -82,7 +82,7 @@ pub(crate) async fn wait_until<T>(
     let checks = async {
         tokio::select! {
             result = checks => result,
-            never = report_changes(activity, &shown) => match never {},
+            never = report_changes(activity, &progress_text) => match never {},
         }
     };
 
@@ -96,14 +96,17 @@ pub(crate) async fn wait_until<T>(
     }
 }
 
-async fn report_changes(activity: &str, shown: &RefCell<String>) -> Infallible {
-    let mut reported = String::new();
+async fn report_changes(activity: &str, progress_text: &RefCell<String>) -> Infallible {
+    let mut last_reported = String::new();
     loop {
         sleep(REPORT_INTERVAL).await;
-        let progress = shown.borrow().clone();
-        if reported != progress {
-            reported = progress;
-            print_stderr(&format!("{activity}: {}\n", escape_for_display(&reported)));
+        let progress = progress_text.borrow().clone();
+        if last_reported != progress {
+            last_reported = progress;
+            print_stderr(&format!(
+                "{activity}: {}\n",
+                escape_for_display(&last_reported)
+            ));
         }
     }
 }
@@ -112,12 +115,15 @@ async fn report_changes(activity: &str, shown: &RefCell<String>) -> Infallible {
 /// shares are entered. Succeeds if the server doesn't report that.
 pub(crate) async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
     let surveys = node.survey_all(false).await;
-    surveys
+    let obstacle = surveys
         .into_iter()
         .flatten()
         .map(|survey| survey.server)
         .filter(|report| report.cluster.is_none())
         .flat_map(|report| report.not_ready)
-        .find(|(_, details)| !details.is_empty())
-        .map_or(Ok(()), |(_, details)| Err(NotYet::Pending(details)))
+        .find(|(_, details)| !details.is_empty());
+    match obstacle {
+        Some((_, details)) => Err(NotYet::Pending(details)),
+        None => Ok(()),
+    }
 }

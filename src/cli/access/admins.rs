@@ -41,7 +41,8 @@ pub(super) async fn identity_of(
     }
 }
 
-/// Lets named admins load an `admin.env` that an older release has written.
+/// Updates an `admin.env` of an older release, so that it also works for named admins, who lack the
+/// key file of the configured admin.
 fn update_admin_environment() {
     let Ok(Some(cluster)) = loaded_directory::find(None) else {
         return;
@@ -77,7 +78,7 @@ pub(super) async fn grant(
 ) -> Result<(), Failure> {
     let identity = credentials.key.identity();
     let context = format!("failed to make {} an admin: ", quote(name));
-    let refused = |problem: &str| Err(Failure::Refused(format!("{context}{problem}")));
+    let refuse = |problem: &str| Err(Failure::Refused(format!("{context}{problem}")));
 
     let is_restricted = !args.keys.is_empty()
         || !args.kv.is_empty()
@@ -92,9 +93,9 @@ pub(super) async fn grant(
     let servers = Servers::find(client, args, directory).await?;
     match existing {
         Some(existing) if existing == identity.as_str() => {}
-        Some(_) => return refused("this admin has another API key; run 'kes access revoke' first"),
+        Some(_) => return refuse("this admin has another API key; run 'kes access revoke' first"),
         None if !credentials.is_new && !args.reuse => {
-            return refused(&format!(
+            return refuse(&format!(
                 "the API key in '{}' was revoked, or has another purpose. For a new API key, \
                  delete the directory. After a restore, use '--reuse'",
                 directory.display()
@@ -102,24 +103,24 @@ pub(super) async fn grant(
         }
         None => match client.add_admin(name, identity.as_str()).await {
             Err(ClientError::NotClustered) => {
-                return refused("this needs a cluster of release 0.7.0 or newer");
+                return refuse("this needs a cluster of release 0.7.0 or newer");
             }
             Err(ClientError::Api { status: 403, .. }) => {
-                return refused("only the configured admin ('admin.identity') adds admins");
+                return refuse("only the configured admin ('admin.identity') adds admins");
             }
-            added => added.or_failure(&context)?,
+            result => result.or_failure(&context)?,
         },
     }
     let Written { changes, loading } =
         credentials.write(name, ClientKind::Application, None, &servers, args)?;
     update_admin_environment();
 
-    let shown = directory.to_string_lossy();
+    let directory_text = directory.to_string_lossy();
     if args.json {
         let report = json!({
             "admin": name,
             "identity": identity.as_str(),
-            "directory": shown,
+            "directory": directory_text,
             "granted": true,
             "changes": changes,
         });
@@ -147,7 +148,7 @@ struct Grants {
 }
 
 impl Grants {
-    async fn by(admin: &str, client: &Client) -> Result<Self, ClientError> {
+    async fn made_by(admin: &str, client: &Client) -> Result<Self, ClientError> {
         let mut policies = policies::all(client).await?;
         policies.retain(|policy| policy.created_by == admin);
 
@@ -161,7 +162,7 @@ impl Grants {
     }
 }
 
-/// Says where to find all that the removed admin `name` has granted.
+/// Prints a note on how to find everything that the removed admin `name` has granted.
 pub(crate) fn note_remaining_grants(name: &str) {
     print_note(&format!(
         "what the admin has granted stays valid. Policies and identities name only who has \
@@ -183,11 +184,16 @@ pub(super) async fn revoke(
         .or_report("whether a policy has the same name")
         .is_some_and(|policy| policy.is_some());
 
-    // The list is complete only after the revocation, but admins who revoke themselves can't get it
-    // then.
-    let is_own = connect::used_identity().is_some_and(|own| own.as_str() == identity);
-    let earlier = if is_own {
-        Some(Grants::by(identity, client).await.or_failure(&context)?)
+    // List the grants after the revocation, when no more can be added. Admins who revoke themselves
+    // lose the right to do so, and must list them before.
+    let is_self_revocation =
+        connect::used_identity().is_some_and(|current| current.as_str() == identity);
+    let grants_before_revocation = if is_self_revocation {
+        Some(
+            Grants::made_by(identity, client)
+                .await
+                .or_failure(&context)?,
+        )
     } else {
         None
     };
@@ -198,11 +204,13 @@ pub(super) async fn revoke(
         .or_failure(&context)?;
     let unconfirmed = unconfirmed::warn_of_members(client).await;
 
-    let grants = match earlier {
+    let grants = match grants_before_revocation {
         Some(grants) => grants,
-        None => Grants::by(identity, client).await.or_failure(&format!(
-            "the admin was revoked, but what the identity {identity} has granted is unknown: "
-        ))?,
+        None => Grants::made_by(identity, client)
+            .await
+            .or_failure(&format!(
+                "the admin was revoked, but what the identity {identity} has granted is unknown: "
+            ))?,
     };
 
     note_remaining_grants(name);
@@ -226,10 +234,10 @@ pub(super) async fn revoke(
     }
 
     let policies = grants.policies.iter().map(|name| format!("policy {name}"));
-    let identities = grants.identities.iter().map(|assigned| {
+    let identities = grants.identities.iter().map(|assignment| {
         format!(
             "identity {} with policy {}",
-            assigned.identity, assigned.description.policy
+            assignment.identity, assignment.description.policy
         )
     });
     let lines = policies

@@ -54,7 +54,7 @@ pub(super) struct Credentials {
     service_directory: Option<String>,
     /// URLs at which the application reaches the servers. Empty if it uses those of the admin.
     endpoints: Vec<String>,
-    /// Directory of the first identity, if this is a further one that gets its settings.
+    /// Directory of the application's first identity, if this identity inherits its settings.
     inherited_from: Option<PathBuf>,
     /// The inherited files from which the AWS credentials of the first identity were dropped.
     files_without_aws_credentials: Vec<&'static str>,
@@ -66,8 +66,8 @@ pub(super) struct Credentials {
 impl Credentials {
     /// Reads the API key in `directory`, or generates one if the directory is missing or empty.
     /// Writes nothing.
-    pub(super) fn read_or_generate(given: &Path, args: &GrantArgs) -> Result<Self, Failure> {
-        let (directory, directory_text) = absolute_directory(given)?;
+    pub(super) fn read_or_generate(path: &Path, args: &GrantArgs) -> Result<Self, Failure> {
+        let (directory, directory_text) = absolute_directory(path)?;
         let is_new = !files::has_entries(&directory)?;
         let key = if is_new {
             ApiKey::generate().map_err(IdentityError::from)?
@@ -77,7 +77,7 @@ impl Credentials {
             return Err(Failure::Refused(format!(
                 "'{}' has other files, and nothing was changed; choose another directory with \
                  '--out'",
-                given.display()
+                path.display()
             )));
         };
 
@@ -94,7 +94,8 @@ impl Credentials {
             directory,
             directory_text,
         };
-        credentials.check_service_paths().map(|()| credentials)
+        credentials.check_service_paths()?;
+        Ok(credentials)
     }
 
     /// Returns whether `service.env` would get paths that only Windows understands.
@@ -117,9 +118,14 @@ impl Credentials {
         Ok(())
     }
 
-    /// Gives a new identity the settings of the identity in `first`, if that has any.
-    pub(super) fn inherit_from(&mut self, first: &Path, args: &GrantArgs) -> Result<(), Failure> {
-        let mut variables = match VariableFiles::read(first, true) {
+    /// Copies the settings of the application's first identity, whose files are in
+    /// `first_directory`, to this new identity. Does nothing if that directory has no settings.
+    pub(super) fn inherit_from(
+        &mut self,
+        first_directory: &Path,
+        args: &GrantArgs,
+    ) -> Result<(), Failure> {
+        let mut variables = match VariableFiles::read(first_directory, true) {
             Ok(variables) if variables.client_kind().is_some() => variables,
             Ok(_) => return Ok(()),
             Err(error) => {
@@ -130,16 +136,17 @@ impl Credentials {
         };
 
         // Ignore the error: the user may have deleted a leaked API key.
-        let former = read_api_key(&first.join(API_KEY_FILE))
+        let former_identity = read_api_key(&first_directory.join(API_KEY_FILE))
             .ok()
             .map(|key| key.identity());
-        self.files_without_aws_credentials = variables.drop_aws_credentials(former.as_ref());
+        self.files_without_aws_credentials =
+            variables.drop_aws_credentials(former_identity.as_ref());
 
-        self.sidecar = Sidecar::wanted(first, args)?;
-        self.service_directory = service_directory(first, &variables.service, args)?;
-        self.endpoints = endpoints(first, &variables.service, args)?;
+        self.sidecar = Sidecar::wanted(first_directory, args)?;
+        self.service_directory = service_directory(first_directory, &variables.service, args)?;
+        self.endpoints = endpoints(first_directory, &variables.service, args)?;
         self.variables = variables;
-        self.inherited_from = Some(first.to_owned());
+        self.inherited_from = Some(first_directory.to_owned());
         self.check_service_paths()
     }
 
@@ -190,7 +197,9 @@ impl Credentials {
         }
 
         // All files of a new identity are new, so only its variables can differ from former ones.
-        changes.retain(|_| !self.is_new);
+        if self.is_new {
+            changes.clear();
+        }
         if let Some(first) = &self.inherited_from {
             changes.push(format!("took the settings of '{}'", first.display()));
         }
@@ -242,8 +251,10 @@ impl Credentials {
             }
         }
 
-        let directories =
-            Vec::from_iter((!self.directory.is_dir()).then(|| self.directory.clone()));
+        let mut directories = Vec::new();
+        if !self.directory.is_dir() {
+            directories.push(self.directory.clone());
+        }
         files::create_tree(&directories, &missing)?;
         Ok(!missing.is_empty())
     }
@@ -251,20 +262,16 @@ impl Credentials {
     /// Describes how `servers` differ from those that the application or its sidecar has used.
     /// Warns of each dropped one.
     fn server_changes(&self, servers: &[String], args: &GrantArgs) -> Vec<String> {
-        let old = Some(&self.variables.shell).filter(|old| !old.is_empty() && !args.no_sidecar);
-        let direct = old.map(|old| old.split().0.servers());
-        let Some(before) = self
-            .sidecar
-            .as_ref()
-            .and_then(Sidecar::old_servers)
-            .or(direct)
-        else {
-            return Vec::new();
+        let shell_file = &self.variables.shell;
+        let old_servers = match self.sidecar.as_ref().and_then(Sidecar::old_servers) {
+            Some(sidecar_servers) => sidecar_servers,
+            None if shell_file.is_empty() || args.no_sidecar => return Vec::new(),
+            None => shell_file.split().0.servers(),
         };
 
         let mut changes = servers
             .iter()
-            .filter(|server| !before.contains(server))
+            .filter(|server| !old_servers.contains(server))
             .map(|server| format!("added the server {server}"))
             .collect::<Vec<_>>();
         let source = if self.endpoints.is_empty() {
@@ -272,7 +279,10 @@ impl Credentials {
         } else {
             "'--endpoints'"
         };
-        for server in before.iter().filter(|server| !servers.contains(server)) {
+        for server in old_servers
+            .iter()
+            .filter(|server| !servers.contains(server))
+        {
             changes.push(warn_of(
                 &format!("dropped the server {server}"),
                 &format!("to keep it, repeat the command with all servers in {source}"),
@@ -281,7 +291,8 @@ impl Credentials {
         changes
     }
 
-    /// Writes the files of a sidecar for the servers of `direct`, and returns the changes.
+    /// Writes the files of a sidecar, and returns the changes. `direct` has the servers that the
+    /// application would use without the sidecar.
     fn write_sidecar(
         &self,
         sidecar: &Sidecar,
@@ -304,10 +315,10 @@ impl Credentials {
         }
 
         let config = sidecar.config(&self.key.identity(), direct);
-        let lost = sidecar.lost_settings(&config);
-        if !lost.is_empty() {
+        let lost_settings = sidecar.lost_settings(&config);
+        if !lost_settings.is_empty() {
             changes.push(warn_of(
-                &format!("reset in {SIDECAR_CONFIG}: {}", lost.join(", ")),
+                &format!("reset in {SIDECAR_CONFIG}: {}", lost_settings.join(", ")),
                 "a grant keeps only the port, the address 0.0.0.0, and what you append",
             ));
         }
@@ -408,12 +419,16 @@ fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>) {
     let appended = shell.split().1;
     let has_other_servers = shell.servers() != file.servers
         || (file.sets.contains(&VariableSet::Vault) && appended.has(VariableSet::Vault));
-    let keys = shell.default_key().zip(file.default_key);
-
-    let overridden = match keys {
-        _ if has_other_servers => "its servers, but not those",
-        Some((own, generated)) if own != generated => "its default key, but not that",
-        _ => return,
+    let has_other_default_key = shell
+        .default_key()
+        .zip(file.default_key)
+        .is_some_and(|(effective, generated)| effective != generated);
+    let overridden = if has_other_servers {
+        "its servers, but not those"
+    } else if has_other_default_key {
+        "its default key, but not that"
+    } else {
+        return;
     };
     let warning = format!(
         "a line that you have appended to 'env' overrides {overridden} of '{SERVICE_FILE}'"
@@ -421,13 +436,13 @@ fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>) {
     print_labeled_error("WARNING:", &warning);
 }
 
-/// Describes other trusted certificates and another kind of client, and warns of the changes that
-/// can stop the application.
+/// Describes changes of the trusted certificates and of the kind of client. Warns of those that can
+/// stop the application.
 fn changes_of_connection(old: &VariableFiles, new: &VariableFiles) -> Vec<String> {
     let mut changes = Vec::new();
     let ca_files = [old, new].map(|files| files.shell.ca_file());
-    let is_of_sidecar = |path: &&str| path.ends_with(sidecar::CERTIFICATE_FILE);
-    let has_sidecar = ca_files.iter().flatten().any(is_of_sidecar);
+    let is_sidecar_certificate = |path: &&str| path.ends_with(sidecar::CERTIFICATE_FILE);
+    let has_sidecar = ca_files.iter().flatten().any(is_sidecar_certificate);
     if !old.shell.is_empty() && ca_files[0] != ca_files[1] && !has_sidecar {
         changes.push(warn_of(
             "changed which certificates 'env' trusts",

@@ -25,13 +25,20 @@ use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, print_note};
 use crate::unchecked::{OrReport as _, Unchecked};
 
+/// Whether a key is protected against removal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protection {
+    Protected,
+    Unprotected,
+    NoSuchKey,
+}
+
 /// What is known about the default keys of the object stores.
 pub(crate) struct DefaultKeys {
     /// Policies of the object stores.
     stores: Policies,
-    /// Whether a key is protected against removal, for each key whose lookup has succeeded. The
-    /// value is `None` if the key doesn't exist.
-    protections: BTreeMap<String, Option<bool>>,
+    /// Protection of each key whose lookup has succeeded.
+    protections: BTreeMap<String, Protection>,
     /// Why a key may be missing in `protections`, or `None` if all lookups have succeeded.
     lookup_gap: Option<Unchecked>,
     /// Whether an incomplete check has been reported.
@@ -42,11 +49,13 @@ impl DefaultKeys {
     /// Reads what [`Self::warn_if_needed`] needs for the keys `names`, as far as the time and the
     /// user's rights allow.
     pub(crate) async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
-        let mut keys = Self::of_stores(client, SEARCH_TIMEOUT).await;
+        let mut keys = Self::read_store_policies(client, SEARCH_TIMEOUT).await;
         let possibly_former = names
             .iter()
             .map(AsRef::as_ref)
-            .filter(|name| keys.current_store(name).is_none() && keys.reader_of(name).is_some())
+            .filter(|name| {
+                keys.current_store(name).is_none() && keys.store_that_decrypts_with(name).is_some()
+            })
             .map(str::to_owned)
             .collect();
 
@@ -55,7 +64,7 @@ impl DefaultKeys {
     }
 
     /// Reads the policies of the object stores, for at most `limit`.
-    async fn of_stores(client: &Client, limit: Duration) -> Self {
+    async fn read_store_policies(client: &Client, limit: Duration) -> Self {
         let mut stores = Policies::within(client, limit).await;
         stores
             .found
@@ -71,17 +80,18 @@ impl DefaultKeys {
     /// Adds the keys `names` to `protections`, which keeps them if this call fails or is cancelled.
     /// A key that can't be described doesn't end the lookup, unless the server fails.
     async fn look_up(&mut self, client: &Client, names: BTreeSet<String>) -> Result<(), Unchecked> {
-        let right = |name: &String| self.stores.rights.require(routes::KEY_DESCRIBE, name);
-        let mut gap = names.iter().find_map(|name| right(name).err());
+        let check_right = |name: &String| self.stores.rights.require(routes::KEY_DESCRIBE, name);
+        let mut gap = names.iter().find_map(|name| check_right(name).err());
         let names: Vec<_> = names
             .into_iter()
-            .filter(|name| right(name).is_ok())
+            .filter(|name| check_right(name).is_ok())
             .collect();
 
         let receive = async |name: &str, key: Result<KeyDescription, ClientError>| {
             let protection = match key {
-                Ok(key) => Some(key.deletion_protected),
-                Err(error) if error.is_api(404, KEY_NOT_FOUND) => None,
+                Ok(key) if key.deletion_protected => Protection::Protected,
+                Ok(_) => Protection::Unprotected,
+                Err(error) if error.is_api(404, KEY_NOT_FOUND) => Protection::NoSuchKey,
                 Err(error) if error.is_refusal() => {
                     gap = Some(error.into());
                     return Ok(());
@@ -92,7 +102,10 @@ impl DefaultKeys {
             Ok(())
         };
         describe_each(client, &names, KEYSTORE_RATE, receive).await?;
-        gap.map_or(Ok(()), Err)
+        match gap {
+            Some(gap) => Err(gap),
+            None => Ok(()),
+        }
     }
 
     /// Prints a warning if an object store needs the key `name`, or says that this is unknown.
@@ -111,10 +124,9 @@ impl DefaultKeys {
             return true;
         }
 
-        let lookup_gap = self
-            .lookup_gap
-            .as_ref()
-            .filter(|_| !self.protections.contains_key(name) && self.reader_of(name).is_some());
+        let lookup_gap = self.lookup_gap.as_ref().filter(|_| {
+            !self.protections.contains_key(name) && self.store_that_decrypts_with(name).is_some()
+        });
         let Some(gap) = self.stores.gap.as_ref().or(lookup_gap) else {
             return false;
         };
@@ -139,14 +151,17 @@ impl DefaultKeys {
     /// Like [`Self::current_store`], but for a former default key. No policy records such a key,
     /// but a grant has protected it.
     fn former_store(&self, name: &str) -> Option<(&str, &'static str)> {
-        if self.protections.get(name) != Some(&Some(true)) {
+        if self.protections.get(name) != Some(&Protection::Protected) {
             return None;
         }
-        Some((self.reader_of(name)?, "is protected, and may have been"))
+        Some((
+            self.store_that_decrypts_with(name)?,
+            "is protected, and may have been",
+        ))
     }
 
     /// Returns the first object store that may decrypt with the key `name`, if there is one.
-    fn reader_of(&self, name: &str) -> Option<&str> {
+    fn store_that_decrypts_with(&self, name: &str) -> Option<&str> {
         let decrypt = [routes::KEY_DECRYPT, name].concat();
         self.stores
             .found
@@ -162,7 +177,7 @@ impl DefaultKeys {
         limit: Duration,
     ) -> (Vec<String>, Option<Unchecked>) {
         let deadline = Instant::now() + limit;
-        let mut keys = Self::of_stores(client, limit).await;
+        let mut keys = Self::read_store_policies(client, limit).await;
 
         let names = keys.stores.found.iter().flat_map(candidates).collect();
         let lookup_gap = timeout_at(deadline, keys.look_up(client, names))
@@ -187,7 +202,10 @@ impl DefaultKeys {
             .iter()
             .map(|name| self.protections.get(name).copied())
             .collect::<Option<Vec<_>>>()
-            .is_some_and(|found| found.contains(&Some(false)) && !found.contains(&Some(true)))
+            .is_some_and(|protections| {
+                protections.contains(&Protection::Unprotected)
+                    && !protections.contains(&Protection::Protected)
+            })
     }
 }
 
@@ -202,7 +220,7 @@ pub(super) async fn existing_key(
     }
 }
 
-/// Returns the keys of which one is the default key of the object store with this `policy`.
+/// Returns the keys that may be the default key of the object store with this `policy`.
 fn candidates(policy: &PolicyResponse) -> Vec<String> {
     match recorded_default_key(&policy.allow) {
         Some(key) => vec![key.to_owned()],
@@ -214,15 +232,17 @@ fn candidates(policy: &PolicyResponse) -> Vec<String> {
 /// Returns the default key that `policy` records or, as the preset, implies. Returns `None` if it
 /// could be several keys, or if the policy is not known to be that of an object store.
 pub(super) fn of_policy(policy: &PolicyResponse) -> Option<String> {
-    let is_of_store = recorded_default_key(&policy.allow).is_some()
+    let is_object_store = recorded_default_key(&policy.allow).is_some()
         || Preset::of(policy) == Some(Preset::ObjectStore);
     let [key] = <[String; 1]>::try_from(candidates(policy)).ok()?;
-    is_of_store.then_some(key)
+    is_object_store.then_some(key)
 }
 
-/// Records `key` as the default key in the policy of `store`, so that every admin's commands guard
-/// it. Unless `is_given` as an option, the key replaces no recorded one, and is recorded only if
-/// the patterns don't imply it. Returns the change, or `None` if there is none.
+/// Records `key` as the default key in the policy of `store`, so that the commands of every admin
+/// warn before they remove the key. Returns the change, or `None` if there is none.
+///
+/// `is_given` means that the user has named the key with `--default-key`. Otherwise, the key never
+/// replaces a recorded one, and is recorded only if the key patterns don't imply it.
 pub(super) async fn record(
     client: &Client,
     store: &str,
@@ -231,10 +251,10 @@ pub(super) async fn record(
 ) -> Result<Option<String>, ClientError> {
     let policy = client.get_policy(store).await?;
     let recorded = recorded_default_key(&policy.allow);
-    if let Some(other) = recorded.filter(|recorded| *recorded != key && !is_given) {
+    if let Some(recorded_key) = recorded.filter(|recorded| *recorded != key && !is_given) {
         let warning = format!(
-            "these files have the default key '{key}', but the policy records '{other}'; repeat \
-             this command with '--default-key' and the key that MinIO runs with"
+            "these files have the default key '{key}', but the policy records '{recorded_key}'; \
+             repeat this command with '--default-key' and the key that MinIO runs with"
         );
         print_labeled_error("WARNING:", &warning);
     }
@@ -245,7 +265,7 @@ pub(super) async fn record(
         return Ok(None);
     }
 
-    let unguarded = |reason| {
+    let skip_with_note = |reason| {
         print_note(&format!(
             "'kes key rm' will not warn of the default key '{key}': {reason}"
         ));
@@ -253,7 +273,7 @@ pub(super) async fn record(
     };
     // Writing the policy would activate its KV rules.
     if Preset::of(&policy) != Some(Preset::ObjectStore) || policy.kv_rules_inactive {
-        return unguarded("the policy is a custom one");
+        return skip_with_note("the policy is a custom one");
     }
 
     let rules = WritePolicyRequest {
@@ -271,7 +291,7 @@ pub(super) async fn record(
             if guesses.iter().any(|guess| guess == key) {
                 Ok(None)
             } else {
-                unguarded("this command cannot change the policy")
+                skip_with_note("this command cannot change the policy")
             }
         }
         Err(error) => Err(error),
@@ -315,13 +335,13 @@ pub(super) async fn protect_former(
     former: &str,
     new: &str,
 ) -> Result<Option<String>, Failure> {
-    let protected = match client.describe_key_with_versions(former).await {
+    let newly_protected = match client.describe_key_with_versions(former).await {
         Ok(key) if key.deletion_protected => Ok(false),
         Ok(_) => forbid_removal(client, former).await.map(|()| true),
         Err(error) => Err(error),
     };
 
-    let state = match &protected {
+    let state = match &newly_protected {
         Ok(_) => "It is protected against removal".to_owned(),
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => "It does not exist".to_owned(),
         Err(error)
@@ -333,7 +353,7 @@ pub(super) async fn protect_former(
         }
         Err(_) => {
             let context = format!("failed to protect the former default key '{former}': ");
-            return protected.map(|_| None).or_failure(&context);
+            return newly_protected.map(|_| None).or_failure(&context);
         }
     };
     let warning = format!(
@@ -343,7 +363,7 @@ pub(super) async fn protect_former(
     );
     print_labeled_error("WARNING:", &warning);
 
-    let is_changed = protected.unwrap_or_default();
+    let is_changed = newly_protected.unwrap_or_default();
     Ok(is_changed.then(|| format!("protected the former default key {former} against removal")))
 }
 

@@ -51,7 +51,7 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
 
     let names = ["Application", "Preset", "Keys", "Identities", "Login roles"];
     let header = names.map(str::to_owned);
-    let list = |items: &[String]| {
+    let join_or_dash = |items: &[String]| {
         if items.is_empty() {
             "-".to_owned()
         } else {
@@ -64,9 +64,9 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
             [
                 application.name.clone(),
                 application.preset.unwrap_or("(no policy)").to_owned(),
-                list(&[&application.keys[..], &application.kv].concat()),
+                join_or_dash(&[&application.keys[..], &application.kv].concat()),
                 application.identities.len().to_string(),
-                list(&application.login_roles),
+                join_or_dash(&application.login_roles),
             ]
         })
         .collect::<Vec<_>>();
@@ -77,7 +77,7 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
             .map(|row| row[column].len())
             .fold(0, usize::max)
     });
-    let line = |row: &[String; 5]| {
+    let format_row = |row: &[String; 5]| {
         let cells = row
             .iter()
             .zip(widths)
@@ -86,20 +86,23 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
         escape_for_display(cells.trim_end()).into_owned()
     };
 
-    let lines = rows.iter().map(|row| line(row) + "\n").collect::<String>();
+    let lines = rows
+        .iter()
+        .map(|row| format_row(row) + "\n")
+        .collect::<String>();
     let table = format!(
         "{}\n{lines}",
-        output.paint(Style::UNDERLINE, &line(&header))
+        output.paint(Style::UNDERLINE, &format_row(&header))
     );
     output.print(&output.fit_table(table, names, &rows))
 }
 
 /// Returns all applications, followed by the named admins. Both are sorted by name.
 async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
-    let mut all = BTreeMap::<_, Application>::new();
+    let mut applications = BTreeMap::<_, Application>::new();
     for policy in policies::all(client).await? {
         let preset = Preset::of(&policy);
-        let application = all.entry(policy.name.clone()).or_default();
+        let application = applications.entry(policy.name.clone()).or_default();
         application.preset = Some(preset.map_or("custom", Preset::name));
         application.keys = preset
             .iter()
@@ -116,14 +119,14 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
     }
 
     for assignment in assignments::describe(client, &client.list_identities("*").await?).await? {
-        if let Some(application) = all.get_mut(&assignment.description.policy) {
+        if let Some(application) = applications.get_mut(&assignment.description.policy) {
             application.identities.push(assignment.identity);
         }
     }
 
     let list = client.roles_and_admins("").await?;
     for (policy, roles) in list.login_roles {
-        all.entry(policy).or_default().login_roles = roles;
+        applications.entry(policy).or_default().login_roles = roles;
     }
 
     let admins = list.admins.into_iter().map(|(name, identity)| Application {
@@ -132,7 +135,7 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
         identities: vec![identity],
         ..Application::default()
     });
-    Ok(all
+    Ok(applications
         .into_iter()
         .map(|(name, application)| Application {
             name,

@@ -115,15 +115,15 @@ fn note_how_to_grant_again(policy: &PolicyResponse) {
 /// A policy of the configuration hides an identity's assignment in the cluster, so only this file
 /// shows that the identity belongs to the application.
 async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
-    let find = async {
+    let lookup = async {
         let key = read_api_key(file).map_err(|error| Unchecked::Unavailable(error.to_string()))?;
         let identity = key.identity();
-        let found = existing_identity(client, identity.as_str()).await?;
-        Ok::<_, Unchecked>(found.map(|found| (identity, found.policy)))
+        let description = existing_identity(client, identity.as_str()).await?;
+        Ok::<_, Unchecked>(description.map(|description| (identity, description.policy)))
     };
 
     let question = "whether a policy of the configuration file still serves the application";
-    if let Some(Some((identity, policy))) = find.await.or_report(question)
+    if let Some(Some((identity, policy))) = lookup.await.or_report(question)
         && !policy.is_empty()
         && policy != name
     {
@@ -151,7 +151,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     }
 
     let policy = existing_policy(&client, name).await;
-    let deleted = match client.delete_policy(name).await {
+    let deletion = match client.delete_policy(name).await {
         Err(ClientError::NotClustered) => match client.describe_policy(name).await {
             Ok(_) => {
                 return Err(Failure::Refused(format!(
@@ -161,15 +161,15 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
             }
             Err(error) => Err(error),
         },
-        deleted => deleted,
+        deletion => deletion,
     };
 
-    let existed = match deleted {
+    let existed = match deletion {
         // An earlier attempt whose result is unknown may have deleted the policy.
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {
             error.is_result_unknown() && !matches!(policy, Ok(None))
         }
-        deleted => deleted.map(|()| true).or_failure(&context)?,
+        deletion => deletion.map(|()| true).or_failure(&context)?,
     };
 
     // Check even if nothing has changed, so that a repeated command shows the progress.

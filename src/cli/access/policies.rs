@@ -62,9 +62,9 @@ impl Policies {
         client: &Client,
         mut names: Vec<String>,
     ) -> Result<(), ClientError> {
-        let right = |name: &String| self.rights.require(routes::POLICY_READ, name);
-        self.gap = names.iter().find_map(|name| right(name).err());
-        names.retain(|name| right(name).is_ok());
+        let check_right = |name: &String| self.rights.require(routes::POLICY_READ, name);
+        self.gap = names.iter().find_map(|name| check_right(name).err());
+        names.retain(|name| check_right(name).is_ok());
 
         read_into(client, &names, &mut self.found).await
     }

@@ -112,7 +112,7 @@ impl Preset {
     /// Returns the paths that the application may request for the `keys` and the KV `secrets`.
     pub(super) fn allowed_paths(self, keys: &[&str], secrets: &[&str]) -> Patterns {
         let list_all = format!("{}*", routes::KEY_LIST);
-        let (operations, others): (&[&str], &[&str]) = match self {
+        let (key_routes, fixed_paths): (&[&str], &[&str]) = match self {
             Self::Encrypt => (
                 &[
                     routes::KEY_GENERATE,
@@ -164,13 +164,13 @@ impl Preset {
             ),
         };
 
-        let for_keys = operations
+        let key_paths = key_routes
             .iter()
-            .flat_map(|operation| keys.iter().map(move |key| format!("{operation}{key}")));
+            .flat_map(|route| keys.iter().map(move |key| format!("{route}{key}")));
         Patterns(
-            for_keys
+            key_paths
                 .chain(secrets::rules(secrets))
-                .chain(others.iter().map(|path| (*path).to_owned()))
+                .chain(fixed_paths.iter().map(|path| (*path).to_owned()))
                 .collect(),
         )
     }

@@ -62,16 +62,18 @@ pub(super) fn warn_of_mistakes(patterns: &[&str], mounts: &[String]) {
 
 /// Says why `pattern` probably matches no request for one of the KV `mounts`, if that is so.
 pub(super) fn mistake(pattern: &str, mounts: &[String]) -> Option<String> {
-    let is_above = |mount: &String| {
+    let is_matched_whole = |mount: &String| {
         let start = pattern.strip_suffix('*');
         start.is_some_and(|start| mount.starts_with(start))
     };
-    let below = mounts
+    let path_in_mount = mounts
         .iter()
         .find_map(|mount| pattern.strip_prefix(mount)?.strip_prefix('/'));
 
-    let problem = match below {
-        None if !mounts.iter().any(is_above) => "is not below a mount in 'transit.kv_mount'",
+    let problem = match path_in_mount {
+        None if !mounts.iter().any(is_matched_whole) => {
+            "is not below a mount in 'transit.kv_mount'"
+        }
         Some(path) if path.starts_with("data/") || path.starts_with("metadata/") => {
             "looks like a rule of Vault; leave out 'data/' and 'metadata/' after the mount"
         }

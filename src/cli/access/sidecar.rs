@@ -128,7 +128,8 @@ impl Sidecar {
             .is_some_and(|old| old != ca_file.unwrap_or_default())
     }
 
-    /// Returns the configuration for a client with the settings of `direct`.
+    /// Returns the sidecar's configuration. `direct` has the settings with which the application
+    /// would connect without a sidecar.
     pub(super) fn config(&self, identity: &Identity, direct: &EnvironmentFile<'_>) -> SecretString {
         let (_, appended) = split(&self.old_config);
         let has_transit = appended.lines().any(|line| line.starts_with("transit:"));
@@ -164,13 +165,13 @@ impl Sidecar {
 
         let old = edit::values(self.old_config.expose()).unwrap_or_default();
         let new = edit::values(config.expose()).unwrap_or_default();
-        let identities = old.iter().filter(|(name, _)| name == IDENTITIES).count();
+        let identity_count = old.iter().filter(|(name, _)| name == IDENTITIES).count();
         let is_generated = |(name, value): &(String, String)| match name.as_str() {
             "address" => value
                 .rsplit_once(':')
-                .and_then(|(host, _)| kept_ip(host))
+                .and_then(|(host, _)| supported_ip(host))
                 .is_some(),
-            IDENTITIES => identities == 1,
+            IDENTITIES => identity_count == 1,
             "keystore.kes.endpoint" | "keystore.kes.tls.ca" | "transit.enabled" => true,
             "transit.mount" => value == DEFAULT_MOUNT,
             _ => false,
@@ -198,8 +199,8 @@ fn split(config: &SecretString) -> (&str, &str) {
         .unwrap_or((text, "\n"))
 }
 
-/// Splits a configuration whose comments were removed after its last generated setting. Returns
-/// `None` if the settings have another order than the generated ones.
+/// Like [`split`], but for a configuration whose comments, including [`LAST_LINE`], were removed.
+/// Splits after the last generated setting. Returns `None` if the settings were reordered.
 fn split_without_comments(text: &str) -> Option<(&str, &str)> {
     let last_setting = text.find("identities: [")?;
     let parts = text.split_at(last_setting + text[last_setting..].find('\n')?);
@@ -225,12 +226,12 @@ fn setting(config: &SecretString, section: &[&str], name: &str) -> Option<String
 fn address_in(config: &SecretString) -> Option<SocketAddr> {
     let address = setting(config, &[], "address")?;
     let (host, port) = address.rsplit_once(':')?;
-    let ip = kept_ip(host).unwrap_or(DEFAULT_ADDRESS.ip());
+    let ip = supported_ip(host).unwrap_or(DEFAULT_ADDRESS.ip());
     Some(SocketAddr::new(ip, port.parse().ok()?))
 }
 
 /// Returns the IP address of `host`, or `None` if 127.0.0.1 would not reach a sidecar there.
-fn kept_ip(host: &str) -> Option<IpAddr> {
+fn supported_ip(host: &str) -> Option<IpAddr> {
     match host {
         "" | "0.0.0.0" => Some(Ipv4Addr::UNSPECIFIED.into()),
         "[::]" => Some(std::net::Ipv6Addr::UNSPECIFIED.into()),
@@ -323,8 +324,8 @@ pub(super) fn create_certificate(directory: &Path) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Returns a warning if the certificate at `path` ends soon. It is never replaced unasked, because
-/// a running application trusts only that one.
+/// Returns a warning if the certificate at `path` expires soon. A grant never replaces it, because
+/// a running application trusts only that certificate.
 fn expiry_warning(path: &Path) -> Option<String> {
     let expiry = Expiry::of_chain(&certificates_at(path))?;
     expiry.is_announced(Timestamp::now().seconds).then(|| {

@@ -1,7 +1,8 @@
 //! Chooses the servers and the trusted certificates that an application gets.
 //!
-//! They come from the admin's own files, which may be outdated. So an application keeps an
-//! authority that the nodes are about to use, and gets none that all nodes have left behind.
+//! Both come from the admin's own files, which may be outdated. An application therefore keeps a
+//! certificate authority that the nodes are about to use, and gets none that all nodes have stopped
+//! using.
 
 use std::path::{Path, PathBuf};
 
@@ -54,7 +55,7 @@ impl Servers {
         };
 
         let (file, urls) = match args.connection.server {
-            None => most_current(own_file, urls, client).await,
+            None => choose_current_settings(own_file, urls, client).await,
             Some(_) => (own_file, urls),
         };
 
@@ -85,21 +86,22 @@ impl Servers {
     }
 }
 
-/// Returns the user's own trusted file and servers. If a grant has written those, prefers the ones
-/// of `kes-cluster`, because only they follow changes. Warns if the result may be outdated.
-async fn most_current(
+/// Returns the file of trusted certificates and the server URLs to pass on. These are usually the
+/// user's own. If a grant has written those, prefers the ones in `kes-cluster`, which follow
+/// changes of the cluster. Warns if the result may be outdated.
+async fn choose_current_settings(
     own_file: PathBuf,
     own_urls: Vec<String>,
     client: &Client,
 ) -> (PathBuf, Vec<String>) {
-    let granted = own_file
+    let environment = own_file
         .parent()
-        .and_then(|own| WrittenEnvironment::read(&own.join(SHELL_FILE)).ok());
-    let is_granted = granted.is_some_and(|granted| granted.servers() == own_urls);
-    let of_cluster = is_granted
-        .then(|| of_cluster_directory(&own_file, &own_urls))
+        .and_then(|directory| WrittenEnvironment::read(&directory.join(SHELL_FILE)).ok());
+    let is_from_grant = environment.is_some_and(|environment| environment.servers() == own_urls);
+    let cluster_settings = is_from_grant
+        .then(|| settings_of_cluster_directory(&own_file, &own_urls))
         .flatten();
-    if is_granted && of_cluster.is_none() {
+    if is_from_grant && cluster_settings.is_none() {
         print_note(&format!(
             "using '{}', which does not follow changes of the authority; after one, load the \
              {ADMIN_ENVIRONMENT} of the current {DEFAULT_DIRECTORY}, and repeat this command",
@@ -107,7 +109,7 @@ async fn most_current(
         ));
     }
 
-    let (file, urls) = of_cluster.unwrap_or((own_file, own_urls));
+    let (file, urls) = cluster_settings.unwrap_or((own_file, own_urls));
     warn_of_unlisted_voters(&urls, client).await;
     (file, urls)
 }
@@ -140,7 +142,10 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
 
 /// Returns the trusted file and the servers of `kes-cluster`, if that directory fits the running
 /// nodes, and lacks no authority of `own_file` that they may still use.
-fn of_cluster_directory(own_file: &Path, own_urls: &[String]) -> Option<(PathBuf, Vec<String>)> {
+fn settings_of_cluster_directory(
+    own_file: &Path,
+    own_urls: &[String],
+) -> Option<(PathBuf, Vec<String>)> {
     let directory = Path::new(DEFAULT_DIRECTORY);
     let urls = WrittenEnvironment::read(&directory.join(ADMIN_ENVIRONMENT))
         .ok()?
@@ -151,18 +156,20 @@ fn of_cluster_directory(own_file: &Path, own_urls: &[String]) -> Option<(PathBuf
 
     let file = directory.join(SERVER_CERTIFICATES);
     let trusted = read_certificates(&file).ok()?;
-    let own = read_certificates(own_file).ok()?;
-    let known = [&own[..], &trusted].concat();
+    let own_certificates = read_certificates(own_file).ok()?;
+    let all_certificates = [&own_certificates[..], &trusted].concat();
     let fits = chains_of(own_urls).iter().all(|chain| {
-        let mut lacking = own
+        let mut missing_authorities = own_certificates
             .iter()
             .filter(|der| is_own_authority(der) && !trusted.contains(der));
-        verifies(&trusted, chain, None) && lacking.all(|der| is_superseded(der, chain, &known))
+        verifies(&trusted, chain, None)
+            && missing_authorities.all(|der| is_superseded(der, chain, &all_certificates))
     });
     fits.then_some((file, urls))
 }
 
-/// Returns the `given` certificates, adjusted to the application's `existing` ones.
+/// Returns the certificates that the application will trust: the `given` ones without retired
+/// authorities, plus the `existing` authorities that a node may still use.
 async fn merge(
     mut given: Vec<Certificate>,
     existing: &[Certificate],
@@ -175,23 +182,23 @@ async fn merge(
             .cloned()
             .collect::<Vec<_>>()
     };
-    let lost = only_in(existing, &given);
-    let added = only_in(&given, existing);
-    if lost.is_empty() && (added.is_empty() || given.len() == 1) {
+    let lost_authorities = only_in(existing, &given);
+    let added_authorities = only_in(&given, existing);
+    if lost_authorities.is_empty() && (added_authorities.is_empty() || given.len() == 1) {
         return given;
     }
 
     let chains = chains_of(urls);
-    let known = [existing, &given].concat();
-    let is_left_behind = |authority: &Certificate, order: &[Certificate]| {
+    let all_certificates = [existing, &given].concat();
+    let is_retired = |authority: &Certificate, order: &[Certificate]| {
         !chains.is_empty()
             && chains
                 .iter()
                 .all(|chain| is_superseded(authority, chain, order))
     };
 
-    for authority in added {
-        if !is_left_behind(&authority, &given) {
+    for authority in added_authorities {
+        if !is_retired(&authority, &given) {
             continue;
         }
 
@@ -212,8 +219,8 @@ async fn merge(
 
     // The files of another cluster have nothing worth keeping.
     let is_same_cluster = chains.iter().any(|chain| verifies(existing, chain, None));
-    for authority in lost {
-        if is_same_cluster && !is_left_behind(&authority, &known) {
+    for authority in lost_authorities {
+        if is_same_cluster && !is_retired(&authority, &all_certificates) {
             print_note(&format!(
                 "kept the authority {}, which your own {SERVER_CERTIFICATES} lacks; your copy may \
                  be outdated",

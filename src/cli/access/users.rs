@@ -127,6 +127,7 @@ pub(super) async fn run(client: &Client, target: Target, json: bool) -> Result<(
     let listings = servers
         .iter()
         .map(|server| Box::pin(async move { Ok((server, server.roles_and_admins("").await?)) }));
+    // Use the first server that responds.
     let ((server, list), _) = select_ok(listings).await.or_failure(context)?;
 
     let target = resolve_alias(server, target).await?;
@@ -184,9 +185,10 @@ impl Report {
         let rights = &policies.rights;
 
         let survey = survey(server, rights).await;
-        let survey = report.checked(survey, "the settings of the nodes");
+        let survey = report.value_or_note_gap(survey, "the settings of the nodes");
         let assignments = assignments(server, rights).await;
-        let assignments = report.checked(assignments, "which identities have the policies");
+        let assignments =
+            report.value_or_note_gap(assignments, "which identities have the policies");
 
         let node = survey.as_ref().map(|survey| &survey.server);
         let is_reserved = match report.target.clone() {
@@ -212,7 +214,7 @@ impl Report {
     }
 
     /// Returns the `result` of a check, or `None` after noting its error.
-    fn checked<T>(&mut self, result: Result<T, Unchecked>, question: &str) -> Option<T> {
+    fn value_or_note_gap<T>(&mut self, result: Result<T, Unchecked>, question: &str) -> Option<T> {
         result.map_err(|gap| self.add_gap(&gap, question)).ok()
     }
 
@@ -233,7 +235,7 @@ impl Report {
 
         let mut is_reserved = is_clients_key(node, name);
         let right = rights.require(routes::KEY_DESCRIBE, name);
-        if !is_reserved && self.checked(right, QUESTION).is_some() {
+        if !is_reserved && self.value_or_note_gap(right, QUESTION).is_some() {
             match server.describe_key_with_versions(name).await {
                 Ok(key) => {
                     is_reserved = key.created_by == CLIENTS_KEY_CREATOR;
@@ -291,8 +293,8 @@ impl Report {
                 .collect::<Vec<_>>()
         };
 
-        let mut inactive = Vec::new();
-        let mut granting = Vec::new();
+        let mut inactive_policies = Vec::new();
+        let mut granting_policies = Vec::new();
         for policy in &policies.found {
             let rules = rules_of(policy);
             let operations = allowed_by(&rules);
@@ -300,10 +302,10 @@ impl Report {
                 && allowed_by(&Policy::new(policy.allow.0.clone(), policy.deny.0.clone()))
                     != operations
             {
-                inactive.push(&*policy.name);
+                inactive_policies.push(&*policy.name);
             }
             if changes_policies(&rules) {
-                granting.push(&*policy.name);
+                granting_policies.push(&*policy.name);
             }
 
             if !operations.is_empty() {
@@ -323,13 +325,13 @@ impl Report {
 
         self.note_names(
             "these policies have KV rules for it that are inactive",
-            &inactive,
+            &inactive_policies,
         );
         // Only admins can give access to secrets.
         if matches!(self.target, Target::Key(_)) {
             self.note_names(
                 "in a cluster, these policies can also give access",
-                &granting,
+                &granting_policies,
             );
         }
     }
@@ -360,7 +362,7 @@ impl Report {
             self.node.clone_from(&node.name);
         }
 
-        let mut differing = Vec::new();
+        let mut differing_nodes = Vec::new();
         for member in &survey.members {
             match member
                 .report
@@ -370,7 +372,9 @@ impl Report {
                 Some(report) => {
                     let differs =
                         |name: &&str| report.settings.get(*name) != node.settings.get(*name);
-                    differing.extend(ACCESS_SETTINGS.iter().any(differs).then_some(&*member.name));
+                    if ACCESS_SETTINGS.iter().any(differs) {
+                        differing_nodes.push(&*member.name);
+                    }
                 }
                 None => self.add_gap(
                     &Unchecked::Unfinished("it has not reported them".to_owned()),
@@ -380,7 +384,7 @@ impl Report {
         }
         self.note_names(
             "the configuration of these nodes gives other access",
-            &differing,
+            &differing_nodes,
         );
 
         if let Target::Kv(path) = &self.target {
@@ -445,8 +449,11 @@ async fn assignments(server: &Client, rights: &Rights) -> Result<Vec<Assignment>
 /// it is unknown.
 fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
     let reported = node.and_then(|node| {
-        let own = Some(&node.clients_key).filter(|key| !key.is_empty());
-        own.or(node.settings.get("aws_kms.clients_key"))
+        if node.clients_key.is_empty() {
+            node.settings.get("aws_kms.clients_key")
+        } else {
+            Some(&node.clients_key)
+        }
     });
     let key = reported.map_or(DEFAULT_CLIENTS_KEY, String::as_str);
     key == name || (node.is_some_and(|node| node.ignores_case) && key.eq_ignore_ascii_case(name))
@@ -457,10 +464,11 @@ fn changes_policies(rules: &Policy) -> bool {
     [routes::POLICY_WRITE, routes::POLICY_ASSIGN]
         .into_iter()
         .any(|route| {
-            let mut named = rules
+            let mut route_rules = rules
                 .allow()
                 .iter()
                 .filter(|rule| rule.as_str().starts_with(route));
-            rules.allows([route, "*"].concat()) || named.any(|rule| rules.allows(rule.as_str()))
+            rules.allows([route, "*"].concat())
+                || route_rules.any(|rule| rules.allows(rule.as_str()))
         })
 }

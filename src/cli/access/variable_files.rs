@@ -78,25 +78,25 @@ impl VariableFiles {
             let identity = Identity::from_user_input(word);
             former.map_or(identity.is_key_hash(), |former| *former == identity)
         };
-        let names_former = |line: &str| {
+        let has_former_identity = |line: &str| {
             let mut words = line.split(|letter: char| !letter.is_ascii_alphanumeric());
             line.contains(AWS_VARIABLES[0]) && words.any(is_former)
         };
 
-        let mut changed = Vec::new();
+        let mut changed_files = Vec::new();
         for (name, file) in [
             (SHELL_FILE, &mut self.shell),
             (SERVICE_FILE, &mut self.service),
         ] {
             let lines = file.0.expose().lines();
-            if lines.clone().any(names_former) {
-                let kept =
+            if lines.clone().any(has_former_identity) {
+                let kept_lines =
                     lines.filter(|line| !AWS_VARIABLES.iter().any(|name| line.contains(name)));
-                *file = join_lines(&[], &kept.collect::<Vec<_>>());
-                changed.push(name);
+                *file = join_lines(&[], &kept_lines.collect::<Vec<_>>());
+                changed_files.push(name);
             }
         }
-        changed
+        changed_files
     }
 
     /// Replaces the files in `directory`.
@@ -178,18 +178,18 @@ impl VariableFiles {
     fn updated_shell_file(
         &self,
         settings: &Settings<'_>,
-        generated: &[&str],
+        generated_names: &[&str],
     ) -> WrittenEnvironment {
         let (start, appended) = self.shell.split();
-        let inserted = start
+        let inserted_lines = start
             .0
             .expose()
             .lines()
-            .filter(|line| !EnvironmentFile::is_generated_line(line, generated));
-        let mut kept = inserted
+            .filter(|line| !EnvironmentFile::is_generated_line(line, generated_names));
+        let mut kept_lines = inserted_lines
             .chain(appended.0.expose().lines())
             .collect::<Vec<_>>();
-        kept.retain(|line| self.may_keep(line));
+        kept_lines.retain(|line| self.may_keep(line));
 
         // Keep the line of the default key as the user has written it, unless the key changes.
         let default_key = settings.file.default_key;
@@ -197,30 +197,30 @@ impl VariableFiles {
             Some(key) => Some(key) == default_key,
             None => default_key.is_some() && !settings.is_default_key_given,
         };
-        kept.retain(|line| keeps_default_key || !sets_only_default_key(line));
+        kept_lines.retain(|line| keeps_default_key || !sets_only_default_key(line));
 
-        let has_default_key = kept.iter().any(|line| sets_only_default_key(line));
+        let has_default_key = kept_lines.iter().any(|line| sets_only_default_key(line));
         let file = EnvironmentFile {
             default_key: default_key.filter(|_| !has_default_key),
             ..settings.file
         };
-        join_lines(&[&file.for_shell()], &kept)
+        join_lines(&[&file.for_shell()], &kept_lines)
     }
 
     fn updated_service_file(
         &self,
         settings: &Settings<'_>,
-        generated: &[&str],
+        generated_names: &[&str],
     ) -> WrittenEnvironment {
         let file = &settings.file;
         // The service's system may differ from this one, and every system accepts slashes.
         let directory = settings.service_directory.unwrap_or(file.directory);
         let directory = directory.trim_end_matches('/');
-        let word = |text: &str| SecretString::new(shell_word(text));
-        let literal = |value| match value {
-            Value::Text(text) => Some(word(&text)),
-            Value::DefaultKey(name) => Some(word(name)),
-            Value::File(name) => Some(word(&format!("{directory}/{name}"))),
+        let to_word = |text: &str| SecretString::new(shell_word(text));
+        let to_literal = |value| match value {
+            Value::Text(text) => Some(to_word(&text)),
+            Value::DefaultKey(name) => Some(to_word(name)),
+            Value::File(name) => Some(to_word(&format!("{directory}/{name}"))),
             Value::ApiKey => Some(settings.api_key.to_text()),
             Value::Unset => None,
         };
@@ -228,13 +228,13 @@ impl VariableFiles {
         let mut values = file
             .variables()
             .into_iter()
-            .filter_map(|(name, value)| Some((name, literal(value)?)))
+            .filter_map(|(name, value)| Some((name, to_literal(value)?)))
             .collect::<Vec<_>>();
         if let Some(path) = settings.service_directory {
-            values.push((DIRECTORY_VARIABLE, word(path)));
+            values.push((DIRECTORY_VARIABLE, to_word(path)));
         }
         if !settings.endpoints.is_empty() {
-            values.push((ENDPOINTS_VARIABLE, word(&settings.endpoints.join(","))));
+            values.push((ENDPOINTS_VARIABLE, to_word(&settings.endpoints.join(","))));
         }
 
         let mut parts = Vec::new();
@@ -244,26 +244,29 @@ impl VariableFiles {
             }
         }
 
-        let mut kept = self.service.0.expose().lines().collect::<Vec<_>>();
-        kept.retain(|line| {
+        let mut kept_lines = self.service.0.expose().lines().collect::<Vec<_>>();
+        kept_lines.retain(|line| {
             let assignment = Assignment::parse(line);
-            self.may_keep(line) && assignment.is_none_or(|line| !generated.contains(&line.name))
+            self.may_keep(line)
+                && assignment.is_none_or(|line| !generated_names.contains(&line.name))
         });
-        join_lines(&parts, &kept)
+        join_lines(&parts, &kept_lines)
     }
 
     /// Returns what precedes the generated variables of `service.env`. A user who loads the file
     /// into a shell has put `export` before them, and would lose the variables without it.
     fn service_prefixes(&self) -> Vec<&'static str> {
         let is_api_key = |name| VariableSet::ALL.iter().any(|set| set.api_key() == name);
-        let exported = self
+        let export_flags = self
             .service
             .assignments()
             .filter(|line| line.name != VariableSet::Vault.api_key())
             .filter_map(|line| is_api_key(line.name).then_some(line.is_exported))
             .collect::<Vec<_>>();
 
-        match (exported.contains(&false), exported.contains(&true)) {
+        let has_plain_line = export_flags.contains(&false);
+        let has_exported_line = export_flags.contains(&true);
+        match (has_plain_line, has_exported_line) {
             (_, false) => vec![""],
             (false, true) => vec!["export "],
             (true, true) => vec!["", "export "],
@@ -329,7 +332,8 @@ impl VariableFiles {
     }
 }
 
-/// Returns whether two files differ at most in an order of their lines that changes no value.
+/// Returns whether two files have the same lines, in any order, and give each variable the same
+/// value.
 fn has_same_lines(one: &WrittenEnvironment, other: &WrittenEnvironment) -> bool {
     let [lines, other_lines] =
         [one, other].map(|file| file.0.expose().lines().collect::<BTreeSet<_>>());
@@ -343,7 +347,7 @@ fn tenant_file(service: &WrittenEnvironment) -> WrittenEnvironment {
         .filter(|line| line.name.starts_with("MINIO_"))
         .flat_map(|line| ["export ", line.name, "=", line.rest, "\n"]);
 
-    // The file is appended to another one, whose last line may lack its end.
+    // The file is appended to another one, which may not end with a newline.
     join_lines(&["\n"].into_iter().chain(exports).collect::<Vec<_>>(), &[])
 }
 

@@ -1,5 +1,5 @@
-//! Finds the command that a user means by a word from another program, or from another level of
-//! this one.
+//! Suggests a command or flag for an unknown word, such as a synonym from another program, or a
+//! command that belongs at another level of `kes`.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,8 @@ use clap::{Command, CommandFactory as _};
 
 use super::Cli;
 
-/// Words that users try, and the commands that they may stand for. The first that exists is meant.
+/// Space-separated words that users try, and the commands that they may stand for. The first
+/// command that exists is suggested.
 const SYNONYMS: [(&str, &[&str]); 14] = [
     ("backup", &["save"]),
     ("whoami", &["identity info"]),
@@ -30,12 +31,12 @@ const SYNONYMS: [(&str, &[&str]); 14] = [
 
 /// Returns what the unknown `flag` of `command` stands for, if that is spelled very differently.
 pub(super) fn meant_flag(command: &str, flag: &str) -> Option<String> {
-    let meant = match (command, flag) {
+    let suggestion = match (command, flag) {
         ("kes key edit", "--protect") => "--deletion-allowed false",
         ("kes key edit", "--unprotect") => "--deletion-allowed true",
         _ => return None,
     };
-    Some(meant.to_owned())
+    Some(suggestion.to_owned())
 }
 
 /// Returns what `typed`, which is no subcommand of `parent`, probably stands for. Names two
@@ -48,7 +49,7 @@ pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
         pending.extend(
             command
                 .get_subcommands()
-                .map(|below| (format!("{path} {}", below.get_name()), below)),
+                .map(|subcommand| (format!("{path} {}", subcommand.get_name()), subcommand)),
         );
         paths.push(path);
     }
@@ -56,26 +57,26 @@ pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
     let synonyms = SYNONYMS
         .iter()
         .filter(|(words, _)| words.split(' ').any(|word| word == typed))
-        .flat_map(|(_, meant)| meant.iter().copied());
-    let direct = synonyms
+        .flat_map(|(_, commands)| commands.iter().copied());
+    let direct_subcommand = synonyms
         .clone()
         .map(|name| format!("{parent} {name}"))
         .find(|path| paths.contains(path));
 
     // These words would fit several unrelated commands at a lower level.
     let synonyms = synonyms.filter(|_| !["add", "new", "create"].contains(&typed));
-    direct.or_else(|| {
+    direct_subcommand.or_else(|| {
         [typed].into_iter().chain(synonyms).find_map(|name| {
-            let found = paths.iter().filter(|path| {
+            let matches = paths.iter().filter(|path| {
                 path.starts_with(&format!("{parent} ")) && path.ends_with(&format!(" {name}"))
             });
             // Keep one command of each top-level group, which is the shortest. Few users have KV
             // secrets, so that group comes last.
-            let mut found = found.map(String::as_str).collect::<Vec<_>>();
-            found.sort_by_key(|path| path.starts_with("kes kv "));
-            found.dedup_by_key(|path| path.split(' ').nth(1));
-            found.truncate(2);
-            (!found.is_empty()).then(|| found.join("' or '"))
+            let mut matches = matches.map(String::as_str).collect::<Vec<_>>();
+            matches.sort_by_key(|path| path.starts_with("kes kv "));
+            matches.dedup_by_key(|path| path.split(' ').nth(1));
+            matches.truncate(2);
+            (!matches.is_empty()).then(|| matches.join("' or '"))
         })
     })
 }

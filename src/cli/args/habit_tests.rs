@@ -26,8 +26,11 @@ fn commands() -> Vec<(String, Command)> {
     let mut all = Vec::new();
     let mut pending = vec![("kes".to_owned(), Cli::command())];
     while let Some((path, command)) = pending.pop() {
-        for below in command.get_subcommands() {
-            pending.push((format!("{path} {}", below.get_name()), below.clone()));
+        for subcommand in command.get_subcommands() {
+            pending.push((
+                format!("{path} {}", subcommand.get_name()),
+                subcommand.clone(),
+            ));
         }
         all.push((path, command));
     }
@@ -90,9 +93,9 @@ fn common_flags_have_their_letter() {
 fn short_and_long_verbs_work_alike() {
     for (path, command) in commands() {
         for verbs in [&["rm", "remove", "delete"][..], &["ls", "list"]] {
-            let meant = |verb| command.find_subcommand(verb).map(Command::get_name);
+            let resolve = |verb| command.find_subcommand(verb).map(Command::get_name);
             for verb in verbs {
-                assert_eq!(meant(verb), meant(&verbs[0]), "{path} {verb}");
+                assert_eq!(resolve(verb), resolve(&verbs[0]), "{path} {verb}");
             }
         }
     }

@@ -48,24 +48,29 @@ pub(super) fn group_commands(command: &str, help: &str) -> String {
         .iter()
         .filter(|(parent, ..)| *parent == command)
         .collect::<Vec<_>>();
+    if groups.is_empty() {
+        return help.to_owned();
+    }
     let Some(list) = help
         .split("\n\n")
-        .find(|text| text.starts_with("Commands:") && !groups.is_empty())
+        .find(|text| text.starts_with("Commands:"))
     else {
         return help.to_owned();
     };
 
     let mut lines = list.lines().skip(1).collect::<Vec<_>>();
-    let mut lists = Vec::new();
+    let mut sections = Vec::new();
     for (_, heading, names) in groups {
-        let mut listed = Vec::new();
+        let mut group_lines = Vec::new();
         for name in names.split(' ') {
-            listed
+            group_lines
                 .extend(lines.extract_if(.., |line| line.split_whitespace().next() == Some(name)));
         }
-        lists.push(format!("{heading} commands:\n{}", listed.join("\n")));
+        sections.push(format!("{heading} commands:\n{}", group_lines.join("\n")));
     }
-    lists.extend((!lines.is_empty()).then(|| format!("Other commands:\n{}", lines.join("\n"))));
+    if !lines.is_empty() {
+        sections.push(format!("Other commands:\n{}", lines.join("\n")));
+    }
 
-    help.replacen(list, &lists.join("\n\n"), 1)
+    help.replacen(list, &sections.join("\n\n"), 1)
 }

@@ -97,16 +97,16 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
         ErrorKind::InvalidSubcommand => {
             let name = context(error, ContextKind::InvalidSubcommand);
             if name == "help" {
-                let others = arguments
+                let without_help = arguments
                     .iter()
                     .filter(|argument| *argument != "help")
                     .cloned()
                     .collect::<Vec<_>>();
-                return Failure::Help(selected_command(&others).0);
+                return Failure::Help(selected_command(&without_help).0);
             }
 
             let suggestion = match guesses::meant_command(&path, &name) {
-                Some(meant) => format!(" (did you mean '{meant}'?)"),
+                Some(guess) => format!(" (did you mean '{guess}'?)"),
                 None => suggestion(error, ContextKind::SuggestedSubcommand, &name),
             };
             let parent = path.rsplit(' ').next().unwrap_or(&path);
@@ -114,10 +114,10 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
         }
         ErrorKind::UnknownArgument => {
             let flag = context(error, ContextKind::InvalidArg);
-            let meant = guesses::meant_flag(&path, &flag)
+            let guess = guesses::meant_flag(&path, &flag)
                 .or_else(|| with_flag_after_command(&flag, arguments));
-            let suggestion = match meant {
-                Some(meant) => format!(" (did you mean '{meant}'?)"),
+            let suggestion = match guess {
+                Some(guess) => format!(" (did you mean '{guess}'?)"),
                 None => suggestion(error, ContextKind::SuggestedArg, &flag),
             };
             unknown_flag(&flag, arguments) + &suggestion
@@ -236,17 +236,17 @@ fn unknown_flag(flag: &str, arguments: &[OsString]) -> String {
 
 /// Formats the error for a flag whose value is missing or invalid.
 fn invalid_value(error: &clap::Error, command: &Command, arguments: &[OsString]) -> String {
-    let shown = context(error, ContextKind::InvalidArg);
+    let flag_text = context(error, ContextKind::InvalidArg);
     let value = context(error, ContextKind::InvalidValue);
     let arg = command.get_arguments().find(|arg| {
         arg.get_long().is_some_and(|long| {
-            let rest = shown
+            let rest = flag_text
                 .strip_prefix("--")
-                .and_then(|shown| shown.strip_prefix(long));
+                .and_then(|flag_text| flag_text.strip_prefix(long));
             rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-'))
         })
     });
-    let names = arg.map_or(shown, flag_names);
+    let names = arg.map_or(flag_text, flag_names);
 
     match error.source() {
         Some(source) => format!(

@@ -22,8 +22,9 @@ pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches
     logs.extend(former_members(logs, since));
 }
 
-/// Turns the gap before the oldest file of each log into a note, because the search has asked for
-/// what is kept. Returns the earliest start of such a log, or `None` if no files were deleted.
+/// Turns the gap before the oldest file of each log into a note, because a search without `--since`
+/// asks only for the records that still exist. Returns the earliest start of such a log, or `None`
+/// if no files were deleted.
 fn accept_retention(logs: &mut [SearchedLog], until: Option<i64>) -> Option<i64> {
     let starts = logs.iter_mut().filter_map(|log| {
         let start = start_of(log).filter(|start| until.is_none_or(|until| *start <= until))?;
@@ -44,6 +45,7 @@ fn start_of(log: &SearchedLog) -> Option<i64> {
     Some(Timestamp::parse_rfc3339(&format!("{}Z", log.covered.first))?.seconds)
 }
 
+/// Adds a gap to each log that is a copy of another one.
 fn report_copies(logs: &mut [SearchedLog]) {
     let mut names = BTreeMap::new();
     for log in logs.iter_mut().filter(|log| !log.chain.is_empty()) {
@@ -56,9 +58,10 @@ fn report_copies(logs: &mut [SearchedLog]) {
     }
 }
 
-/// Reports if a server can't know all members of the period.
+/// Adds a gap or a note to `log` if its server's history of members does not cover the period.
 fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
-    /// Seconds that a start may take from the first record to the beginning of the history.
+    /// Seconds that may pass during a node's first start between its first audit record and the
+    /// beginning of its member history.
     const START_SECONDS: i64 = 60;
 
     let Some(history) = &log.server.history else {
@@ -88,44 +91,45 @@ fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
 /// among the searched servers.
 fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> {
     // A node that was stopped notices a departure late, so the earliest time counts.
-    let mut seen = BTreeMap::<&String, SeenMember>::new();
+    let mut history_members = BTreeMap::<&String, SeenMember>::new();
     let histories = logs.iter().filter_map(|log| log.server.history.as_ref());
     for (id, member) in histories.flat_map(|history| &history.members) {
-        let known = seen.entry(id).or_insert_with(|| member.clone());
-        known.until = known.until.into_iter().chain(member.until).min();
+        let entry = history_members.entry(id).or_insert_with(|| member.clone());
+        entry.until = entry.until.into_iter().chain(member.until).min();
     }
 
     // Before the history began, only the record of the command shows a removal.
-    let mut recorded = logs
+    let mut removed_names = logs
         .iter()
         .filter(|log| !log.server.node.is_empty())
         .flat_map(|log| &log.removed_members)
         .collect::<BTreeSet<_>>();
-    recorded.retain(|name| {
+    removed_names.retain(|name| {
         logs.iter().all(|log| log.server.node != **name)
-            && seen.values().all(|member| member.name != **name)
+            && history_members.values().all(|member| member.name != **name)
     });
 
-    seen.retain(|id, member| {
+    history_members.retain(|id, member| {
         let is_listed =
             |log: &SearchedLog| log.server.node_id == **id || log.server.members.contains_key(*id);
         !logs.iter().any(is_listed) && (member.until.is_none() || member.until >= since)
     });
 
-    let missing = |name: &str, end: &str| {
+    let missing_log = |name: &str, detail: &str| {
         SearchedLog::missing(
             name,
-            &format!("was removed or replaced, and {end}; search its directory"),
+            &format!("was removed or replaced, and {detail}; search its directory"),
         )
     };
-    let seen = seen
-        .values()
-        .map(|member| match member.until.map(Timestamp::from_seconds) {
-            Some(time) => missing(&member.name, &format!("may have served until {time}")),
-            None => missing(&member.name, "may still serve"),
-        });
-    let recorded = recorded
+    let history_members =
+        history_members
+            .values()
+            .map(|member| match member.until.map(Timestamp::from_seconds) {
+                Some(time) => missing_log(&member.name, &format!("may have served until {time}")),
+                None => missing_log(&member.name, "may still serve"),
+            });
+    let removed_names = removed_names
         .iter()
-        .map(|name| missing(name, "was a member during the period"));
-    seen.chain(recorded).collect()
+        .map(|name| missing_log(name, "was a member during the period"));
+    history_members.chain(removed_names).collect()
 }

@@ -24,7 +24,7 @@ pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) fn parse_client(text: &str) -> Result<String, &'static str> {
-    // After a colon, any rest matches anyway.
+    // A value that ends with a colon is a prefix already, so a `*` after it changes nothing.
     let text = text
         .strip_suffix('*')
         .filter(|start| start.ends_with(':'))
@@ -55,7 +55,7 @@ pub(super) fn is_without_key(operation: &str) -> bool {
 pub(super) fn parse_operation(text: &str) -> Result<String, String> {
     let wanted = operation_of(text);
     // Only the Vault and AWS APIs have these paths.
-    let known = kes_routes()
+    let operations = kes_routes()
         .iter()
         .map(|route| operation_of(route.policy_path))
         // Requests to these routes are not recorded.
@@ -68,14 +68,14 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
         (operation == "auth" || operation.contains('/')) && has_operation(wanted, operation)
     };
     if !wanted.is_empty()
-        && known
+        && operations
             .iter()
             .any(|operation| has_operation(operation, wanted) || has_arguments(operation))
     {
         return Ok(wanted.to_owned());
     }
 
-    let names = known
+    let names = operations
         .iter()
         .filter_map(|operation| operation.split('/').next())
         .filter(|name| !name.is_empty())
@@ -91,47 +91,44 @@ pub(super) fn parse_outcome(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) fn parse_since(text: &str) -> Result<i64, &'static str> {
-    Some(parse_time(text, "00:00:00")?)
-        .filter(|time| *time <= Timestamp::now().seconds)
-        .ok_or("that is in the future")
+    let time = parse_time(text, "00:00:00")?;
+    if time > Timestamp::now().seconds {
+        return Err("that is in the future");
+    }
+    Ok(time)
 }
 
 pub(super) fn parse_until(text: &str) -> Result<i64, &'static str> {
     parse_time(text, "23:59:59")
 }
 
-/// Returns a Unix time. A day stands for its `time_of_day`.
+/// Parses an age, a time or a date as a Unix time. A date gets the time `time_of_day`.
 fn parse_time(text: &str, time_of_day: &str) -> Result<i64, &'static str> {
-    let age = parse_age(text);
-    let in_utc = text.trim_end_matches(" UTC").replace(' ', "T") + "Z";
-    let time = Timestamp::parse_rfc3339(text)
-        .or_else(|| Timestamp::parse_rfc3339(&in_utc))
-        .or_else(|| Timestamp::parse_rfc3339(&format!("{text}T{time_of_day}Z")));
-    age.map(|age| {
-        Timestamp::now()
+    if let Some(age) = parse_age(text) {
+        return Ok(Timestamp::now()
             .seconds
-            .saturating_sub_unsigned(age.as_secs())
-    })
-    .or(time.map(|time| time.seconds))
-    .ok_or(
-        "use an age such as 30m (minutes), 1d, 1w or 1y, a day such as 2026-12-31, or a time \
-         such as 2026-12-31T08:00:00Z",
-    )
+            .saturating_sub_unsigned(age.as_secs()));
+    }
+
+    let in_utc = text.trim_end_matches(" UTC").replace(' ', "T") + "Z";
+    Timestamp::parse_rfc3339(text)
+        .or_else(|| Timestamp::parse_rfc3339(&in_utc))
+        .or_else(|| Timestamp::parse_rfc3339(&format!("{text}T{time_of_day}Z")))
+        .map(|time| time.seconds)
+        .ok_or(
+            "use an age such as 30m (minutes), 1d, 1w or 1y, a day such as 2026-12-31, or a time \
+             such as 2026-12-31T08:00:00Z",
+        )
 }
 
 /// Parses a duration, which may also be in weeks or in years of 365 days.
 fn parse_age(text: &str) -> Option<Duration> {
-    let in_days = |unit, days| {
-        GoDuration::parse(&format!(
-            "{}d",
-            text.strip_suffix(unit)?
-                .parse::<u32>()
-                .ok()?
-                .checked_mul(days)?
-        ))
+    let parse_unit = |unit, days_per_unit| {
+        let count = text.strip_suffix(unit)?.parse::<u32>().ok()?;
+        GoDuration::parse(&format!("{}d", count.checked_mul(days_per_unit)?))
     };
-    in_days('w', 7)
-        .or_else(|| in_days('y', 365))
+    parse_unit('w', 7)
+        .or_else(|| parse_unit('y', 365))
         .or_else(|| GoDuration::parse(text))?
         .to_std()
 }

@@ -92,8 +92,8 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
 
     let output = Output::detect();
     if args.json {
-        let shown = JsonReport::of(&report);
-        let text = serde_json::to_string(&shown).unwrap_or_default();
+        let json_report = JsonReport::of(&report);
+        let text = serde_json::to_string(&json_report).unwrap_or_default();
         output.print(&format!("{text}\n"))?;
     } else {
         for note in &report.notes {

@@ -13,7 +13,7 @@ use keswick_wire::audit_search::{Activity, AuditQuery, RESULT_UNKNOWN, RecordPer
 use super::args::AuditSearchArgs;
 use super::coverage;
 use super::filters::is_without_key;
-use super::searched_log::{SearchedLog, at_servers, in_files};
+use super::searched_log::{SearchedLog, search_files, search_servers};
 use crate::connect;
 use crate::failure::Failure;
 use crate::terminal::output::{Output, print_note, print_stderr};
@@ -24,7 +24,7 @@ const ROWS_MAX: usize = 20_000;
 /// Name of the key in a row that counts all keys.
 const MERGED_KEYS: &str = "*";
 
-/// What the matches have shown so far.
+/// Tracks whether any record has matched, and which requested clients have appeared.
 struct Matches<'a> {
     is_empty: bool,
     /// The values of `--client` that no match has named.
@@ -52,16 +52,16 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         return usage("'--key' cannot match an operation that has no key");
     }
 
-    let others = |values: &[String]| values.iter().skip(1).cloned().collect();
+    let all_but_first = |values: &[String]| values.iter().skip(1).cloned().collect();
     let query = AuditQuery {
         key: args.key.first().cloned(),
-        or_keys: others(&args.key),
+        or_keys: all_but_first(&args.key),
         client: args.client.first().cloned(),
-        or_clients: others(&args.client),
+        or_clients: all_but_first(&args.client),
         operation: args.operation.first().cloned(),
-        or_operations: others(&args.operation),
+        or_operations: all_but_first(&args.operation),
         outcome: args.outcome.first().cloned(),
-        or_outcomes: others(&args.outcome),
+        or_outcomes: all_but_first(&args.outcome),
         since: args.since,
         until: args.until,
         records: args.json,
@@ -70,9 +70,9 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
     let mut logs = match (&args.paths[..], &args.connection.server) {
         ([], _) => {
             let connection = connect::connect(&args.connection)?;
-            at_servers(&connection.client, &connection.endpoints, &query).await
+            search_servers(&connection.client, &connection.endpoints, &query).await
         }
-        (paths, None) => in_files(paths, &query),
+        (paths, None) => search_files(paths, &query),
         (_, Some(_)) => return usage("give either directories or '--server'"),
     };
 
@@ -216,9 +216,9 @@ async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
     let mut parts = stream::select_all(parts);
 
     while let Some(counts) = parts.next().await {
-        for found in counts {
-            matches.add(|| found.activity.clone());
-            summary.add(found.activity, found.count, &found.period);
+        for row in counts {
+            matches.add(|| row.activity.clone());
+            summary.add(row.activity, row.count, &row.period);
         }
 
         if summary.totals.len() > ROWS_MAX {

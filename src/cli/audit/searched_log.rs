@@ -47,14 +47,18 @@ impl SearchedLog {
     /// Receives a part, and returns its counts. Returns `None` after the end.
     pub(super) async fn receive(&mut self) -> Option<Vec<ActivityCount>> {
         let mut parts = self.parts.take()?;
-        let ended =
-            || Err("the search has reached its time limit, or the server has stopped".to_owned());
-        let part = parts
-            .next()
-            .await
-            .unwrap_or_else(ended)
-            .map_err(|gap| self.gaps.push(gap))
-            .ok()?;
+        let part = match parts.next().await {
+            Some(Ok(part)) => part,
+            Some(Err(gap)) => {
+                self.gaps.push(gap);
+                return None;
+            }
+            None => {
+                let gap = "the search has reached its time limit, or the server has stopped";
+                self.gaps.push(gap.to_owned());
+                return None;
+            }
+        };
 
         if let Some(index) = part.retention_gap() {
             self.retention_gap = Some(self.gaps.len() + index);
@@ -68,6 +72,7 @@ impl SearchedLog {
         self.removed_members.extend(part.removed_members);
         self.notes.extend(part.notes);
 
+        // Only the last part has the covered period.
         match part.covered {
             Some(covered) => self.covered = covered,
             None => self.parts = Some(parts),
@@ -77,7 +82,7 @@ impl SearchedLog {
 }
 
 /// Starts a thread for each log at `paths`.
-pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog> {
+pub(super) fn search_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog> {
     let mut logs = Vec::new();
     let mut files = BTreeSet::new();
     for path in paths {
@@ -111,9 +116,9 @@ pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog
     logs
 }
 
-/// Starts a search at each of the client's `endpoints`. Adds an entry for each log that they know
-/// of, but that none searches.
-pub(super) async fn at_servers(
+/// Starts a search at each of the client's `endpoints`. Also adds an entry with a gap for each log
+/// that the servers know of, but that is not searched.
+pub(super) async fn search_servers(
     client: &Client,
     endpoints: &[String],
     query: &AuditQuery,
@@ -122,7 +127,7 @@ pub(super) async fn at_servers(
         endpoints
             .iter()
             .enumerate()
-            .map(|(index, endpoint)| at_server(client, index, endpoint, query)),
+            .map(|(index, endpoint)| search_server(client, index, endpoint, query)),
     )
     .await;
     let mut ids = BTreeSet::new();
@@ -172,19 +177,19 @@ pub(super) async fn at_servers(
     logs
 }
 
-async fn at_server(
+async fn search_server(
     client: &Client,
     index: usize,
     endpoint: &str,
     query: &AuditQuery,
 ) -> SearchedLog {
-    let parts = match respond(client.search_audit_log(index, query)).await {
+    let parts = match await_response(client.search_audit_log(index, query)).await {
         Ok(parts) => parts,
         Err(gap) => return SearchedLog::missing(endpoint, &gap),
     };
 
     let parts = stream::unfold(parts, async |mut parts| {
-        let part = respond(async { parts.next().await.transpose() }).await;
+        let part = await_response(async { parts.next().await.transpose() }).await;
         Some((part.transpose()?, parts))
     });
     let mut log = SearchedLog {
@@ -202,7 +207,9 @@ async fn at_server(
 }
 
 /// Waits for a server, and describes its failure as a gap.
-async fn respond<T>(response: impl Future<Output = Result<T, ClientError>>) -> Result<T, String> {
+async fn await_response<T>(
+    response: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, String> {
     let response = timeout(SILENCE_MAX, response)
         .await
         .map_err(|_| format!("no response within {SILENCE_MAX:?}"))?;

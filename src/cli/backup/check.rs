@@ -21,7 +21,7 @@ use crate::terminal::units::uptime;
 /// external keystore.
 pub(super) async fn run(args: &BackupArgs, path: &Path) -> Result<bool, Failure> {
     let configs = match &args.from {
-        Some(kept) => NodeConfig::read_all(kept)?,
+        Some(directory) => NodeConfig::read_all(directory)?,
         None => Vec::new(),
     };
     let key_files = key_files(args, &configs)?;
@@ -66,16 +66,19 @@ fn key_files(args: &BackupArgs, configs: &[NodeConfig]) -> Result<Vec<SecretStri
 }
 
 async fn open(args: &BackupArgs, keys: SecretString, snapshot: &Path) -> Result<State, Failure> {
-    let fitted = root_keys::fit(keys, args.from.as_deref(), snapshot)?;
-    if let Some(state) = fitted.state {
+    let fitted_keys = root_keys::fit(keys, args.from.as_deref(), snapshot)?;
+    if let Some(state) = fitted_keys.state {
         return Ok(state);
     }
 
-    let unwrapped = async {
-        let file = RootKeyFile::parse("the archived root key", fitted.text.expose().as_bytes())?;
+    let unwrapping = async {
+        let file = RootKeyFile::parse(
+            "the archived root key",
+            fitted_keys.text.expose().as_bytes(),
+        )?;
         root_keys::open(args.config.as_deref(), Some(file)).await
     };
-    let keyring = unwrapped.await.map_err(|error| error.to_string());
+    let keyring = unwrapping.await.map_err(|error| error.to_string());
     keyring
         .and_then(|keyring| open_snapshot_file(snapshot, keyring))
         .map_err(|reason| root_keys::not_opened(snapshot, &reason))

@@ -43,7 +43,7 @@ fn reserved_bytes(folder: &Path, disk: DiskSpace) -> u64 {
     UNKNOWN_NODE_BYTES.max(budget.snapshot_warning_bytes())
 }
 
-/// Creates `folder` if only it is missing, and removes the unfinished files of killed jobs.
+/// Creates `folder`, but not its parents, and removes the unfinished files of killed jobs.
 pub(super) fn prepare(folder: &Path) -> Result<(), FileError> {
     match system::create_private_directory(folder) {
         Ok(()) => sync_parent(folder),
@@ -73,8 +73,8 @@ fn is_abandoned(entry: &fs::DirEntry) -> bool {
 /// Starts the file at `path`, which will have the size `bytes`.
 pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
     let create = || {
-        let hidden = path.with_file_name(TEMPORARY_NAME);
-        let mut file = OutputFile::create(&hidden, PRIVATE, IfExists::Fail)?;
+        let temporary_path = path.with_file_name(TEMPORARY_NAME);
+        let mut file = OutputFile::create(&temporary_path, PRIVATE, IfExists::Fail)?;
         file.set_path(path.to_owned());
 
         // Some network file systems don't report their space.

@@ -81,8 +81,8 @@ impl<'a> Job<'a> {
             let limit = display_seconds(timeout.as_secs());
             print_note(&format!("waiting for up to {limit}: {reason}"));
         }
-        let began = Instant::now();
-        while result.is_err() && began.elapsed() < timeout {
+        let start = Instant::now();
+        while result.is_err() && start.elapsed() < timeout {
             tokio::time::sleep(RETRY_PAUSE).await;
             result = self.attempt().await?;
         }
@@ -95,7 +95,7 @@ impl<'a> Job<'a> {
 
     /// Lists and copies once. The inner error says why the backup is not complete yet.
     async fn attempt(&mut self) -> Result<Result<Success, String>, Failure> {
-        let began = Instant::now();
+        let start = Instant::now();
         let source = match self.client.list_backup(self.unconfirmed_time.take()).await {
             Err(ClientError::NotClustered) => {
                 return Err(incomplete(
@@ -108,7 +108,7 @@ impl<'a> Job<'a> {
                      check that the cluster has not lost its data"
                 )));
             }
-            listed => listed.or_failure("failed to list the snapshots: ")?,
+            result => result.or_failure("failed to list the snapshots: ")?,
         };
         let listing = &source.listing;
         if listing.is_unused {
@@ -118,9 +118,9 @@ impl<'a> Job<'a> {
             ));
         }
 
-        let copied = self.copy_missing(&source).await;
-        let recorded = self.record_names(listing);
-        copied.and(recorded)?;
+        let copy_result = self.copy_missing(&source).await;
+        let record_result = self.record_names(listing);
+        copy_result.and(record_result)?;
         if listing.members.iter().all(|member| member.has_no_schedule) {
             return Err(incomplete(
                 "no member writes scheduled snapshots; set `cluster.snapshots`",
@@ -129,7 +129,7 @@ impl<'a> Job<'a> {
 
         let folder = Folder::read(self.folder)?;
         let newest = folder.newest(&listing.cluster_id);
-        let lag = self.confirmed_lag(listing, newest, began.elapsed());
+        let lag = self.confirmed_lag(listing, newest, start.elapsed());
         match (newest, lag) {
             (Some(newest), Ok(lag)) => {
                 // An earlier job may have been killed before it synced the folder.
@@ -194,7 +194,8 @@ impl<'a> Job<'a> {
         Ok(lag)
     }
 
-    /// Copies the listed files that the folder lacks, newest first. Fails only if the folder does.
+    /// Copies the listed files that the folder lacks, newest first. Fails only if the folder can't
+    /// be read or written.
     async fn copy_missing(&mut self, source: &BackupSource) -> Result<(), Failure> {
         self.copy_errors.clear();
         self.has_missed_file = false;
@@ -236,24 +237,28 @@ impl<'a> Job<'a> {
     ) -> Result<Result<(), ClientError>, Failure> {
         let path = self.folder.join(&copy.name);
         let mut output = copy::start(&path, file.bytes)?;
-        let differs = || ClientError::InvalidResponse("the size differs from the listing".into());
+        let size_mismatch =
+            || ClientError::InvalidResponse("the size differs from the listing".into());
 
-        let mut left = file.bytes;
-        let mut written = Ok(());
+        let mut remaining_bytes = file.bytes;
+        let mut write_result = Ok(());
         let write = async |chunk: &[u8]| {
-            left = left.checked_sub(chunk.len() as u64).ok_or_else(differs)?;
-            written = output.write_all(chunk);
-            written.as_ref().map_err(|_| differs()).copied()
+            remaining_bytes = remaining_bytes
+                .checked_sub(chunk.len() as u64)
+                .ok_or_else(size_mismatch)?;
+            write_result = output.write_all(chunk);
+            // Any error stops the download. The error of the write is reported below.
+            write_result.as_ref().map_err(|_| size_mismatch()).copied()
         };
-        let fetched = self
+        let fetch_result = self
             .client
             .fetch_backup(source, member, &file.name, write)
             .await;
-        written.map_err(files::failed("write", &path))?;
+        write_result.map_err(files::failed("write", &path))?;
 
-        match fetched {
+        match fetch_result {
             Ok(bytes) if bytes == file.bytes => {}
-            Ok(_) => return Ok(Err(differs())),
+            Ok(_) => return Ok(Err(size_mismatch())),
             Err(error) => return Ok(Err(error)),
         }
         if copy::finish(output)? {
@@ -323,7 +328,11 @@ fn missing_files<'a>(
 /// Returns the problems of the members, each after a semicolon.
 fn member_errors(listing: &BackupListing) -> String {
     let mut text = String::new();
-    for member in listing.members.iter().filter(|one| !one.error.is_empty()) {
+    for member in listing
+        .members
+        .iter()
+        .filter(|member| !member.error.is_empty())
+    {
         let _ = write!(text, "; {}: {}", member.name, member.error);
     }
     escape_for_display(&text).into_owned()

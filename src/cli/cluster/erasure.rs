@@ -18,21 +18,21 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Runs `kes cluster erase`, and returns the text to print. Fails unless all members have finished.
 pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Result<String, Failure> {
     let context = "failed to erase deleted keys: ";
-    let (member, before) = client.find_member().await.or_failure(context)?;
+    let (member, first_status) = client.find_member().await.or_failure(context)?;
     let summary = match member.erase_deleted_keys().await {
         Err(ClientError::NotClustered) => {
-            let node = escape_for_display(&before.node);
+            let node = escape_for_display(&first_status.node);
             return Err(Failure::Refused(format!(
                 "{context}{node} runs an older release"
             )));
         }
-        requested => requested.or_failure(context)?,
+        result => result.or_failure(context)?,
     };
-    let requested_at = member.cluster_status().await.or_failure(context)?.applied;
+    let request_index = member.cluster_status().await.or_failure(context)?.applied;
 
     let check = async || {
         let status = member.cluster_status().await?;
-        let mut pending = pending_members(&status, requested_at);
+        let mut pending = pending_members(&status, request_index);
         pending.retain(|name| !status.member(name).is_some_and(waits_for_operator));
         if pending.is_empty() || status.members.iter().any(|member| !member.reachable) {
             Ok(())
@@ -51,7 +51,7 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
     details.extend(kept_row(&summary));
     let details = rows(output, &details);
 
-    match &pending_members(&status, requested_at)[..] {
+    match &pending_members(&status, request_index)[..] {
         [] if json => {
             let copies = status
                 .members
@@ -95,10 +95,11 @@ fn waits_for_operator(member: &MemberStatus) -> bool {
     member.blocking_copies().next().is_some()
 }
 
-/// Returns the members that have not finished the erasure that the log has up to `requested_at`.
-fn pending_members(status: &ClusterStatus, requested_at: u64) -> Vec<&str> {
+/// Returns the members that have not finished the erasure whose request is in the log at or before
+/// `request_index`.
+fn pending_members(status: &ClusterStatus, request_index: u64) -> Vec<&str> {
     let pending = status.members.iter().filter(|member| {
-        member.applied < Some(requested_at) || status.root_key.old_records.contains(&member.name)
+        member.applied < Some(request_index) || status.root_key.old_records.contains(&member.name)
     });
     pending.map(|member| member.name.as_str()).collect()
 }
@@ -132,12 +133,13 @@ pub(super) fn status_rows(status: &ClusterStatus) -> Vec<(&'static str, String)>
     rows
 }
 
-/// Returns whether all voters accept changes, or a majority does while one of them pauses.
+/// Returns whether the voters can rewrite their databases, one at a time: either all of them accept
+/// changes, or a majority is left while one pauses.
 fn can_voters_rewrite(members: &[MemberStatus]) -> bool {
     let voters = members.iter().filter(|member| member.voter);
-    let all = voters.clone().count();
-    let working = voters
+    let voter_count = voters.clone().count();
+    let working_count = voters
         .filter(|voter| voter.reachable && !voter.disk_full)
         .count();
-    working == all || 2 * working.saturating_sub(1) > all
+    working_count == voter_count || 2 * working_count.saturating_sub(1) > voter_count
 }

@@ -43,13 +43,13 @@ pub(super) struct OwnDirectory {
 }
 
 impl OwnDirectory {
-    /// Returns the `given` or the usual directory, or `None` unless it is known to belong to the
-    /// cluster of `client`.
+    /// Returns the directory in `--directory`, or else the default one. Returns `None` unless it is
+    /// known to belong to the cluster of `client`.
     pub(super) async fn find(
-        given: Option<&Path>,
+        flag_path: Option<&Path>,
         client: &Client,
     ) -> Result<Option<Self>, Failure> {
-        let Some(path) = loaded_directory::find(given)? else {
+        let Some(path) = loaded_directory::find(flag_path)? else {
             return Ok(None);
         };
 
@@ -67,7 +67,7 @@ impl OwnDirectory {
                 require_unix(loaded_directory::CHANGE)?;
                 Ok(Some(Self { path, status }))
             }
-            Err(reason) if given.is_some() => Err(Failure::UnknownCluster(reason)),
+            Err(reason) if flag_path.is_some() => Err(Failure::UnknownCluster(reason)),
             Err(UnknownCluster::Other) => Ok(None),
             Err(reason) => {
                 let warning = format!(
@@ -131,7 +131,7 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
                 before.node
             )));
         }
-        replaced => replaced.or_failure(&context)?,
+        result => result.or_failure(&context)?,
     }
 
     let after = member.cluster_status().await.or_failure(&context)?;
@@ -143,6 +143,7 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
         directory.record_join(name, &new.address);
     }
 
+    // A replaced member has a new ID.
     let [before, after] = [&before, &after]
         .map(|status| status.member(name).map(|member| (&member.id, member.voter)));
     let role = match after {
@@ -184,7 +185,7 @@ pub(super) async fn remove(
     for name in names {
         let is_removed = match client.remove_member(name, removal.force).await {
             Err(ClientError::Api { status: 404, .. }) if removal.if_exists => false,
-            removed => removed
+            result => result
                 .map(|()| true)
                 .or_failure(&format!("failed to remove member {}: ", quote(name)))?,
         };
@@ -254,10 +255,14 @@ pub(super) async fn warn_about_voters(client: &Client, removed: &[&str]) -> Stri
 }
 
 /// Warns if the cluster has voters at two sites, and calls `on_two_voters` if it has two voters.
-pub(super) async fn report_voters(client: &Client, removed: &[&str], on_two_voters: impl FnOnce()) {
-    // The responding node may not know yet of the members that the command has `removed`.
+pub(super) async fn report_voters(
+    client: &Client,
+    removed_names: &[&str],
+    on_two_voters: impl FnOnce(),
+) {
+    // The responding node may still list the members that the command has just removed.
     let mut members = site::members_with_sites(client).await;
-    members.retain(|member| !removed.contains(&member.name.as_str()));
+    members.retain(|member| !removed_names.contains(&member.name.as_str()));
 
     let voters = members.iter().filter(|member| member.voter);
     if let Some(risk) = risk_of_voter_sites(voters.clone().map(|member| member.site.as_str())) {

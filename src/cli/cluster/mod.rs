@@ -68,10 +68,10 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         }),
         Plan::DeployStep(args) => block_on(deploy::run(args)),
         Plan::SaveId(args) => block_on(save_id::run(args)),
-        Plan::Ask(call, request) => {
+        Plan::Server(call, request) => {
             // These two commands indent their JSON at a terminal.
-            let indents = matches!(request, Request::Status(_) | Request::Save(..));
-            let output = Output::detect().with_json(call.json && !indents);
+            let is_indented = matches!(request, Request::Status(_) | Request::Save(..));
+            let output = Output::detect().with_json(call.json && !is_indented);
             let command = server_request(call, &request, output);
             match request {
                 Request::Save(path, _) if snapshot_bucket::is_url(path) => {
@@ -93,7 +93,7 @@ pub(crate) fn unix_function(command: &ClusterCommand) -> Option<&'static str> {
         | Plan::CombineShares(_) => Some("writing root keys or key shares"),
         Plan::Recover(_)
         | Plan::Site(SiteCommand::TakeOver(_) | SiteCommand::Rejoin(_))
-        | Plan::Ask(_, Request::Reset(..)) => Some("a node's data directory"),
+        | Plan::Server(_, Request::Reset(..)) => Some("a node's data directory"),
         Plan::Add(_) | Plan::SaveId(_) | Plan::DeployStep(_) => Some(loaded_directory::CHANGE),
         Plan::Unseal(_)
         | Plan::NewJoinSecret(_)
@@ -101,7 +101,7 @@ pub(crate) fn unix_function(command: &ClusterCommand) -> Option<&'static str> {
         | Plan::ShowSnapshot(_)
         | Plan::ListSnapshots(_)
         | Plan::Diagnose(_)
-        | Plan::Ask(..) => None,
+        | Plan::Server(..) => None,
     }
 }
 
@@ -169,30 +169,47 @@ enum Plan<'a> {
     /// Makes a decision for a playbook.
     DeployStep(&'a deploy::args::DeployStepArgs),
     /// Sends a request to a server.
-    Ask(&'a ServerCommandArgs, Request<'a>),
+    Server(&'a ServerCommandArgs, Request<'a>),
 }
 
 /// A request that `kes cluster` sends to a server.
 enum Request<'a> {
     Status(&'a StatusArgs),
     Bootstrap,
-    Erase { json: bool },
+    Erase {
+        json: bool,
+    },
     Join(JoinRequest, Option<&'a Path>),
-    Replace(&'a str, bool),
-    Promote(&'a str, bool),
+    Replace {
+        name: &'a str,
+        json: bool,
+    },
+    Promote {
+        name: &'a str,
+        force: bool,
+    },
     Demote(&'a str),
     TransferLeadership(&'a str),
     AddEssentialKey(&'a str),
-    RemoveEssentialKey(&'a str, bool),
+    RemoveEssentialKey {
+        name: &'a str,
+        skip_member_check: bool,
+    },
     Remove(MemberRemovalArgs<'a>),
-    Leave(bool, Option<&'a Path>),
+    Leave {
+        force: bool,
+        directory: Option<&'a Path>,
+    },
     Reset(&'a Path, &'a args::ResetArgs),
     Save(&'a Path, &'a SnapshotSaveArgs),
     Restore(&'a Path, &'a RestoreArgs),
     Merge(&'a Path, &'a SnapshotMergeArgs),
     RotateRootKey(&'a RootKeyRotateArgs),
     Upgrade,
-    Migrate { step: &'static str, json: bool },
+    Migrate {
+        step: &'static str,
+        json: bool,
+    },
 }
 
 impl<'a> Plan<'a> {
@@ -213,11 +230,17 @@ impl<'a> Plan<'a> {
                 Self::server_request("join", &args.call, |rest| join_request(args, rest))
             }
             ClusterCommand::Promote(args) => Self::server_request("promote", &args.call, |rest| {
-                Ok(Request::Promote(name(rest)?, args.force))
+                Ok(Request::Promote {
+                    name: name(rest)?,
+                    force: args.force,
+                })
             }),
             ClusterCommand::DeployStep(args) => Ok(Self::DeployStep(args)),
             ClusterCommand::Replace(call) => Self::server_request("replace", call, |rest| {
-                Ok(Request::Replace(name(rest)?, call.json))
+                Ok(Request::Replace {
+                    name: name(rest)?,
+                    json: call.json,
+                })
             }),
             ClusterCommand::Demote(call) => {
                 Self::server_request("demote", call, |rest| Ok(Request::Demote(name(rest)?)))
@@ -235,10 +258,10 @@ impl<'a> Plan<'a> {
             ClusterCommand::EssentialKey {
                 command: EssentialKeyCommand::Rm(args),
             } => Self::server_request("essential-key rm", &args.call, |rest| {
-                Ok(Request::RemoveEssentialKey(
-                    rest.required("key name")?,
-                    args.skip_member_check,
-                ))
+                Ok(Request::RemoveEssentialKey {
+                    name: rest.required("key name")?,
+                    skip_member_check: args.skip_member_check,
+                })
             }),
             ClusterCommand::Site { command } => Ok(Self::Site(command)),
             ClusterCommand::Remove(args) => Self::server_request("remove", &args.call, |rest| {
@@ -253,7 +276,10 @@ impl<'a> Plan<'a> {
                 }))
             }),
             ClusterCommand::Leave(args) => Self::server_request("leave", &args.call, |_| {
-                Ok(Request::Leave(args.force, args.directory.path.as_deref()))
+                Ok(Request::Leave {
+                    force: args.force,
+                    directory: args.directory.path.as_deref(),
+                })
             }),
             ClusterCommand::Reset(args) => Self::server_request("reset", &args.call, |rest| {
                 let directory = rest.required("directory")?;
@@ -354,7 +380,7 @@ impl<'a> Plan<'a> {
         let mut arguments = Arguments::new(&format!("kes cluster {command}"), &call.rest);
         let request = request(&mut arguments)?;
         arguments.finish()?;
-        Ok(Self::Ask(call, request))
+        Ok(Self::Server(call, request))
     }
 }
 
@@ -399,7 +425,7 @@ impl Request<'_> {
                 format!("Added member {}", quote(&request.name)),
                 json!({ "name": request.name, "address": request.address }),
             ),
-            Self::Promote(name, _) => role(name, "voter"),
+            Self::Promote { name, .. } => role(name, "voter"),
             Self::Demote(name) => role(name, "learner"),
             Self::TransferLeadership(name) => (
                 format!("Member {} is the leader now", quote(name)),
@@ -409,7 +435,7 @@ impl Request<'_> {
                 format!("Key {} is essential", quote(name)),
                 json!({ "name": name, "essential": true }),
             ),
-            Self::RemoveEssentialKey(name, _) => (
+            Self::RemoveEssentialKey { name, .. } => (
                 format!("Key {} is not essential", quote(name)),
                 json!({ "name": name, "essential": false }),
             ),
@@ -417,13 +443,13 @@ impl Request<'_> {
                 "Created an empty cluster".to_owned(),
                 json!({ "bootstrapped": true }),
             ),
-            Self::Leave(..) => (
+            Self::Leave { .. } => (
                 "The server has left its cluster".to_owned(),
                 json!({ "removed": true }),
             ),
             Self::Status(_)
             | Self::Erase { .. }
-            | Self::Replace(..)
+            | Self::Replace { .. }
             | Self::Remove(_)
             | Self::Reset(..)
             | Self::Save(..)
@@ -440,7 +466,7 @@ impl Request<'_> {
         match self {
             Self::Status(args) => status::fetch(client, output, args).await,
             Self::Erase { json } => erasure::erase(client, output, *json).await,
-            Self::Replace(name, json) => members::replace(client, name, *json).await,
+            Self::Replace { name, json } => members::replace(client, name, *json).await,
             Self::Join(request, directory) => {
                 let directory = OwnDirectory::find(*directory, client).await?;
                 let context = format!("failed to add member {}: ", quote(&request.name));
@@ -453,7 +479,7 @@ impl Request<'_> {
                 }
                 Ok(warn_about_voters(client, &[]).await)
             }
-            Self::Promote(name, force) => {
+            Self::Promote { name, force } => {
                 let context = format!("failed to promote member {}: ", quote(name));
                 client
                     .promote_member(name, *force)
@@ -475,10 +501,13 @@ impl Request<'_> {
                 client.add_essential_key(name).await.or_failure(&context)?;
                 Ok(String::new())
             }
-            Self::RemoveEssentialKey(name, force) => {
+            Self::RemoveEssentialKey {
+                name,
+                skip_member_check,
+            } => {
                 let context = format!("failed to make key {} an ordinary key: ", quote(name));
                 client
-                    .remove_essential_key(name, *force)
+                    .remove_essential_key(name, *skip_member_check)
                     .await
                     .or_failure(&context)?;
                 Ok(String::new())
@@ -491,7 +520,7 @@ impl Request<'_> {
                 let bootstrapped = client.bootstrap_cluster().await;
                 without_output(bootstrapped.or_failure("failed to bootstrap the cluster: "))
             }
-            Self::Leave(force, directory) => {
+            Self::Leave { force, directory } => {
                 let directory = OwnDirectory::find(*directory, client).await?;
                 let text = leave(client, *force).await?;
                 if let Some(mut directory) = directory {
@@ -500,8 +529,8 @@ impl Request<'_> {
                 Ok(text)
             }
             Self::Reset(directory, args) => {
-                let kept = reset::run(client, directory, args.if_removed).await?;
-                let result = json!({ "moved_to": kept.as_deref().map(Path::to_string_lossy) });
+                let moved_to = reset::run(client, directory, args.if_removed).await?;
+                let result = json!({ "moved_to": moved_to.as_deref().map(Path::to_string_lossy) });
                 if args.call.json {
                     json_text(output, &result)
                 } else {
@@ -547,9 +576,9 @@ async fn leave(client: &Client, force: bool) -> Result<String, Failure> {
                 .await
                 .or_failure("failed to leave the cluster: "),
         ),
-        several => Err(Failure::Refused(format!(
+        endpoints => Err(Failure::Refused(format!(
             "{} servers are configured; specify the one to remove with '--server'",
-            several.len()
+            endpoints.len()
         ))),
     }
 }

@@ -92,7 +92,7 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
     }
 
     if node.replaced.is_some() && !node.remains.others.is_empty() {
-        let others = names(node).join(", ");
+        let others = other_member_names(node).join(", ");
         print_labeled_error(
             "WARNING:",
             &format!(
@@ -105,7 +105,7 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn names(node: &RecoveryPreview) -> Vec<&str> {
+fn other_member_names(node: &RecoveryPreview) -> Vec<&str> {
     node.remains
         .others
         .iter()
@@ -129,7 +129,7 @@ fn report(node: &RecoveryPreview) -> Report<'_> {
         keys_elsewhere: node.state.keys_elsewhere(),
         policies: counts.policies,
         identities: counts.identities,
-        other_members: names(node),
+        other_members: other_member_names(node),
         former_database: node.replaced.as_deref(),
         damage: &node.damage,
     }
@@ -155,7 +155,7 @@ fn report_text(output: &Output, node: &RecoveryPreview) -> String {
         ("Other members", report.other_members.join(", ")),
     ];
 
-    let next = match report.former_database {
+    let next_steps = match report.former_database {
         Some(path) => {
             values.push(("Former data", path.display().to_string()));
             "This node is now the only member of its cluster. Start it, start the others with \
@@ -174,5 +174,5 @@ fn report_text(output: &Output, node: &RecoveryPreview) -> String {
              last entry are lost, and what was deleted or revoked after that entry is back.\n"
         }
     };
-    format!("{}\n{next}", rows(output, &values))
+    format!("{}\n{next_steps}", rows(output, &values))
 }

@@ -37,27 +37,27 @@ pub(super) async fn run(
         return Ok(None);
     };
 
-    let moved = match ensure_removed(client, data.node_id()).await {
+    let result = match ensure_removed(client, data.node_id()).await {
         Ok(cluster_id) => data
             .move_aside(&cluster_id)
             .await?
-            .map_err(|foreign| foreign.to_string()),
+            .map_err(|error| error.to_string()),
         Err(reason) => Err(reason),
     };
 
-    match moved {
+    match result {
         Err(reason) if if_removed => {
             print_stderr(&format!("kept '{}': {reason}\n", path.display()));
             Ok(None)
         }
         Err(reason) => Err(Failure::Refused(reason)),
-        Ok(kept) => {
+        Ok(new_path) => {
             let path = path.display();
-            let shown = kept.display();
+            let target = new_path.display();
             print_stderr(&format!(
-                "moved '{path}', the data of a removed member, to '{shown}'\n"
+                "moved '{path}', the data of a removed member, to '{target}'\n"
             ));
-            Ok(Some(kept))
+            Ok(Some(new_path))
         }
     }
 }

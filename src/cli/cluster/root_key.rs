@@ -110,9 +110,8 @@ pub(super) fn with_settings<T>(
     work: impl AsyncFnOnce(&RootKeySettings) -> Result<T, NodeError>,
 ) -> Result<T, Failure> {
     block_on(async {
-        let result = async { work(&RootKeySettings::load(config)?).await };
-        result
-            .await
+        let task = async { work(&RootKeySettings::load(config)?).await };
+        task.await
             .map_err(|error| Failure::Refused(error.to_string()))
     })
 }
@@ -228,7 +227,7 @@ pub(super) async fn rotate(
         print_warnings(comparison.warnings(&[Subject::Secret]));
     }
 
-    let saved = match &args.save {
+    let snapshot_text = match &args.save {
         Some(path) => snapshot::save(client, output, path, None, false, false)
             .await
             .map_err(|error| {
@@ -249,8 +248,8 @@ pub(super) async fn rotate(
         ("Re-encrypted", summary.resealed.to_string()),
     ];
     Ok(format!(
-        "{}\n{saved}Keep the former root key in the nodes' files until 'kes cluster status' names \
-         no members with older records.\n",
+        "{}\n{snapshot_text}Keep the former root key in the nodes' files until 'kes cluster \
+         status' names no members with older records.\n",
         rows(output, &values)
     ))
 }
@@ -298,17 +297,16 @@ mod tests {
         let content = std::fs::read_to_string(&path).expect("read");
         assert_eq!(content, "kes:root:v1:x\n");
         let mode = std::fs::metadata(&path)
-            .expect("there")
+            .expect("metadata")
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
-        let refused =
-            write_key_file(&TERMINAL, &path, &key(), NEW_KEY_ADVICE).expect_err("refused");
+        let error = write_key_file(&TERMINAL, &path, &key(), NEW_KEY_ADVICE).expect_err("refused");
         let expected = format!("open {}: file exists", path.display());
-        assert_eq!(refused.to_string(), expected);
+        assert_eq!(error.to_string(), expected);
         std::fs::remove_file(&path).expect("removed");
         let text = write_key_file(&TERMINAL, &path, &key(), NEW_KEY_ADVICE).expect("written");
-        let first = format!("The root key is stored at: {}\n\n", path.display());
-        assert!(text.starts_with(&first) && !text.contains("kes:root"));
+        let first_line = format!("The root key is stored at: {}\n\n", path.display());
+        assert!(text.starts_with(&first_line) && !text.contains("kes:root"));
     }
 }

@@ -56,11 +56,9 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     let config = args.config.as_deref();
     let key = match &args.key {
         Some(path) => with_settings(config, async |settings| {
-            match <[_; 1]>::try_from(
-                settings
-                    .open(Some(RootKeyFile::read("--key", path)?))
-                    .await?,
-            ) {
+            let file = RootKeyFile::read("--key", path)?;
+            let keys = settings.open(Some(file)).await?;
+            match <[_; 1]>::try_from(keys) {
                 Ok([key]) => key,
                 Err(_) => Err(NodeError::Cluster(format!(
                     "--key: {}: expected one root key",
@@ -124,7 +122,7 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster root-key combine", &args.rest).finish()?;
     // Reserve the maximum capacity, because a reallocation would leave unwiped copies of the
     // shares.
-    let mut entered: Vec<KeyShare> = Vec::with_capacity(u8::MAX.into());
+    let mut shares: Vec<KeyShare> = Vec::with_capacity(u8::MAX.into());
 
     // Fail early, before the users have typed in their key shares.
     if let Some(path) = args.out.as_deref().filter(|path| path.exists()) {
@@ -134,13 +132,13 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
 
     let mut source = ShareReader::open();
     loop {
-        let prompt = format!("Enter a key share ({} entered): ", entered.len());
+        let prompt = format!("Enter a key share ({} entered): ", shares.len());
         let Some(share) = source.next(&prompt)? else {
             break;
         };
 
-        let is_other = |known: &KeyShare| known.root_key() != share.root_key();
-        if entered.iter().any(is_other) {
+        let has_other_root_key = |earlier: &KeyShare| earlier.root_key() != share.root_key();
+        if shares.iter().any(has_other_root_key) {
             let problem = "this key share belongs to another root key than those before";
             if !source.is_terminal {
                 return Err(Failure::Refused(format!("line {}: {problem}", source.line)));
@@ -149,9 +147,9 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
             continue;
         }
 
-        entered.retain(|known| known.number() != share.number());
-        entered.push(share);
-        if let Some(key) = combine(&entered).or_else(|| combine_all_but_one(&entered)) {
+        shares.retain(|earlier| earlier.number() != share.number());
+        shares.push(share);
+        if let Some(key) = combine(&shares).or_else(|| combine_all_but_one(&shares)) {
             let output = Output::detect_captured();
             return print_key(
                 &output,
@@ -165,12 +163,12 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
 
     Err(Failure::Refused(format!(
         "{} key shares do not open the root key: more are needed, or they are not of the same set",
-        entered.len()
+        shares.len()
     )))
 }
 
-/// Reconstructs the root key without one of the `shares`, and prints which share doesn't belong to
-/// the others.
+/// Tries to reconstruct the root key with each of the `shares` left out in turn. On success, warns
+/// that the omitted share belongs to another set.
 fn combine_all_but_one(shares: &[KeyShare]) -> Option<RootKey> {
     shares.iter().find_map(|left_out| {
         let mut others = Vec::with_capacity(shares.len());
@@ -226,8 +224,8 @@ impl ShareReader {
             // the share.
             let mut line = Zeroizing::new(String::with_capacity(LINE_BYTES_MAX));
             self.line += 1;
-            let read = io::stdin().lock().read_line(&mut line);
-            if read.map_err(ConnectError::KeyShare)? == 0 {
+            let bytes_read = io::stdin().lock().read_line(&mut line);
+            if bytes_read.map_err(ConnectError::KeyShare)? == 0 {
                 return Ok(None);
             }
             if line.trim().is_empty() {
@@ -272,57 +270,63 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
     let first = source
         .next(PROMPT)?
         .ok_or_else(|| Failure::Refused("no key share entered".to_owned()))?;
-    let mut next = Some(first);
+    let mut next_share = Some(first);
 
     block_on(async {
         // No API key is needed, because the key share itself is the credential.
         let client = connect::connect_with_optional_credentials(flags)?.client;
 
-        let mut failed = None;
-        while let Some(share) = next.take() {
-            let answers = client.unseal(&share.to_text()).await;
+        let mut last_problem = None;
+        while let Some(share) = next_share.take() {
+            let responses = client.unseal(&share.to_text()).await;
             let names = client.endpoints().iter().map(String::as_str);
-            let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+            let errors = responses
+                .iter()
+                .filter_map(|response| response.as_ref().err());
             let is_refused = errors.clone().any(ClientError::is_refusal);
-            let failure = errors
+            let server_error = errors
                 .clone()
                 .find(|error| error.status().is_some())
                 .map(ToString::to_string);
 
-            let rows: Vec<_> = names.zip(answers).map(Row::of).collect();
+            let rows: Vec<_> = names.zip(responses).map(Row::of).collect();
             print(&output, &rows)?;
 
-            let missing: Vec<_> = rows
+            let failed_servers: Vec<_> = rows
                 .iter()
                 .filter(|row| row.error.is_some())
                 .map(|row| row.server)
                 .collect();
             if is_refused {
-                failed = Some("a server refused a key share; see its answer above".to_owned());
-            } else if let Some(failure) = failure {
-                failed = Some(format!(
-                    "a server could not accept a key share: {failure}; enter it again when that is \
-                     fixed"
+                last_problem =
+                    Some("a server refused a key share; see its answer above".to_owned());
+            } else if let Some(server_error) = server_error {
+                last_problem = Some(format!(
+                    "a server could not accept a key share: {server_error}; enter it again when \
+                     that is fixed"
                 ));
-            } else if !missing.is_empty() {
-                failed = Some(format!(
+            } else if !failed_servers.is_empty() {
+                last_problem = Some(format!(
                     "no answer from {}; enter the key share there again when the server is running",
-                    missing.join(", ")
+                    failed_servers.join(", ")
                 ));
             }
 
             if !source.is_terminal {
-                next = source.next(PROMPT)?;
+                next_share = source.next(PROMPT)?;
             }
         }
 
-        failed.map_or(Ok(()), |problem| Err(Failure::Refused(problem)))
+        match last_problem {
+            Some(problem) => Err(Failure::Refused(problem)),
+            None => Ok(()),
+        }
     })
 }
 
 impl<'a> Row<'a> {
-    fn of((server, answer): (&'a str, Result<KeyShareStatus, ClientError>)) -> Self {
-        let (status, error) = match answer {
+    fn of((server, response): (&'a str, Result<KeyShareStatus, ClientError>)) -> Self {
+        let (status, error) = match response {
             Ok(status) => (Some(status), None),
             Err(error) => (None, Some(error.to_string())),
         };

@@ -128,12 +128,12 @@ fn print_warnings(saved: &SavedSnapshot) {
 fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     let mut warnings = Vec::new();
     if summary.keys == 0 {
-        let why = if summary.keys_elsewhere {
+        let reason = if summary.keys_elsewhere {
             ": they are in the external keystore; back that up as well"
         } else {
             ""
         };
-        warnings.push(format!("the snapshot has no keys{why}"));
+        warnings.push(format!("the snapshot has no keys{reason}"));
     }
 
     if !summary.problem.is_empty() {
@@ -149,26 +149,26 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
 /// Returns the ID of the lost cluster, if the user's directory of `kes init` has it.
 fn kept_cluster_id() -> Option<String> {
     let directory = loaded_directory::find(None).ok()??;
-    let planned = || Some(Deployed::read(&directory).ok()?.restore?.cluster_id);
-    folder::cluster_id_of(&NodeConfig::read_all(&directory).ok()?).or_else(planned)
+    let id_of_planned_restore = || Some(Deployed::read(&directory).ok()?.restore?.cluster_id);
+    folder::cluster_id_of(&NodeConfig::read_all(&directory).ok()?).or_else(id_of_planned_restore)
 }
 
 /// Restores a snapshot file, or the newest one in a folder, and returns a summary of its content.
 pub(super) async fn restore(
     client: &Client,
     output: &Output,
-    given: &Path,
+    argument: &Path,
     args: &RestoreArgs,
 ) -> Result<String, Failure> {
-    let object = BucketPath::object(given, args.store.config.as_deref())?;
-    let path = &*folder::choose(given, kept_cluster_id().as_deref())?;
-    if path != given && !output.terminal {
+    let object = BucketPath::object(argument, args.store.config.as_deref())?;
+    let path = &*folder::choose(argument, kept_cluster_id().as_deref())?;
+    if path != argument && !output.terminal {
         print_note(&format!("the newest snapshot is '{}'", path.display()));
     }
     // Read the records first, because a backup job adds one for the restored cluster.
     let commands = names::commands_after_restore(path);
 
-    let began = Instant::now();
+    let start = Instant::now();
     let restoring = Box::pin(async {
         match &object {
             Some(object) => object.restore(client).await,
@@ -183,7 +183,7 @@ pub(super) async fn restore(
         Some(object) => object.modified().await,
         None => None,
     };
-    report_other_snapshots(client, path, modified, began).await;
+    report_other_snapshots(client, path, modified, start).await;
     warn_of_missing_keys(client, &summary).await;
 
     if !output.terminal {
@@ -217,32 +217,32 @@ pub(super) async fn merge(
 ) -> Result<String, Failure> {
     let object = BucketPath::object(path, args.store.config.as_deref())?;
 
-    let is_trial = args.dry_run;
+    let is_dry_run = args.dry_run;
     let merging = Box::pin(async {
         match &object {
-            Some(object) => object.merge(client, is_trial).await,
-            None => client.merge_snapshot(path, is_trial).await,
+            Some(object) => object.merge(client, is_dry_run).await,
+            None => client.merge_snapshot(path, is_dry_run).await,
         }
     });
-    let merged = with_transfer_progress("Comparing the keys", client, merging)
+    let summary = with_transfer_progress("Comparing the keys", client, merging)
         .await
         .or_failure("failed to merge snapshot: ")?;
 
     let text = if output.terminal {
-        merge_text(output, path, &merged, is_trial)
+        merge_text(output, path, &summary, is_dry_run)
     } else {
-        json_text(output, &merged)?
+        json_text(output, &summary)?
     };
-    if merged.conflicts.count == 0 {
+    if summary.conflicts.count == 0 {
         return Ok(text);
     }
 
     output.print(&text)?;
-    for reason in &merged.reasons {
+    for reason in &summary.reasons {
         print_labeled_error("WARNING:", reason);
     }
     // Older servers send no conflict reasons, because they detect only one kind of conflict.
-    if merged.reasons.is_empty() {
+    if summary.reasons.is_empty() {
         print_labeled_error("WARNING:", &MergeConflict::OtherKey.to_string());
     }
     Err(Failure::LeftOut)
@@ -252,23 +252,23 @@ pub(super) async fn merge(
 pub(super) fn merge_text(
     output: &Output,
     path: &Path,
-    merged: &MergeSummary,
-    is_trial: bool,
+    summary: &MergeSummary,
+    is_dry_run: bool,
 ) -> String {
-    let (what, missing) = if is_trial {
+    let (verb, missing_label) = if is_dry_run {
         ("Compared", "Missing")
     } else {
         ("Merged", "Added")
     };
 
     let counts = [
-        (missing, format_key_names(&merged.missing)),
-        ("Restorable", format_key_names(&merged.removed)),
-        ("Deleted", format_key_names(&merged.deleted)),
-        ("Conflicts", format_key_names(&merged.conflicts)),
-        ("Same", merged.same.to_string()),
+        (missing_label, format_key_names(&summary.missing)),
+        ("Restorable", format_key_names(&summary.removed)),
+        ("Deleted", format_key_names(&summary.deleted)),
+        ("Conflicts", format_key_names(&summary.conflicts)),
+        ("Same", summary.same.to_string()),
     ];
-    format!("{what} '{}'\n{}", path.display(), rows(output, &counts))
+    format!("{verb} '{}'\n{}", path.display(), rows(output, &counts))
 }
 
 /// Returns the stored `name` of a key, or the path of a KV secret with a label.

@@ -112,9 +112,9 @@ impl BucketPath {
 
     /// Returns the Unix time at which the object was written, or `None` if it can't be listed.
     pub(super) async fn modified(&self) -> Option<i64> {
-        let similar = self.bucket.list(&self.name).await.ok()?;
+        let objects = self.bucket.list(&self.name).await.ok()?;
         Some(
-            similar
+            objects
                 .iter()
                 .find(|object| object.name == self.name)?
                 .modified,
@@ -128,23 +128,23 @@ impl BucketPath {
         force: bool,
     ) -> Result<SavedSnapshot, ClientError> {
         let bucket = &*self.bucket;
-        let failed = |error| self.error("write", error);
+        let write_error = |error| self.error("write", error);
         let marker = snapshot_marker(&self.name, SnapshotState::Verified);
 
-        let similar = bucket
+        let objects_with_prefix = bucket
             .list(&self.name)
             .await
             .map_err(|error| self.error("list", error))?;
-        let exists = |name: &str| similar.iter().any(|object| object.name == name);
+        let exists = |name: &str| objects_with_prefix.iter().any(|object| object.name == name);
 
         // MinIO no longer lists a folder once an object has its name.
-        let inside = bucket.list(&format!("{}/", self.name)).await;
+        let folder_content = bucket.list(&format!("{}/", self.name)).await;
         if !exists(&self.name)
-            && !inside
+            && !folder_content
                 .map_err(|error| self.error("list", error))?
                 .is_empty()
         {
-            return Err(failed(RemoteError::Unusable(
+            return Err(write_error(RemoteError::Unusable(
                 "this is a folder; add the name of a snapshot".to_owned(),
             )));
         }
@@ -156,12 +156,12 @@ impl BucketPath {
             });
         }
 
-        let write = async |chunk: &[u8]| writer.write(chunk).await.map_err(failed);
+        let write = async |chunk: &[u8]| writer.write(chunk).await.map_err(write_error);
         let saved = client.stream_snapshot(write).await?;
         if exists(&marker) {
-            bucket.delete(&marker).await.map_err(failed)?;
+            bucket.delete(&marker).await.map_err(write_error)?;
         }
-        writer.finish().await.map_err(failed)?;
+        writer.finish().await.map_err(write_error)?;
 
         let encryption = writer
             .verify()
@@ -170,7 +170,7 @@ impl BucketPath {
         bucket
             .put(&marker, Vec::new().into())
             .await
-            .map_err(failed)?;
+            .map_err(write_error)?;
 
         if let Some(dependency) = dependency_on(client, encryption).await {
             print_labeled_error("WARNING:", &dependency.to_string());
@@ -183,25 +183,25 @@ impl BucketPath {
         client.restore_snapshot_from(self.parts().await?).await
     }
 
-    /// Adds the keys of the snapshot that the cluster lacks. With `is_trial`, only lists them.
+    /// Adds the keys of the snapshot that the cluster lacks. With `is_dry_run`, only lists them.
     pub(super) async fn merge(
         &self,
         client: &Client,
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<MergeSummary, ClientError> {
         let parts = self.parts().await?;
-        client.merge_snapshot_from(parts, is_trial).await
+        client.merge_snapshot_from(parts, is_dry_run).await
     }
 
     /// Verifies the snapshot, and returns its content or a message for the operator.
     pub(super) async fn open(self, keyring: Keyring) -> Result<State, String> {
         let runtime = Handle::current();
-        let read = task::spawn_blocking(move || {
+        let job = task::spawn_blocking(move || {
             let open = |input: &mut dyn io::Read| open_snapshot(input, keyring);
             read_object(&*self.bucket, &self.name, &runtime, open)
         });
-        let read = read.await.map_err(|error| error.to_string())?;
-        read.map_err(|error| error.to_string())?.0
+        let result = job.await.map_err(|error| error.to_string())?;
+        result.map_err(|error| error.to_string())?.0
     }
 
     /// Opens the object, and returns a function that reads its next part.
@@ -285,8 +285,8 @@ fn store_of_environment() -> Result<S3Config, Failure> {
     })
 }
 
-/// Returns what is known about the key of an object store, or `None` if it is not a key of the
-/// cluster behind `client`.
+/// Returns how the bucket's `encryption` may depend on a key of the cluster behind `client`, or
+/// `None` if it certainly doesn't.
 async fn dependency_on(client: &Client, encryption: ObjectEncryption) -> Option<BucketEncryption> {
     let key = match encryption {
         ObjectEncryption::Independent => return None,

@@ -158,13 +158,17 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         .map(|result| result.map_err(survey_failure));
     let responses: Vec<(_, Result<_, SurveyFailure>)> =
         connection.endpoints.into_iter().zip(results).collect();
-    let observed = Observations::new(&responses, Timestamp::now().seconds);
+    let observations = Observations::new(&responses, Timestamp::now().seconds);
 
-    if observed.nodes.values().any(|report| report.name.is_empty()) {
+    if observations
+        .nodes
+        .values()
+        .any(|report| report.name.is_empty())
+    {
         return Err(ClientError::NotClustered).or_failure("");
     }
 
-    let cluster_ids = observed
+    let cluster_ids = observations
         .nodes
         .values()
         .filter_map(|report| Some(&report.cluster.as_ref()?.cluster_id))
@@ -181,12 +185,12 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         ));
     }
 
-    let backup = KeyBackup::of(&observed);
-    let reported = observed
+    let backup = KeyBackup::of(&observations);
+    let reporting_nodes = observations
         .nodes
         .iter()
         .map(|(name, report)| NodeFiles::of(name, report));
-    let silent = observed
+    let silent_nodes = observations
         .silent_members()
         .into_iter()
         .map(|name| NodeFiles::unknown(name, "the member does not respond"));
@@ -194,7 +198,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         keys: backup.keys,
         keys_without_backup: backup.without_backup(),
         keys_without_verified_backup: backup.without_verified_backup,
-        nodes: reported.chain(silent).collect(),
+        nodes: reporting_nodes.chain(silent_nodes).collect(),
     };
 
     let output = Output::detect();
@@ -240,9 +244,9 @@ impl NodeFiles {
             Some(facts) => facts,
         };
 
-        let scheduled = facts.snapshots.clone().unwrap_or_default();
-        let files = scheduled.files.iter().map(|file| File {
-            path: Path::new(&scheduled.directory)
+        let schedule = facts.snapshots.clone().unwrap_or_default();
+        let files = schedule.files.iter().map(|file| File {
+            path: Path::new(&schedule.directory)
                 .join(&file.name)
                 .display()
                 .to_string(),
@@ -254,12 +258,12 @@ impl NodeFiles {
         Self {
             node: name.to_owned(),
             host: report.host.clone(),
-            files: (!scheduled.files_are_unknown).then(|| files.collect()),
-            directory: scheduled.directory,
-            more_files: scheduled.more_files,
-            error: scheduled
+            files: (!schedule.files_are_unknown).then(|| files.collect()),
+            directory: schedule.directory,
+            more_files: schedule.more_files,
+            error: schedule
                 .error
-                .or(scheduled.cleanup_error)
+                .or(schedule.cleanup_error)
                 .unwrap_or_default(),
         }
     }

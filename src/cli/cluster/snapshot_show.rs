@@ -72,10 +72,10 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     arguments.finish()?;
 
     let key = args.key.clone().or_else(|| key_of_directory(args));
-    let config = args
-        .config
-        .as_deref()
-        .or(key.is_none().then_some(Path::new(INSTALLED_CONFIG)));
+    let config = match args.config.as_deref() {
+        None if key.is_none() => Some(Path::new(INSTALLED_CONFIG)),
+        config => config,
+    };
     let object = BucketPath::object(path, config)?;
 
     // Let Ctrl-C end the process, because reading the snapshot blocks a thread.
@@ -147,12 +147,12 @@ impl<'a> Content<'a> {
     }
 
     fn text(&self, output: &Output) -> String {
-        let current = self
+        let current_count = self
             .keys
             .iter()
             .filter(|key| matches!(key.state, "enabled" | "disabled"))
             .count();
-        let elsewhere = if self.keys_elsewhere {
+        let keystore_note = if self.keys_elsewhere {
             "; the cluster has an external keystore"
         } else {
             ""
@@ -168,8 +168,8 @@ impl<'a> Content<'a> {
             (
                 "Keys",
                 format!(
-                    "{current}, and {} removed{elsewhere}",
-                    self.keys.len() - current
+                    "{current_count}, and {} removed{keystore_note}",
+                    self.keys.len() - current_count
                 ),
             ),
             ("Policies", self.policies.len().to_string()),
@@ -204,7 +204,7 @@ impl<'a> Content<'a> {
 
 /// Lists the current key and the removed keys called `name`.
 fn keys_named<'a>(state: &State, name: &'a str) -> Vec<ListedKey<'a>> {
-    let listed = |key: &WholeKey, state| ListedKey {
+    let to_listed_key = |key: &WholeKey, state| ListedKey {
         name,
         state,
         version: key.active_version(),
@@ -213,7 +213,7 @@ fn keys_named<'a>(state: &State, name: &'a str) -> Vec<ListedKey<'a>> {
 
     let keys = state.named_keys(name);
     let current = keys.current.iter().map(|key| {
-        listed(
+        to_listed_key(
             key,
             if key.settings.is_disabled {
                 "disabled"
@@ -223,7 +223,7 @@ fn keys_named<'a>(state: &State, name: &'a str) -> Vec<ListedKey<'a>> {
         )
     });
     let removed = keys.removed.iter().map(|removed| {
-        listed(
+        to_listed_key(
             &removed.key,
             removed.stage.added_to().map_or("removed", |_| "added"),
         )

@@ -159,18 +159,18 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         ));
     }
 
-    let ending = status
+    let ending_keys = status
         .ending_essential_keys
         .iter()
         .map(|name| format!("{name} (ending, not confirmed by all members)"));
-    let essential = status
+    let essential_keys = status
         .essential_keys
         .iter()
         .cloned()
-        .chain(ending)
+        .chain(ending_keys)
         .collect::<Vec<_>>();
-    if !essential.is_empty() {
-        rows.push(("Essential", essential.join(", ")));
+    if !essential_keys.is_empty() {
+        rows.push(("Essential", essential_keys.join(", ")));
     }
 
     rows.extend(site_texts(status).map(|text| ("Site", text)));
@@ -188,8 +188,8 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
     rows.extend(super::erasure::status_rows(status));
 
-    let rejecting = status.members.iter().filter(|member| member.rejects_leader);
-    rows.extend(rejecting.map(|member| {
+    let rejecting_members = status.members.iter().filter(|member| member.rejects_leader);
+    rows.extend(rejecting_members.map(|member| {
         (
             "Keep disk",
             format!(
@@ -200,11 +200,11 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         )
     }));
 
-    let unreachable = status
+    let unreachable_members = status
         .members
         .iter()
         .filter(|member| !member.error.is_empty());
-    rows.extend(unreachable.map(|member| {
+    rows.extend(unreachable_members.map(|member| {
         // The reason may contain text from the network.
         let reason = member.error.replace(char::is_control, " ");
         ("No contact", format!("{}: {reason}", member.name))
@@ -257,12 +257,12 @@ fn level_text(level: u64, status: &ClusterStatus) -> String {
         return level.to_string();
     }
 
-    let waits_for = match (next.members.as_slice(), next.held) {
+    let condition = match (next.members.as_slice(), next.held) {
         ([], true) => "for 'kes cluster upgrade'".to_owned(),
         ([], false) => format!("for {}", age(next.seconds)),
         (members, _) => format!("for release {} on {}", next.release, members.join(", ")),
     };
-    format!("{level}; {} waits {waits_for}", next.level)
+    format!("{level}; {} waits {condition}", next.level)
 }
 
 /// Formats a duration as hours and minutes, rounded up to a minute.
@@ -276,12 +276,12 @@ fn age(seconds: u64) -> String {
 
 fn migration_text(status: &ClusterStatus) -> String {
     let migration = &status.migration;
-    let to = match migration.to.as_str() {
+    let direction = match migration.to.as_str() {
         "cluster" => "into the cluster",
         _ => "to the external keystore",
     };
 
-    let mut text = format!("migrate {to}: {}", migration.step);
+    let mut text = format!("migrate {direction}: {}", migration.step);
     if migration.seen > 0 {
         text.push_str(&format!(
             ", {} seen, {} copied",
@@ -350,8 +350,8 @@ fn member_table(output: &Output, status: &ClusterStatus) -> String {
     for cells in &lines {
         let line = line(cells.each_ref().map(String::as_str));
         let health = cells[7].as_str();
-        let bad = line.strip_suffix(health).filter(|_| health != OK);
-        text.push_str(&match bad {
+        let unhealthy_start = line.strip_suffix(health).filter(|_| health != OK);
+        text.push_str(&match unhealthy_start {
             Some(start) => format!("{start}{}\n", output.paint(BAD, health)),
             None => format!("{line}\n"),
         });

@@ -56,7 +56,7 @@ fn client(servers: &[&Server]) -> Client {
 async fn run_and_capture(line: &str, server: &Server, output: &Output) -> Result<String, String> {
     let command = command(line);
     match Plan::from_command(&command) {
-        Ok(Plan::Ask(_, request)) => Box::pin(request.perform(&client(&[server]), output))
+        Ok(Plan::Server(_, request)) => Box::pin(request.perform(&client(&[server]), output))
             .await
             .map_err(|failure| failure.to_string()),
         _ => panic!("{line}"),
@@ -140,7 +140,7 @@ fn arguments_are_checked_before_anything_else() {
 #[test]
 fn flags_are_accepted_at_any_position() {
     let command = command("kes cluster join n4 -k --learner h:7374 -s a:1,b:2");
-    let Ok(Plan::Ask(
+    let Ok(Plan::Server(
         ServerCommandArgs {
             connection: flags, ..
         },
@@ -243,14 +243,18 @@ async fn the_status_says_why_a_member_is_unreachable() {
 
 #[tokio::test]
 async fn a_full_disk_is_an_outage_only_if_it_blocks_changes() {
-    let partly = "● disk full on a minority; the other members accept changes";
-    for (full, expected) in [("c", partly), ("a", "● disk full"), ("bc", "● disk full")] {
+    let minority_line = "● disk full on a minority; the other members accept changes";
+    for (full_members, expected) in [
+        ("c", minority_line),
+        ("a", "● disk full"),
+        ("bc", "● disk full"),
+    ] {
         let members = ["a", "b", "c"].map(|name| {
             serde_json::json!({
                 "name": name,
                 "voter": true,
                 "reachable": true,
-                "disk_full": full.contains(name),
+                "disk_full": full_members.contains(name),
             })
         });
         let status = serde_json::json!({"health": "disk full", "leader": "a", "members": members});
@@ -267,8 +271,8 @@ async fn a_member_that_cannot_serve_is_not_ok() {
         ("sealed", "0   sealed"),
         ("keystore unreachable", "0   keystore unreachable"),
     ] {
-        let told = format!("\"version\":\"v\",\"phase\":\"{phase}\"");
-        let status = STATUS.replace("\"version\":\"v\"", &told);
+        let fields = format!("\"version\":\"v\",\"phase\":\"{phase}\"");
+        let status = STATUS.replace("\"version\":\"v\"", &fields);
         let server = Server::start(move |_, _| json(200, &status)).await;
         let text = run_and_capture("kes cluster status", &server, &PIPE)
             .await
@@ -280,8 +284,8 @@ async fn a_member_that_cannot_serve_is_not_ok() {
 
 #[tokio::test]
 async fn members_with_older_records_are_named() {
-    let told = "\"rotating\":false,\"old_records\":[\"n1\",\"node-2\"]";
-    let status = STATUS.replace("\"rotating\":true", told);
+    let fields = "\"rotating\":false,\"old_records\":[\"n1\",\"node-2\"]";
+    let status = STATUS.replace("\"rotating\":true", fields);
     let server = Server::start(move |_, _| json(200, &status)).await;
     let text = run_and_capture("kes cluster status", &server, &PIPE)
         .await
@@ -299,8 +303,8 @@ async fn keys_in_an_external_keystore_are_not_counted() {
             "  Keys       in the external keystore, 2 being changed\n",
         ),
     ] {
-        let elsewhere = format!("\"keys_elsewhere\":true,\"pending\":{pending}");
-        let status = STATUS.replace("\"keys_elsewhere\":false,\"pending\":0", &elsewhere);
+        let fields = format!("\"keys_elsewhere\":true,\"pending\":{pending}");
+        let status = STATUS.replace("\"keys_elsewhere\":false,\"pending\":0", &fields);
         let server = Server::start(move |_, _| json(200, &status)).await;
         let text = run_and_capture("kes cluster status", &server, &PIPE)
             .await
@@ -311,7 +315,7 @@ async fn keys_in_an_external_keystore_are_not_counted() {
 
 #[tokio::test]
 async fn a_migration_is_shown_instead_of_the_key_count() {
-    for (members, expected) in [
+    for (fields, expected) in [
         (
             "\"to\":\"cluster\",\"step\":\"copying\",\"seen\":7,\"copied\":5,\"problem\":\"why\"",
             "  Keys       migrate into the cluster: copying, 7 seen, 5 copied; why\n",
@@ -321,8 +325,8 @@ async fn a_migration_is_shown_instead_of_the_key_count() {
             "  Keys       migrate to the external keystore: complete\n",
         ),
     ] {
-        let migrating = format!("\"keys_elsewhere\":true,\"migration\":{{{members}}},");
-        let status = STATUS.replace("\"keys_elsewhere\":false,", &migrating);
+        let migration = format!("\"keys_elsewhere\":true,\"migration\":{{{fields}}},");
+        let status = STATUS.replace("\"keys_elsewhere\":false,", &migration);
         let server = Server::start(move |_, _| json(200, &status)).await;
         let text = run_and_capture("kes cluster status", &server, &PIPE)
             .await
@@ -401,20 +405,20 @@ async fn changes_print_nothing_and_errors_name_the_operation() {
         ("status", ""),
     ];
 
-    let refusing = Server::start(|_, _| json(409, "{\"message\":\"not now\"}")).await;
+    let refusing_server = Server::start(|_, _| json(409, "{\"message\":\"not now\"}")).await;
     for (line, context) in lines {
         let line = format!("kes cluster {line}");
-        let failure = run_and_capture(&line, &refusing, &PIPE)
+        let failure = run_and_capture(&line, &refusing_server, &PIPE)
             .await
             .expect_err(&line);
         assert_eq!(failure, format!("{context}not now"), "{line}");
     }
 
-    let obliging = Server::start(|_, _| http_response(200, "text/plain", "")).await;
+    let accepting_server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     for (line, _) in &lines[..4] {
         let line = format!("kes cluster {line}");
         assert_eq!(
-            run_and_capture(&line, &obliging, &TERMINAL)
+            run_and_capture(&line, &accepting_server, &TERMINAL)
                 .await
                 .as_deref(),
             Ok("")
@@ -426,10 +430,13 @@ async fn changes_print_nothing_and_errors_name_the_operation() {
 async fn leave_requires_exactly_one_server() {
     let server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     let client = client(&[&server, &server]);
-    let failure = Request::Leave(false, None)
-        .perform(&client, &PIPE)
-        .await
-        .err();
+    let failure = Request::Leave {
+        force: false,
+        directory: None,
+    }
+    .perform(&client, &PIPE)
+    .await
+    .err();
     assert_eq!(
         failure.map(|failure| failure.to_string()).as_deref(),
         Some("2 servers are configured; specify the one to remove with '--server'")
@@ -454,7 +461,7 @@ async fn results_are_printed_as_rows_or_as_json() {
     })
     .await;
 
-    let people = Output {
+    let plain_terminal = Output {
         palette: ColorSupport::None,
         ..TERMINAL
     };
@@ -466,7 +473,7 @@ async fn results_are_printed_as_rows_or_as_json() {
         format!("kes cluster snapshot restore {file}"),
     );
 
-    for (line, for_people, for_programs) in [
+    for (line, terminal_text, pipe_text) in [
         (
             "kes cluster root-key rotate",
             format!(
@@ -500,12 +507,12 @@ async fn results_are_printed_as_rows_or_as_json() {
         };
 
         prepare();
-        let text = run_and_capture(line, &server, &people).await;
-        assert_eq!(text, Ok(for_people), "{line}");
+        let text = run_and_capture(line, &server, &plain_terminal).await;
+        assert_eq!(text, Ok(terminal_text), "{line}");
 
         prepare();
         let text = run_and_capture(line, &server, &PIPE).await;
-        assert_eq!(text.as_deref(), Ok(for_programs), "{line}");
+        assert_eq!(text.as_deref(), Ok(pipe_text), "{line}");
     }
 }
 
@@ -551,12 +558,12 @@ fn status_for(directory: &Path, is_member: bool, health: &str) -> String {
 async fn only_the_data_of_a_removed_member_is_moved_aside() {
     let folder = tempfile::tempdir().expect("a folder");
     let directory = folder.path().join("data");
-    let shown = directory.display();
-    let (line, tolerant) = (
-        format!("kes cluster reset {shown}"),
-        format!("kes cluster reset --if-removed {shown}"),
+    let path = directory.display();
+    let (line, line_if_removed) = (
+        format!("kes cluster reset {path}"),
+        format!("kes cluster reset --if-removed {path}"),
     );
-    let kept = |name: &str| folder.path().join(name).join("node.json").exists();
+    let has_data = |name: &str| folder.path().join(name).join("node.json").exists();
 
     // Without a data directory, the command contacts no server.
     let server = Server::start(|_, _| json(200, STATUS)).await;
@@ -579,42 +586,47 @@ async fn only_the_data_of_a_removed_member_is_moved_aside() {
             .expect_err(health);
         assert!(failure.contains(reason), "{failure}");
         assert_eq!(
-            run_and_capture(&tolerant, &server, &PIPE).await.as_deref(),
+            run_and_capture(&line_if_removed, &server, &PIPE)
+                .await
+                .as_deref(),
             Ok("")
         );
-        assert!(kept("data"), "{health}");
+        assert!(has_data("data"), "{health}");
     }
 
-    let refusing = Server::start(|_, _| json(403, "{\"message\":\"not allowed\"}")).await;
-    let failure = run_and_capture(&line, &refusing, &PIPE)
+    let refusing_server = Server::start(|_, _| json(403, "{\"message\":\"not allowed\"}")).await;
+    let failure = run_and_capture(&line, &refusing_server, &PIPE)
         .await
         .expect_err("refused");
     assert!(failure.ends_with("not allowed"), "{failure}");
     assert_eq!(
-        run_and_capture(&tolerant, &refusing, &PIPE)
+        run_and_capture(&line_if_removed, &refusing_server, &PIPE)
             .await
             .as_deref(),
         Ok("")
     );
 
-    for (line, name) in [(&line, "data.removed"), (&tolerant, "data.removed-2")] {
+    for (line, name) in [
+        (&line, "data.removed"),
+        (&line_if_removed, "data.removed-2"),
+    ] {
         let status = status_for(&directory, false, "healthy");
         let server = Server::start(move |_, _| json(200, &status)).await;
         assert_eq!(
             run_and_capture(line, &server, &PIPE).await.as_deref(),
             Ok("")
         );
-        assert!(!directory.exists() && kept(name), "{name}");
+        assert!(!directory.exists() && has_data(name), "{name}");
     }
 
     // The data directory of a running server must not be moved.
     let status = status_for(&directory, false, "healthy");
     let server = Server::start(move |_, _| json(200, &status)).await;
-    let running = DataDir::open(&directory).expect("a data directory");
-    let failure = run_and_capture(&tolerant, &server, &PIPE)
+    let directory_lock = DataDir::open(&directory).expect("a data directory");
+    let failure = run_and_capture(&line_if_removed, &server, &PIPE)
         .await
-        .expect_err("it is in use");
+        .expect_err("an error for the locked directory");
     assert!(failure.contains("in use by another process"), "{failure}");
-    drop(running);
-    assert!(kept("data"));
+    drop(directory_lock);
+    assert!(has_data("data"));
 }

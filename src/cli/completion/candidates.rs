@@ -66,7 +66,7 @@ fn server_flag(line: &str) -> Option<&str> {
 /// keys with a prefix.
 fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>) -> Vec<String> {
     let mut words: Vec<&str> = line.split_whitespace().skip(1).collect();
-    let last = if line.ends_with(char::is_whitespace) {
+    let last_word = if line.ends_with(char::is_whitespace) {
         ""
     } else {
         words.pop().unwrap_or_default()
@@ -75,51 +75,52 @@ fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>)
     let root = Cli::command();
     let mut command = &root;
     let mut path = Vec::new();
-    let mut arguments = 0;
+    let mut argument_count = 0;
     // The flag whose value is the next word.
-    let mut open_flag = None;
+    let mut pending_flag = None;
     for word in words {
         match command.find_subcommand(word) {
-            _ if open_flag.is_some() => open_flag = None,
-            _ if word.starts_with('-') => open_flag = flag_with_value(command, word),
-            Some(next) if arguments == 0 => {
+            _ if pending_flag.is_some() => pending_flag = None,
+            _ if word.starts_with('-') => pending_flag = flag_with_value(command, word),
+            Some(next) if argument_count == 0 => {
                 command = next;
                 path.push(next.get_name());
             }
-            _ => arguments += 1,
+            _ => argument_count += 1,
         }
     }
 
-    let fixed = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-    let all = match (open_flag, path.as_slice(), arguments) {
-        (Some(flag), ..) => fixed(flag_values(flag)),
-        _ if last.starts_with('-') => flags(command),
+    let to_strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+    let all_candidates = match (pending_flag, path.as_slice(), argument_count) {
+        (Some(flag), ..) => to_strings(flag_values(flag)),
+        _ if last_word.starts_with('-') => flags(command),
         (_, _, 0) if command.has_subcommands() => subcommands(command),
-        (_, ["completion"], 0) => fixed(&["bash", "zsh", "fish"]),
+        (_, ["completion"], 0) => to_strings(&["bash", "zsh", "fish"]),
         (_, ["key", "create" | "import"], _) => Vec::new(),
-        (_, ["key", "restore" | "purge"], 0) => key_names(KeySelection::Removed, last),
+        (_, ["key", "restore" | "purge"], 0) => key_names(KeySelection::Removed, last_word),
         (_, ["key", ..] | ["file", "encrypt"], 0)
         | (_, ["key", "rm" | "rotate" | "disable" | "enable"], _) => {
-            key_names(KeySelection::Current, last)
+            key_names(KeySelection::Current, last_word)
         }
         _ => Vec::new(),
     };
 
-    all.into_iter()
-        .filter(|candidate| candidate.starts_with(last))
+    all_candidates
+        .into_iter()
+        .filter(|candidate| candidate.starts_with(last_word))
         .collect()
 }
 
 /// Returns the long name of the flag `word`, or `None` if the next word is not its value.
 fn flag_with_value<'a>(command: &'a Command, word: &str) -> Option<&'a str> {
-    let is_meant = |arg: &&Arg| match word.strip_prefix("--") {
+    let is_named_by_word = |arg: &&Arg| match word.strip_prefix("--") {
         Some(long) => arg.get_long() == Some(long),
         None => arg
             .get_short()
             .is_some_and(|short| word == format!("-{short}")),
     };
 
-    let flag = command.get_arguments().find(is_meant)?;
+    let flag = command.get_arguments().find(is_named_by_word)?;
     flag.get_long()
         .filter(|_| flag.get_action().takes_values() && !flag.is_require_equals_set())
 }
@@ -191,7 +192,7 @@ fn subcommands(command: &Command) -> Vec<String> {
     names.sort_by_key(|name| {
         MINIO_KES_COMMANDS
             .iter()
-            .position(|familiar| familiar == name)
+            .position(|command| command == name)
             .unwrap_or(MINIO_KES_COMMANDS.len())
     });
     names
@@ -284,12 +285,18 @@ mod tests {
 
     #[test]
     fn only_shells_with_the_protocol_get_candidates() {
-        let ask = |shell, line| {
+        let complete = |shell, line| {
             requested_candidates(&environment(&[("SHELL", shell), ("COMP_LINE", line)]))
         };
-        assert_eq!(ask("/bin/bash", "kes met"), Some(vec!["metric".to_owned()]));
-        assert_eq!(ask("/bin/zsh", "kes met"), Some(vec!["metric".to_owned()]));
-        assert_eq!(ask("/bin/fish", "kes met"), None);
+        assert_eq!(
+            complete("/bin/bash", "kes met"),
+            Some(vec!["metric".to_owned()])
+        );
+        assert_eq!(
+            complete("/bin/zsh", "kes met"),
+            Some(vec!["metric".to_owned()])
+        );
+        assert_eq!(complete("/bin/fish", "kes met"), None);
         assert_eq!(
             requested_candidates(&environment(&[("SHELL", "/bin/bash")])),
             None

@@ -92,40 +92,41 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
         return Err(InstallError::UnknownShell(shell));
     };
 
-    let failed = |source| InstallError::Io {
+    let io_error = |source| InstallError::Io {
         path: path.clone(),
         source,
     };
-    create_if_missing(&path).map_err(failed)?;
-    let present = fs::read_to_string(&path).map_err(failed)?;
+    create_if_missing(&path).map_err(io_error)?;
+    let content = fs::read_to_string(&path).map_err(io_error)?;
 
-    let missing: Vec<&String> = lines
+    let missing_lines: Vec<&String> = lines
         .iter()
-        .filter(|line| !present.lines().any(|old| old == *line))
+        .filter(|line| !content.lines().any(|old| old == *line))
         .collect();
-    // The other lines only prepare the last one, so they would have no effect after it.
-    if missing.last().copied() != lines.last() {
+    // Completion is installed if the file has the last line. The other lines only prepare that one,
+    // so appending them after it would have no effect.
+    if missing_lines.last().copied() != lines.last() {
         return Ok("Completion is already installed.\n".to_owned());
     }
 
     let mut text = String::new();
-    if !present.is_empty() && !present.ends_with('\n') {
+    if !content.is_empty() && !content.ends_with('\n') {
         text.push('\n');
     }
-    for line in missing {
+    for line in missing_lines {
         text.push_str(line);
         text.push('\n');
     }
 
     let file = OpenOptions::new().append(true).open(&path);
     file.and_then(|mut file| file.write_all(text.as_bytes()))
-        .map_err(failed)?;
+        .map_err(io_error)?;
 
-    let shown = path.display();
-    let listed: String = lines.iter().map(|line| format!("   {line}\n")).collect();
+    let path_text = path.display();
+    let indented_lines: String = lines.iter().map(|line| format!("   {line}\n")).collect();
     Ok(format!(
-        "Added completion to '{shown}'\n\n\
-         To uninstall completion remove the following lines from '{shown}':\n{listed}"
+        "Added completion to '{path_text}'\n\n\
+         To uninstall completion remove the following lines from '{path_text}':\n{indented_lines}"
     ))
 }
 

@@ -109,9 +109,9 @@ fn loopback_port(endpoint: &str) -> Option<u16> {
     };
 
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let here = host.eq_ignore_ascii_case("localhost")
+    let is_loopback = host.eq_ignore_ascii_case("localhost")
         || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    here.then_some(port)
+    is_loopback.then_some(port)
 }
 
 #[cfg(test)]

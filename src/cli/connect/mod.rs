@@ -282,8 +282,8 @@ fn trust(flags: &ConnectionFlags, endpoints: &[String]) -> TrustedServerCertific
     let certificates = endpoints
         .iter()
         .filter_map(|endpoint| dev_trust::certificate_for(endpoint));
-    let of_minio = certificates_of_minio().unwrap_or_default();
-    TrustedServerCertificates::Pinned(certificates.chain(of_minio).collect())
+    let minio_certificates = certificates_of_minio().unwrap_or_default();
+    TrustedServerCertificates::Pinned(certificates.chain(minio_certificates).collect())
 }
 
 /// Returns the certificates that a MinIO with this environment trusts, such as that of its sidecar.
@@ -318,19 +318,19 @@ impl Settings {
         env: &dyn Fn(&str) -> Option<OsString>,
         overrides: &ConnectionFlagOverrides<'_>,
     ) -> Self {
-        let first = |names: [&str; 3]| names.iter().find_map(|name| env(name));
-        let text = |names| first(names).map(|value| value.to_string_lossy().into_owned());
-        let path = |names| match first(names).map(OsString::into_string) {
+        let first_set = |names: [&str; 3]| names.iter().find_map(|name| env(name));
+        let text = |names| first_set(names).map(|value| value.to_string_lossy().into_owned());
+        let path = |names| match first_set(names).map(OsString::into_string) {
             Some(Ok(path)) => PathBuf::from(user_input::trim_input(&path)),
             Some(Err(path)) => PathBuf::from(path),
             None => PathBuf::new(),
         };
-        let given =
+        let non_empty =
             |value: Option<&str>| value.filter(|value| !value.is_empty()).map(str::to_owned);
 
         Self {
-            server: given(overrides.server).or_else(|| text(SERVER)),
-            api_key: given(overrides.api_key)
+            server: non_empty(overrides.server).or_else(|| text(SERVER)),
+            api_key: non_empty(overrides.api_key)
                 .or_else(|| text(API_KEY))
                 .unwrap_or_default(),
             api_key_file: env(API_KEY_FILE)
@@ -419,8 +419,8 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
     }
 
     let key_pem = files::read(key_file).map_err(ConnectError::KeyFile)?;
-    let encrypted = pem::is_encrypted(key_pem.expose());
-    let password = if encrypted {
+    let is_encrypted = pem::is_encrypted(key_pem.expose());
+    let password = if is_encrypted {
         Some(
             password::prompt_for_secret("Enter password for private key: ")
                 .map_err(ConnectError::Password)?,
@@ -436,7 +436,7 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
     .map_err(|error| match error {
         PemError::NoPrivateKey => ConnectError::NoPrivateKey,
         PemError::IncorrectPassword => ConnectError::IncorrectPassword,
-        error if encrypted => ConnectError::Decrypt(error),
+        error if is_encrypted => ConnectError::Decrypt(error),
         source => ConnectError::KeyPem {
             path: key_file.to_owned(),
             source,

@@ -37,7 +37,7 @@ fn the_file_with_an_api_key_applies_only_without_other_credentials() {
 
 #[test]
 fn credential_settings_are_validated_in_order() {
-    let (key, k, c) = (
+    let (api_key, key_file, cert_file) = (
         ("MINIO_KES_API_KEY", KEY),
         ("MINIO_KES_KEY_FILE", "nokey"),
         ("MINIO_KES_CERT_FILE", "nocert"),
@@ -49,23 +49,23 @@ fn credential_settings_are_validated_in_order() {
             "no API key specified. Consider setting MINIO_KES_API_KEY",
         ),
         (
-            &[key, k],
+            &[api_key, key_file],
             "API key and private key file cannot be used at the same time",
         ),
         (
-            &[key, k, c],
+            &[api_key, key_file, cert_file],
             "API key and private key file cannot be used at the same time",
         ),
         (
-            &[key, c],
+            &[api_key, cert_file],
             "API key and certificate file cannot be used at the same time",
         ),
         (
-            &[k],
+            &[key_file],
             "no certificate file specified. Consider setting MINIO_KES_CERT_FILE",
         ),
         (
-            &[c],
+            &[cert_file],
             "no private key file specified. Consider setting MINIO_KES_KEY_FILE",
         ),
         (
@@ -77,7 +77,7 @@ fn credential_settings_are_validated_in_order() {
             "parsing API key: kes: invalid API key: invalid length",
         ),
         (
-            &[k, c],
+            &[key_file, cert_file],
             "reading certificate file: open nocert: no such file or directory",
         ),
     ] {
@@ -88,7 +88,7 @@ fn credential_settings_are_validated_in_order() {
         );
     }
 
-    assert_eq!(credentials_error(&[key]), None);
+    assert_eq!(credentials_error(&[api_key]), None);
 }
 
 #[test]

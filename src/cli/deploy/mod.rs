@@ -1,4 +1,4 @@
-//! `kes cluster deploy-step`: the judgement behind the playbooks in `scripts/ansible`.
+//! `kes cluster deploy-step`: makes the decisions of the playbooks in `scripts/ansible`.
 //!
 //! A playbook reports the files of all hosts, and gets a [`plan`]. It then copies files and starts
 //! services, one host at a time, and [`steps`] checks each result.

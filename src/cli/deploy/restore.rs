@@ -17,7 +17,7 @@ use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_ke
 
 const HAS_CHANGED: &str = "the file has changed since 'kes init' checked it";
 
-fn planned(directory: &Path) -> Result<PlannedRestore, Failure> {
+fn read_planned_restore(directory: &Path) -> Result<PlannedRestore, Failure> {
     Deployed::read(directory)?.restore.ok_or_else(|| {
         refused(
             "the directory names no snapshot; write a new one with 'kes init --from KEPT \
@@ -28,7 +28,7 @@ fn planned(directory: &Path) -> Result<PlannedRestore, Failure> {
 
 /// Checks the snapshot before any host is changed. Returns what to show after the restore.
 pub(super) fn describe(directory: &Path) -> Result<String, Failure> {
-    let planned = planned(directory)?;
+    let planned = read_planned_restore(directory)?;
     let file = planned.file.display();
     if !planned.is_begun && DigestReader::open(&planned.file)?.finish()? != planned.sha256 {
         return Err(refused(&format!("{file}: {HAS_CHANGED}")));
@@ -44,15 +44,15 @@ pub(super) fn describe(directory: &Path) -> Result<String, Failure> {
 /// Returns the changes in words.
 pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
     let directory = steps.nodes.directory;
-    let planned = planned(directory)?;
+    let planned = read_planned_restore(directory)?;
 
     // A new cluster sets its feature level only a moment after it has a leader.
-    let is_not_ready = |status: &ClusterStatus| {
+    let reason_to_wait = |status: &ClusterStatus| {
         let is_ready = status.health == ClusterHealth::Restoring
             || (status.has_quorum() && status.level != Some(0));
         (!is_ready).then(|| "there is no quorum, or no feature level yet".to_owned())
     };
-    let RunningCluster { client, status, .. } = steps.await_cluster(is_not_ready).await?;
+    let RunningCluster { client, status, .. } = steps.await_cluster(reason_to_wait).await?;
 
     let is_restoring = status.health == ClusterHealth::Restoring;
     if !is_restoring && status.keys + status.policies > 0 {
@@ -75,11 +75,11 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
             ..planned.clone()
         });
     })?;
-    let began = Instant::now();
+    let start = Instant::now();
     let summary = upload(&client, &planned).await?;
     Deployed::edit(directory, |deployed| deployed.awaits_restore = false)?;
 
-    report_other_snapshots(&client, &planned.file, None, began).await;
+    report_other_snapshots(&client, &planned.file, None, start).await;
     warn_of_missing_keys(&client, &summary).await;
     Ok(format!(
         "restored {} keys, {} policies and {} identities\n{}",

@@ -31,10 +31,10 @@ impl Steps<'_> {
             .await
     }
 
-    /// Waits until the cluster responds, and `problem` finds nothing in its status.
+    /// Waits until the cluster responds, and `reason_to_wait` returns `None` for its status.
     pub(super) async fn await_cluster(
         &self,
-        problem: impl Fn(&ClusterStatus) -> Option<String>,
+        reason_to_wait: impl Fn(&ClusterStatus) -> Option<String>,
     ) -> Result<RunningCluster, Failure> {
         let check = async || {
             let cluster = self
@@ -42,7 +42,10 @@ impl Steps<'_> {
                 .cluster()
                 .await
                 .map_err(|reason| NotYet::Pending(reason.to_string()))?;
-            problem(&cluster.status).map_or(Ok(cluster), |problem| Err(NotYet::Pending(problem)))
+            match reason_to_wait(&cluster.status) {
+                Some(reason) => Err(NotYet::Pending(reason)),
+                None => Ok(cluster),
+            }
         };
         Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await
     }
@@ -137,11 +140,11 @@ impl Steps<'_> {
 
     /// Waits until `node` responds. It may need the other nodes in order to become ready.
     pub(super) async fn await_start(&self, node: &NodeConfig) -> Result<(), Failure> {
-        let responds = async |client: &Client| match client.live().await {
+        let check_responds = async |client: &Client| match client.live().await {
             Ok(_) | Err(ClientError::Api { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         };
-        self.await_node(node, responds).await?;
+        self.await_node(node, check_responds).await?;
         Ok(self.nodes.confirm(node)?)
     }
 
@@ -154,14 +157,14 @@ impl Steps<'_> {
             return self.await_start(node).await;
         }
 
-        let serves = async |client: &Client| {
+        let check_serves = async |client: &Client| {
             let (_, status) = client.find_member().await?;
             match unhealthy_members(&status, self.nodes.dead) {
                 None if status.has_quorum() => Ok(()),
                 problem => Err(NotYet::Pending(problem.unwrap_or(status.problem))),
             }
         };
-        self.await_node(node, serves).await?;
+        self.await_node(node, check_serves).await?;
         Ok(self.nodes.confirm(node)?)
     }
 
@@ -244,18 +247,20 @@ impl Steps<'_> {
 
         let mut text = String::new();
         if !is_done {
-            let rotated = cluster.client.rotate_root_key(false).await;
-            text = format!(
-                "rotated to root key {}\n",
-                rotated
-                    .or_failure("failed to rotate the root key: ")?
-                    .key_id
-            );
+            let summary = cluster
+                .client
+                .rotate_root_key(false)
+                .await
+                .or_failure("failed to rotate the root key: ")?;
+            text = format!("rotated to root key {}\n", summary.key_id);
         }
 
         let is_clean = async || {
             let status = cluster.client.cluster_status().await?;
-            unfinished_erasure(&status).map_or(Ok(()), |problem| Err(NotYet::Pending(problem)))
+            match unfinished_erasure(&status) {
+                Some(problem) => Err(NotYet::Pending(problem)),
+                None => Ok(()),
+            }
         };
         wait_until("Erasing older records", self.timeout, is_clean).await?;
         Ok(text)

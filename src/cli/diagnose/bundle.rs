@@ -25,23 +25,27 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 pub(crate) fn write(
     path: &Path,
     summaries: [(&str, String); 2],
-    observed: &Observations<'_>,
+    observations: &Observations<'_>,
 ) -> Result<(), Failure> {
     let mut files = Vec::from(summaries.map(|(name, text)| (name.to_owned(), text)));
-    if observed.nodes.values().all(|report| report.files.is_none()) {
+    if observations
+        .nodes
+        .values()
+        .all(|report| report.files.is_none())
+    {
         let message =
             "no bundle was written: no server has provided its files, which only the admin gets";
         return Err(Failure::Refused(message.to_owned()));
     }
 
-    for (node, &report) in &observed.nodes {
+    for (node, &report) in &observations.nodes {
         let folder = utf8_percent_encode(&node.replace(['.', ':'], "_"), ENCODED).to_string();
         let mut add = |name: &str, text| files.push((format!("{folder}/{name}"), text));
         let mut report = report.clone();
-        if let Some(own) = report.files.take() {
-            add("settings.txt", own.settings);
-            add("error.log", own.log);
-            add("metrics.txt", own.metrics);
+        if let Some(node_files) = report.files.take() {
+            add("settings.txt", node_files.settings);
+            add("error.log", node_files.log);
+            add("metrics.txt", node_files.metrics);
         }
         add("status.json", json(&report, true)?);
     }

@@ -69,8 +69,8 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         .collect::<Vec<_>>();
 
     let now = Timestamp::now().seconds;
-    let mut observed = Observations::new(&responses, now);
-    observed.trusted_certificate = connect::ca_file().and_then(|path| {
+    let mut observations = Observations::new(&responses, now);
+    observations.trusted_certificate = connect::ca_file().and_then(|path| {
         let expiry = Expiry::of_authorities(&certificates_at(&path), now)?;
         Some(certificate_facts(
             CertificateFacts::AUTHORITY,
@@ -81,12 +81,12 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     });
 
     let mut gap = None;
-    if observed.is_ready_cluster_with_keys() {
-        (observed.unprotected_object_stores, gap) =
+    if observations.is_ready_cluster_with_keys() {
+        (observations.unprotected_object_stores, gap) =
             DefaultKeys::unprotected_stores(&connection.client, DEFAULT_KEYS_TIMEOUT).await;
     }
 
-    let mut findings = diagnose(&observed);
+    let mut findings = diagnose(&observations);
     let question = "whether the default keys of all object stores are protected";
     findings.extend(gap.map(|gap| incomplete_check(&gap, question)));
     if let Some(directory) = &args.sidecar {
@@ -97,7 +97,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     }
 
     // Don't delay the findings about an outage.
-    if let Some(directory) = directory.filter(|_| observed.has_ready_member()) {
+    if let Some(directory) = directory.filter(|_| observations.has_ready_member()) {
         match Comparison::with_client(&directory, &connection.client).await {
             Ok(comparison) => findings.extend(comparison.iter().flat_map(Comparison::findings)),
             Err(reason) => {
@@ -125,7 +125,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
             ("findings.txt", text),
             ("findings.json", json(&diagnosis, true)?),
         ];
-        bundle::write(path, summaries, &observed)?;
+        bundle::write(path, summaries, &observations)?;
     }
 
     diagnosis.result()
@@ -211,13 +211,14 @@ fn finding_text(output: &Output, finding: &Finding) -> String {
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let headline = match finding
+    let subject = finding
         .bucket
         .clone()
-        .unwrap_or_else(|| list(&finding.nodes))
-    {
-        subject if subject.is_empty() => finding.message.clone(),
-        subject => format!("{subject}: {}", finding.message),
+        .unwrap_or_else(|| list(&finding.nodes));
+    let headline = if subject.is_empty() {
+        finding.message.clone()
+    } else {
+        format!("{subject}: {}", finding.message)
     };
     let objects = finding.objects.iter().map(|object| match &object.version {
         Some(id) => ("Object", format!("{}, version {id}", quote(&object.name))),

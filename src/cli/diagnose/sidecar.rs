@@ -37,11 +37,12 @@ pub(super) fn adapt_advice(finding: &mut Finding) {
 
 /// Returns a finding if the sidecar with this `report` doesn't use the nodes of its `directory`.
 pub(super) fn missed_reload(directory: &Path, report: &NodeReport) -> Option<Finding> {
-    let used = &report.keystore.as_ref()?.location;
-    let configured = configured_servers(directory)?.join(", ");
+    let used_nodes = &report.keystore.as_ref()?.location;
+    let configured_nodes = configured_servers(directory)?.join(", ");
 
-    let message = format!("the sidecar uses {used}, but its directory has {configured}");
-    (used.starts_with("https://") && *used != configured).then(|| {
+    let message =
+        format!("the sidecar uses {used_nodes}, but its directory has {configured_nodes}");
+    (used_nodes.starts_with("https://") && *used_nodes != configured_nodes).then(|| {
         Finding::new(
             Severity::Warning,
             "reload_needed",

@@ -64,15 +64,15 @@ async fn encrypt(args: &StreamArgs) -> Result<(), Failure> {
     let input = Input::open(file)?;
     let client = connect::connect(&args.connection)?.client;
 
-    let generated = client
+    let generated_key = client
         .generate_key(name, CONTEXT)
         .await
         .or_failure(&format!("failed to encrypt with key {}: ", quote(name)))?;
     let encrypted = EncryptedDataKey {
         key_name: name.to_owned(),
-        ciphertext: generated.ciphertext.clone(),
+        ciphertext: generated_key.ciphertext.clone(),
     };
-    let key = data_key(&generated.plaintext, encrypted)?;
+    let key = data_key(&generated_key.plaintext, encrypted)?;
 
     let encryptor = Encryptor::with_recipients(std::iter::once(&key as _))
         .map_err(|error| Failure::Refused(error.to_string()))?;
@@ -143,7 +143,7 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
             {
                 Err(damaged())
             }
-            copied => copied,
+            result => result,
         }
     })
     .await

@@ -48,8 +48,8 @@ impl EncryptedDataKey {
         // age shows its stanzas only to an identity, so start a decryption that is expected to
         // fail.
         let attempt = header::read(start)?.decrypt(std::iter::once(&finder as _));
-        let found = finder.0.into_inner();
-        found.ok_or_else(|| attempt.err().unwrap_or(DecryptError::InvalidHeader))
+        let data_key = finder.0.into_inner();
+        data_key.ok_or_else(|| attempt.err().unwrap_or(DecryptError::InvalidHeader))
     }
 
     fn parse(stanza: &Stanza) -> Option<Self> {

@@ -28,8 +28,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Pause between two syncs of an output file that is being written.
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the end of a pipe is held back. Ctrl-C also ends the program that writes to the pipe,
-/// and this process may see the end of its input before it has handled its own signal.
+/// Delay before the end of a piped input counts as the end of the file. Ctrl-C also stops the
+/// program that writes to the pipe, and this process may see the end of its input before it has
+/// handled its own signal.
 const SIGNAL_DELAY: Duration = Duration::from_millis(10);
 
 /// An open input file, or standard input.
@@ -61,22 +62,22 @@ impl Input {
         })
     }
 
-    /// Makes the end of a pipe wait for the returned future. If the future is dropped, reading
-    /// fails instead.
+    /// Makes a read at the end of a pipe block until the returned future has waited for
+    /// [`SIGNAL_DELAY`]. If the future is dropped, that read fails instead.
     fn hold_back_end(&mut self) -> impl Future<Output = ()> + use<> {
-        let (report, reported) = oneshot::channel();
-        let (confirm, confirmed) = oneshot::channel();
+        let (end_sender, end_receiver) = oneshot::channel();
+        let (confirmation_sender, confirmation_receiver) = oneshot::channel();
         let is_file = self
             .file
             .metadata()
             .is_ok_and(|metadata| metadata.is_file());
-        self.end_check = (!is_file).then_some((report, confirmed));
+        self.end_check = (!is_file).then_some((end_sender, confirmation_receiver));
 
         async {
-            if reported.await.is_ok() {
+            if end_receiver.await.is_ok() {
                 tokio::time::sleep(SIGNAL_DELAY).await;
                 // Ignore the error: the reader has ended.
-                let _ = confirm.send(());
+                let _ = confirmation_sender.send(());
             }
         }
     }
@@ -85,12 +86,14 @@ impl Input {
 impl Read for Input {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
-        if let Some((report, confirmed)) =
+        if let Some((end_sender, confirmation_receiver)) =
             self.end_check.take_if(|_| count == 0 && !buffer.is_empty())
         {
             // Ignore the error: the confirmation then fails too.
-            let _ = report.send(());
-            confirmed.blocking_recv().map_err(io::Error::other)?;
+            let _ = end_sender.send(());
+            confirmation_receiver
+                .blocking_recv()
+                .map_err(io::Error::other)?;
         }
 
         self.position.fetch_add(count as u64, Ordering::Relaxed);
@@ -167,13 +170,13 @@ pub(super) async fn run(
 
     let is_file = output.is_some();
     let work = move || {
-        let streamed = if is_file {
+        let stream_result = if is_file {
             // Sync before the result is sent, so that a signal still ends the command.
             write_and_sync(&writer, || stream(input, &mut &writer))
         } else {
             stream(input, &mut &writer)
         };
-        drop(sender.send(streamed));
+        drop(sender.send(stream_result));
     };
 
     let thread_failure = |source| Failure::System {
@@ -184,7 +187,7 @@ pub(super) async fn run(
         .spawn(work)
         .map_err(thread_failure)?;
 
-    let finished = async {
+    let completion = async {
         // Don't draw the progress line into decrypted text on the same terminal.
         if !is_file && io::stdout().is_terminal() {
             result.await
@@ -192,16 +195,17 @@ pub(super) async fn run(
             with_progress_details(activity, details, result).await
         }
     };
-    let streamed = tokio::select! {
+    let stream_result = tokio::select! {
         biased;
         () = stop_signal => return Err(Failure::Interrupted { context: None }),
-        streamed = finished => streamed.map_err(|error| thread_failure(io::Error::other(error)))?,
+        outcome = completion => outcome.map_err(|error| thread_failure(io::Error::other(error)))?,
     };
 
-    match streamed {
-        Ok(()) => output
-            .map_or(Ok(()), OutputFile::finish)
-            .map_err(write_failure),
+    match stream_result {
+        Ok(()) => match output {
+            Some(file) => file.finish().map_err(write_failure),
+            None => Ok(()),
+        },
         Err(StreamError::Write(error)) => Err(write_failure(error)),
         Err(StreamError::Read(error)) => Err(failed("read", &name)(error).into()),
     }
@@ -214,9 +218,9 @@ fn write_and_sync(
     write: impl FnOnce() -> Result<(), StreamError>,
 ) -> Result<(), StreamError> {
     std::thread::scope(|scope| {
-        let (writing, ended) = mpsc::channel::<()>();
+        let (stop_sender, stop_receiver) = mpsc::channel::<()>();
         let sync = move || {
-            while ended.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            while stop_receiver.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 system::sync_file(file)?;
             }
             system::sync_file(file)
@@ -226,7 +230,7 @@ fn write_and_sync(
             .map_err(StreamError::Write)?;
 
         write()?;
-        drop(writing);
+        drop(stop_sender);
 
         sync.join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -255,10 +259,10 @@ fn progress_details(input: &Input) -> impl Fn() -> String + use<> {
     let position = Arc::clone(&input.position);
     let length = input.file.metadata().map_or(0, |metadata| metadata.len());
     move || {
-        let done = position.load(Ordering::Relaxed);
-        match done.saturating_mul(100).checked_div(length) {
-            Some(percent) => format!(", {} ({percent}%)", size(done)),
-            None => format!(", {}", size(done)),
+        let bytes_read = position.load(Ordering::Relaxed);
+        match bytes_read.saturating_mul(100).checked_div(length) {
+            Some(percent) => format!(", {} ({percent}%)", size(bytes_read)),
+            None => format!(", {}", size(bytes_read)),
         }
     }
 }

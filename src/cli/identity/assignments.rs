@@ -23,12 +23,12 @@ pub(crate) async fn describe(
     client: &Client,
     identities: &[String],
 ) -> Result<Vec<Assignment>, ClientError> {
-    let mut all = Vec::with_capacity(identities.len());
+    let mut assignments = Vec::with_capacity(identities.len());
     let describe = async |identity| client.describe_identity(identity).await;
     let receive = async |identity: &str, response: Result<_, ClientError>| {
         match response {
             Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {}
-            response => all.push(Assignment {
+            response => assignments.push(Assignment {
                 identity: identity.to_owned(),
                 description: response?,
             }),
@@ -39,10 +39,10 @@ pub(crate) async fn describe(
         .for_each(identities, describe, receive)
         .await?;
 
-    all.sort_by(|a, b| {
+    assignments.sort_by(|a, b| {
         (&a.description.policy, &a.identity).cmp(&(&b.description.policy, &b.identity))
     });
-    Ok(all)
+    Ok(assignments)
 }
 
 /// Formats a table of identities and their policies.

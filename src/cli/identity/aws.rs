@@ -85,7 +85,7 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
     };
 
     let client = connect::connect(&args.connection)?.client;
-    let changed = client
+    let response = client
         .change_aws_secrets(&request, clients_key)
         .await
         .or_failure("failed to change the AWS secrets: ")?;
@@ -95,17 +95,17 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
     );
 
     if args.json {
-        return Output::detect().print_json(&changed, true);
+        return Output::detect().print_json(&response, true);
     }
 
-    let new = if args.replace {
+    let replacement_line = if args.replace {
         "All clients have new secrets; 'kes identity aws IDENTITY' prints them\n"
     } else {
         ""
     };
-    let until = time::format_in_server_zone(&changed.old_secrets_until);
+    let until = time::format_in_server_zone(&response.old_secrets_until);
     Output::detect().print(&match request.keep_old_seconds {
-        0 => format!("{new}The old secrets no longer work\n"),
-        _ => format!("{new}The old secrets work until {until}\n"),
+        0 => format!("{replacement_line}The old secrets no longer work\n"),
+        _ => format!("{replacement_line}The old secrets work until {until}\n"),
     })
 }

@@ -36,14 +36,14 @@ pub(super) fn run(args: &IdentityCertArgs) -> Result<(), Failure> {
         None => connect::api_key_from_environment()?,
     };
 
-    let to = KeyPairFiles {
+    let output_files = KeyPairFiles {
         key: &args.key,
         cert: &args.cert,
     };
-    to.check_unused(args.force)?;
+    output_files.check_unused(args.force)?;
 
     let (private_key, certificate) = for_client(&key, lifetime(args.expiry)?)?;
-    to.write(&private_key, &certificate, args.force)?;
+    output_files.write(&private_key, &certificate, args.force)?;
     print_confirmation(&format!(
         "Wrote the private key and the certificate of identity {}",
         key.identity()

@@ -91,12 +91,11 @@ pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
 
             if args.json {
                 // Outside of terminal mode, the text is a bare API key or a bare identity.
-                match ApiKey::parse(&text)
-                    .ok()
-                    .filter(|_| text.starts_with(API_KEY_PREFIX))
-                {
-                    Some(key) => print_api_key_json(&output, &key),
-                    None => output.print_fields(&[("identity", &text)]),
+                match ApiKey::parse(&text) {
+                    Ok(key) if text.starts_with(API_KEY_PREFIX) => {
+                        print_api_key_json(&output, &key)
+                    }
+                    _ => output.print_fields(&[("identity", &text)]),
                 }
             } else {
                 output.print(&text)
@@ -104,12 +103,12 @@ pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
         }
         Some(IdentityCommand::Cert(cert)) => key_pair::run(cert),
         Some(IdentityCommand::New(new)) => create(new),
-        Some(IdentityCommand::Of(of)) => {
-            let Some(argument) = of.rest.first() else {
+        Some(IdentityCommand::Of(of_args)) => {
+            let Some(argument) = of_args.rest.first() else {
                 let message = "no API key or certificate specified";
                 return Err(Failure::usage("kes identity of", message));
             };
-            print_identity(&identity_of(argument)?, of.json)
+            print_identity(&identity_of(argument)?, of_args.json)
         }
         Some(IdentityCommand::Info(info)) => server::info(info).await,
         Some(IdentityCommand::Ls(ls)) => server::list(ls).await,
@@ -176,10 +175,10 @@ fn new_api_key_text(output: &Output, key: &ApiKey) -> String {
 /// Builds the output for `kes identity KEY|FILE`. For an API key or certificate, it shows the
 /// identity. For a private key, it shows the API key.
 fn computed_identity_text(output: &Output, argument: &str) -> Result<String, IdentityError> {
-    let meant = user_input::trim_input(argument);
-    match ApiKey::parse(meant) {
+    let trimmed = user_input::trim_input(argument);
+    match ApiKey::parse(trimmed) {
         Ok(key) => return Ok(identity_text(output, &key.identity())),
-        Err(error) if meant.starts_with(API_KEY_PREFIX) => return Err(error.into()),
+        Err(error) if trimmed.starts_with(API_KEY_PREFIX) => return Err(error.into()),
         Err(_) => {}
     }
 
@@ -189,15 +188,15 @@ fn computed_identity_text(output: &Output, argument: &str) -> Result<String, Ide
         return Ok(identity_text(output, &key.identity()));
     }
 
-    for found in pem::blocks(content.expose()) {
-        if found.label == "CERTIFICATE" {
+    for pem_block in pem::blocks(content.expose()) {
+        if pem_block.label == "CERTIFICATE" {
             return Ok(identity_text(
                 output,
-                &certificate::identity_of(&found.der)?,
+                &certificate::identity_of(&pem_block.der)?,
             ));
         }
-        if found.is_private_key() {
-            let key = pem::api_key_from_pkcs8(&found.der)
+        if pem_block.is_private_key() {
+            let key = pem::api_key_from_pkcs8(&pem_block.der)
                 .ok_or_else(|| IdentityError::UnsupportedKey(path.to_owned()))?;
             return Ok(api_key_text(output, argument, &key.to_text()));
         }
@@ -266,13 +265,13 @@ pub(crate) fn api_key_line(key: &ApiKey) -> SecretString {
 /// Computes the identity for `kes identity of`. The argument is a prefixed API key, or the path to
 /// an API key file or certificate.
 pub(crate) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
-    let meant = user_input::trim_input(argument);
-    if meant.starts_with(API_KEY_PREFIX) {
-        return Ok(ApiKey::parse(meant)?.identity());
+    let trimmed = user_input::trim_input(argument);
+    if trimmed.starts_with(API_KEY_PREFIX) {
+        return Ok(ApiKey::parse(trimmed)?.identity());
     }
 
     let path = Path::new(argument);
-    let failed = |source| IdentityError::Certificate {
+    let certificate_error = |source| IdentityError::Certificate {
         path: path.to_owned(),
         source,
     };
@@ -281,19 +280,19 @@ pub(crate) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
         return Ok(key.identity());
     }
 
-    let certificates = pem::certificates(content.expose()).map_err(failed)?;
+    let certificates = pem::certificates(content.expose()).map_err(certificate_error)?;
     let first = certificates
         .first()
-        .ok_or_else(|| failed(PemError::NoPem))?;
+        .ok_or_else(|| certificate_error(PemError::NoPem))?;
     Ok(certificate::identity_of(first)?)
 }
 
 /// Runs `kes identity new`.
 fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
     let files = checked_files(args)?;
-    let ([] | [_]) = args.rest.as_slice() else {
+    if args.rest.len() > 1 {
         return Err(Failure::usage("kes identity new", "too many arguments"));
-    };
+    }
 
     if let Some(files) = files.as_ref().filter(|_| args.p256) {
         let key = CertificateKey::generate().map_err(IdentityError::from)?;
@@ -321,23 +320,23 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
 /// Validates the flags of `kes identity new` and returns the output files, or `None` if no files
 /// are requested.
 fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Failure> {
-    let refused = |message: &str| Err(Failure::Refused(message.to_owned()));
+    let refuse = |message: &str| Err(Failure::Refused(message.to_owned()));
     match (&args.key, &args.cert) {
         (Some(key), Some(cert)) => return Ok(Some(KeyPairFiles { key, cert })),
         (Some(_), None) => {
-            return refused(
+            return refuse(
                 "private key file specified but no certificate file. Set the '--cert' flag",
             );
         }
         (None, Some(_)) => {
-            return refused(
+            return refuse(
                 "certificate file specified but no private key file. Set the '--key' flag",
             );
         }
         (None, None) => {}
     }
 
-    let dependent = [
+    let certificate_flags = [
         ("--encrypt", args.encrypt),
         ("--force", args.force),
         ("--p256", args.p256),
@@ -345,8 +344,8 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
         ("--ip", !args.ip.is_empty()),
         ("--dns", !args.dns.is_empty()),
     ];
-    match dependent.iter().find(|(_, given)| *given) {
-        Some((flag, _)) => refused(&format!(
+    match certificate_flags.iter().find(|(_, is_set)| *is_set) {
+        Some((flag, _)) => refuse(&format!(
             "'{flag}' requires a private key and certificate file. Set the '--cert' and '--key' \
              flag"
         )),
@@ -358,13 +357,13 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
 /// written.
 fn write_key_pair(
     args: &IdentityNewArgs,
-    to: &KeyPairFiles<'_>,
+    output_files: &KeyPairFiles<'_>,
     key: &CertificateKey,
 ) -> Result<(), Failure> {
     let expiry = args.expiry.map_or(Ok(DEFAULT_EXPIRY), key_pair::lifetime)?;
-    to.check_unused(args.force)?;
+    output_files.check_unused(args.force)?;
     let certificate = pem::encode_certificate(&self_signed(args, key, expiry)?);
-    to.write(&key_pem(key, args.encrypt)?, &certificate, args.force)
+    output_files.write(&key_pem(key, args.encrypt)?, &certificate, args.force)
 }
 
 /// Creates the self-signed certificate that the flags describe. It is valid for both server and
@@ -406,9 +405,9 @@ fn key_pem(key: &CertificateKey, encrypt: bool) -> Result<SecretString, Identity
 
     let password = password::prompt_for_secret("Enter password for private key:")
         .map_err(IdentityError::Password)?;
-    let again = password::prompt_for_secret("Confirm password for private key:")
+    let confirmation = password::prompt_for_secret("Confirm password for private key:")
         .map_err(IdentityError::Password)?;
-    if password.expose() != again.expose() {
+    if password.expose() != confirmation.expose() {
         return Err(IdentityError::PasswordMismatch);
     }
 

@@ -36,13 +36,13 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
     let description = match identity {
         Some(identity) => {
-            let described = client.describe_identity(identity).await.or_failure("")?;
+            let response = client.describe_identity(identity).await.or_failure("")?;
             SelfDescription {
                 identity: identity.to_owned(),
-                admin: described.admin,
-                created_at: described.created_at,
-                created_by: described.created_by,
-                policy: described.policy,
+                admin: response.admin,
+                created_at: response.created_at,
+                created_by: response.created_by,
+                policy: response.policy,
                 allow: Patterns::default(),
                 deny: Patterns::default(),
             }
@@ -112,14 +112,14 @@ pub(crate) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
         return ls::print("Identity", names, list);
     }
 
-    let described = assignments::describe(&client, &names)
+    let entries = assignments::describe(&client, &names)
         .await
         .or_failure(CONTEXT)?;
     let output = Output::detect().with_color(list.color.color);
     if list.json {
-        output.print_json(&described, false)
+        output.print_json(&entries, false)
     } else {
-        output.print(&assignments::table(&output, &described))
+        output.print(&assignments::table(&output, &entries))
     }
 }
 
@@ -161,9 +161,9 @@ mod tests {
         );
         let expected = "Identity    47de\nPolicy      my-app\nRole        User\nCreated By  fd11\n";
         assert_eq!(text(&output, &description(false)), expected);
-        let mut own = description(false);
-        own.allow = ["/v1/status"].into_iter().collect();
+        let mut with_rules = description(false);
+        with_rules.allow = ["/v1/status"].into_iter().collect();
         let expected = format!("{expected}\nAllow\n            · /v1/status\n");
-        assert_eq!(text(&output, &own), expected);
+        assert_eq!(text(&output, &with_rules), expected);
     }
 }

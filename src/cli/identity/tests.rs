@@ -183,19 +183,19 @@ fn a_written_key_pair_has_the_identity_of_its_api_key() {
     );
     assert_eq!(message, Some(expected));
 
-    let again = write_key_pair(&args, &files, &(&key()).into())
+    let error = write_key_pair(&args, &files, &(&key()).into())
         .err()
         .map(|failure| failure.to_string());
     assert_eq!(
-        again.as_deref(),
+        error.as_deref(),
         Some("private key already exists. Use --force to overwrite it")
     );
     fs::remove_file(&key_file).expect("removed");
-    let again = write_key_pair(&args, &files, &(&key()).into())
+    let error = write_key_pair(&args, &files, &(&key()).into())
         .err()
         .map(|failure| failure.to_string());
     assert_eq!(
-        again.as_deref(),
+        error.as_deref(),
         Some("certificate already exists. Use --force to overwrite it")
     );
 }

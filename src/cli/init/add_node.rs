@@ -94,11 +94,12 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     let member = nodes
         .iter()
         .find(|other| !comparison.has(Subject::NotMember, &other.name()));
+    // The node whose files the new node copies.
     let model = existing.as_ref().or(member).unwrap_or(&nodes[0]);
-    comparison.refuse(|subject, of| match subject {
-        Subject::Admin | Subject::Secret => of == model.name(),
+    comparison.refuse(|subject, node_name| match subject {
+        Subject::Admin | Subject::Secret => node_name == model.name(),
         // The operator may have adjusted the settings of a node after `--files-only`.
-        Subject::Setting | Subject::ServedName => of == model.name() && existing.is_none(),
+        Subject::Setting | Subject::ServedName => node_name == model.name() && existing.is_none(),
         Subject::Authority => node.home.is_none(),
         _ => false,
     })?;
@@ -124,16 +125,16 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     nodes.retain(|other| other.directory != config.directory);
     let names = served_names(&node, &nodes).to_list();
     if existing.is_some()
-        && let Some(renewed) = with_warnings(|warnings| {
+        && let Some(renewal_text) = with_warnings(|warnings| {
             key_pairs::renew_if_rejected(&args.directory, &config, &names, warnings)
         })?
     {
         print_steps(
             args,
-            &format!("{renewed}, because clients would reject its certificate.\n"),
+            &format!("{renewal_text}, because clients would reject its certificate.\n"),
         )?;
     }
-    let needs_trust = announce(args, &config, &node, status)?;
+    let needs_trust = add_to_lists(args, &config, &node, status)?;
     root_key_report::print(&[config]);
 
     let directory = shell_word(args.directory.to_string_lossy().trim_end_matches('/'));
@@ -209,8 +210,9 @@ async fn compare(
     Ok(Comparison::new(directory, nodes, cluster))
 }
 
-/// Checks that the `joining` node gives no rights that the members among `nodes` don't give. A
-/// former member has missed their revocation. For other nodes, they may be intended.
+/// Checks whether the configuration of the `joining` node grants rights that the members among
+/// `nodes` don't. That is an error for a former member, which has missed their revocation, and a
+/// warning for another node, where it may be intended.
 fn check_rights(
     joining: &NodeConfig,
     nodes: &[NodeConfig],
@@ -303,13 +305,15 @@ fn next_port(directory: &Path) -> Result<u16, Failure> {
     let entries = directory
         .read_dir()
         .map_err(files::failed("open", directory))?;
-    let port = entries
+    let client_port = entries
         .flatten()
         .flat_map(|entry| NodeConfig::read(entry.path())?.node())
         .map(|node| node.port)
         .fold(0, u16::max)
         .checked_add(PORT_STEP);
-    port.filter(|port| *port < u16::MAX)
+    // The node also needs the following port, for other nodes.
+    client_port
+        .filter(|port| *port < u16::MAX)
         .ok_or_else(|| refused("no higher port is left for another node"))
 }
 
@@ -318,7 +322,7 @@ fn next_port(directory: &Path) -> Result<u16, Failure> {
 fn check_site(site: &str, existing: Option<&NodeConfig>, model: &NodeConfig) -> Result<(), String> {
     match (existing, model.get("cluster.site")) {
         _ if !is_valid_name(site) => Err(format!("{} is not a valid name for a site", quote(site))),
-        (Some(node), own) if own.as_deref() != Some(site) => Err(format!(
+        (Some(node), configured_site) if configured_site.as_deref() != Some(site) => Err(format!(
             "the directory already has {}; set 'cluster.site' in its configuration",
             node.name()
         )),
@@ -405,7 +409,7 @@ fn write_node(
     others: &[NodeConfig],
 ) -> Result<(), Failure> {
     let home = directory.join(&node.name);
-    let installed = Path::new(node.home.as_deref().unwrap_or(SERVICE_HOME));
+    let installed_home = Path::new(node.home.as_deref().unwrap_or(SERVICE_HOME));
 
     // Without an authority, the nodes on one machine share a certificate, so that clients need no
     // new one.
@@ -413,13 +417,13 @@ fn write_node(
     let shares_certificate = node.home.is_some()
         && !authority
             .as_ref()
-            .is_some_and(|authority| uses(model, authority));
+            .is_some_and(|authority| uses_certificate_of(model, authority));
 
     let mut contents = BTreeMap::<PathBuf, _>::new();
     let mut folders = vec![home.clone()];
     for (setting, path) in config.named_files()? {
         let file = path.file_name().unwrap_or_default();
-        let is_in_home = path.parent() == Some(installed);
+        let is_in_home = path.parent() == Some(installed_home);
         match &*setting {
             "cluster.snapshots.directory" if is_in_home && node.home.is_some() => {
                 folders.push(home.join(file));
@@ -462,7 +466,7 @@ fn write_node(
 }
 
 /// Returns whether the local `node` uses the key pair that `authority` has put into its folder.
-fn uses(node: &NodeConfig, authority: &Authority) -> bool {
+fn uses_certificate_of(node: &NodeConfig, authority: &Authority) -> bool {
     let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE));
     node.reads_own_key_pair() && chain.is_ok_and(|chain| is_signed_by(authority, &chain[0]))
 }
@@ -480,16 +484,16 @@ fn served_names(node: &PlannedNode, others: &[NodeConfig]) -> ServerNames {
         })
         .collect::<Vec<_>>();
 
-    let shared = lists
+    let shared_names = lists
         .iter()
         .flatten()
         .filter(|name| lists.iter().all(|list| list.contains(name)));
-    shared.fold(names_for(&node.host), |names, name| names.with(name))
+    shared_names.fold(names_for(&node.host), |names, name| names.with(name))
 }
 
 /// Adds `node` to the lists of the directory. Returns whether clients need its certificate, because
 /// no authority of this program has signed it.
-fn announce(
+fn add_to_lists(
     args: &AddArgs,
     config: &NodeConfig,
     node: &PlannedNode,

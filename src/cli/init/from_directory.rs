@@ -1,6 +1,6 @@
-//! `kes init --from`: prepares an empty cluster for a restore. It has the secrets and the settings
-//! of a kept directory, so that the admin and all clients keep their credentials. The kept
-//! directory is only read.
+//! `kes init --from`: prepares an empty cluster for a restore. The new directory gets the secrets
+//! and settings of the *kept directory*, the operator's copy of the lost cluster's directory, so
+//! that the admin and all clients keep their credentials. The kept directory is only read.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -42,67 +42,67 @@ pub(super) struct Prepared {
     pub(super) snapshot: Option<PathBuf>,
 }
 
-/// Writes the new `directory`, which is absolute, from the directory `kept`. `root_key` replaces
-/// the kept root key file.
+/// Writes the new `directory`, which is absolute, from `kept_directory`. `root_key` replaces the
+/// kept root key file.
 pub(super) fn prepare(
     args: &InitArgs,
-    kept: &Path,
+    kept_directory: &Path,
     directory: &str,
     root_key: Option<&SecretString>,
 ) -> Result<Prepared, Failure> {
-    let configs = NodeConfig::read_all(kept)?;
-    let former: Vec<_> = configs
+    let configs = NodeConfig::read_all(kept_directory)?;
+    let former_nodes: Vec<_> = configs
         .iter()
         .map(NodeConfig::node)
         .collect::<Result<_, _>>()?;
-    let nodes = layout::plan_like(&args.layout(), directory, &former)
+    let nodes = layout::plan_like(&args.layout(), directory, &former_nodes)
         .map_err(|message| Failure::usage("kes init", message))?;
 
     let has_moved = !nodes
         .iter()
         .map(|node| (&node.name, node.url()))
-        .eq(former.iter().map(|node| (&node.name, node.url())));
+        .eq(former_nodes.iter().map(|node| (&node.name, node.url())));
 
-    let mut new = NewDirectory {
-        kept,
-        lost_hosts: former
+    let mut new_directory = NewDirectory {
+        kept: kept_directory,
+        lost_hosts: former_nodes
             .iter()
             .map(|old| old.host.clone())
             .filter(|host| nodes.iter().all(|node| node.host != *host))
             .collect(),
-        authority: trusted_authority(kept)?,
-        trusted: read_certificates(&kept.join(SERVER_CERTIFICATES))?,
+        authority: trusted_authority(kept_directory)?,
+        trusted: read_certificates(&kept_directory.join(SERVER_CERTIFICATES))?,
         snapshot: chosen_snapshot(args, &configs)?,
         files: BTreeMap::new(),
         warnings: Vec::new(),
     };
 
-    let own_names = configs
+    let configured_names = configs
         .iter()
         .filter_map(|config| config.get("cluster.name").filter(|_| !has_moved));
     let members = nodes
         .iter()
         .map(|node| node.name.clone())
-        .chain(own_names)
+        .chain(configured_names)
         .collect::<Vec<_>>();
 
     let mut has_postponed_settings = false;
     for (index, node) in nodes.iter().enumerate() {
-        let on_same_host = former
+        let same_host_index = former_nodes
             .iter()
             .position(|old| old.home.is_none() && old.host == node.host);
-        let model = on_same_host.unwrap_or(index % former.len());
-        let mut config = configs[model].clone();
+        let model_index = same_host_index.unwrap_or(index % former_nodes.len());
+        let mut config = configs[model_index].clone();
 
-        new.add_root_key(&mut config, node, root_key)?;
-        new.add_key_pair(&mut config, &former[model], node)?;
-        move_data(&mut config, &former[model], node)?;
+        new_directory.add_root_key(&mut config, node, root_key)?;
+        new_directory.add_key_pair(&mut config, &former_nodes[model_index], node)?;
+        move_data(&mut config, &former_nodes[model_index], node)?;
         if args.audit && config.get("audit.file.path").is_none() {
             config.comment_out("audit", "# ")?;
             config.text =
                 SecretString::new([config.text.expose(), "\n", &node.audit_section()].concat());
         }
-        new.add_named_files(&mut config, &former[model], node)?;
+        new_directory.add_named_files(&mut config, &former_nodes[model_index], node)?;
 
         if has_moved {
             move_addresses(&mut config, node, &nodes)?;
@@ -116,14 +116,14 @@ pub(super) fn prepare(
         config.comment_out("aws_kms", POSTPONED_MARKER)?;
 
         has_postponed_settings |= config.text.expose().contains(POSTPONED_MARKER);
-        new.add_text(node, CONFIG_FILE, config.text.expose());
+        new_directory.add_text(node, CONFIG_FILE, config.text.expose());
     }
 
-    if former
+    if former_nodes
         .iter()
         .any(|old| nodes.iter().all(|node| node.url() != old.url()))
     {
-        new.warnings.push(
+        new_directory.warnings.push(
             "the nodes have other addresses: point the former names at them, or update each client \
              after the restore ('kes access grant APPLICATION')"
                 .to_owned(),
@@ -134,22 +134,22 @@ pub(super) fn prepare(
         .iter()
         .any(|config| config.get("cluster.site").is_some())
     {
-        new.warnings.push(
+        new_directory.warnings.push(
             "'cluster.site' was commented out, and all nodes will be voters; see 'Restore both \
              sites' in deploy/two-sites.md"
                 .to_owned(),
         );
     }
 
-    new.check_kept_files(&configs, root_key.is_some());
-    new.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
-    if !has_moved && files::exists(&kept.join(INVENTORY_FILE))? {
-        new.files.insert(
+    new_directory.check_kept_files(&configs, root_key.is_some());
+    new_directory.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
+    if !has_moved && files::exists(&kept_directory.join(INVENTORY_FILE))? {
+        new_directory.files.insert(
             INVENTORY_FILE.into(),
-            files::read(&kept.join(INVENTORY_FILE))?,
+            files::read(&kept_directory.join(INVENTORY_FILE))?,
         );
     }
-    let snapshot = new.write(Path::new(directory), &nodes)?;
+    let snapshot = new_directory.write(Path::new(directory), &nodes)?;
 
     Ok(Prepared {
         nodes,
@@ -165,7 +165,7 @@ fn chosen_snapshot(
     let kept_id = folder::cluster_id_of(configs);
     args.snapshot
         .as_deref()
-        .map(|given| ChosenSnapshot::new(given, kept_id.as_deref()))
+        .map(|path| ChosenSnapshot::new(path, kept_id.as_deref()))
         .transpose()
 }
 
@@ -187,14 +187,14 @@ fn installed_path(node: &PlannedNode, file: &str) -> String {
     format!("{}/{file}", node.home.as_deref().unwrap_or(SERVICE_HOME))
 }
 
-/// Gives `node` its own paths for what a server writes. A service that replaces a service keeps its
-/// paths.
+/// Sets the paths of the data, the snapshots and the audit log of `node`. If both the `former` node
+/// and the new one run as a service, the paths stay.
 fn move_data(
     config: &mut NodeConfig,
     former: &PlannedNode,
     node: &PlannedNode,
 ) -> Result<(), Failure> {
-    for (setting, local, of_service) in [
+    for (setting, local_name, service_path) in [
         ("cluster.path", "data", "/var/lib/kes/data"),
         (
             "cluster.snapshots.directory",
@@ -210,9 +210,9 @@ fn move_data(
         match (&former.home, &node.home) {
             (None, None) => {}
             // Snapshots on another disk stay there.
-            (Some(home), Some(_)) if local == "snapshots" && !path.starts_with(home) => {}
-            (_, Some(_)) => config.set(setting, &installed_path(node, local))?,
-            (Some(_), None) => config.set(setting, of_service)?,
+            (Some(home), Some(_)) if local_name == "snapshots" && !path.starts_with(home) => {}
+            (_, Some(_)) => config.set(setting, &installed_path(node, local_name))?,
+            (Some(_), None) => config.set(setting, service_path)?,
         }
     }
     Ok(())
@@ -259,18 +259,18 @@ impl NewDirectory<'_> {
         &mut self,
         config: &mut NodeConfig,
         node: &PlannedNode,
-        given: Option<&SecretString>,
+        given_key: Option<&SecretString>,
     ) -> Result<(), Failure> {
-        let found = match given {
-            Some(given) => Some((ROOT_KEY_FILE.to_owned(), given.clone())),
+        let key_file = match given_key {
+            Some(given_key) => Some((ROOT_KEY_FILE.to_owned(), given_key.clone())),
             None => root_keys::of_node(config)?,
         };
 
-        let (file, content) = match (found, &mut self.snapshot) {
+        let (file, content) = match (key_file, &mut self.snapshot) {
             (Some((file, content)), Some(snapshot)) => {
                 (file, snapshot.fit(&content, Some(self.kept))?)
             }
-            (Some(found), None) => found,
+            (Some(key_file), None) => key_file,
             (None, Some(_)) => {
                 return Err(refused(
                     "'--snapshot' needs a root key file; name it in '--root-key'",
@@ -353,13 +353,13 @@ impl NewDirectory<'_> {
     ) -> Result<(), Failure> {
         let home = Path::new(former.home.as_deref().unwrap_or(SERVICE_HOME));
         // Nodes on one machine may share files beside their directories.
-        let shared = former.home.as_ref().and(home.parent());
+        let shared_folder = former.home.as_ref().and(home.parent());
 
         for (_, path) in config.named_files()? {
             let file = path.file_name().unwrap_or_default().to_string_lossy();
             let source = match path.parent() {
                 Some(folder) if folder == home => config.directory.join(&*file),
-                folder if folder == shared => self.kept.join(&*file),
+                folder if folder == shared_folder => self.kept.join(&*file),
                 _ => continue,
             };
 
@@ -430,11 +430,11 @@ impl NewDirectory<'_> {
 
     /// Writes the directory. Returns the path of the snapshot that it has recorded, if any.
     fn write(&self, root: &Path, nodes: &[PlannedNode]) -> Result<Option<PathBuf>, Failure> {
-        let planned = self
-            .snapshot
-            .as_ref()
-            .map_or(Ok(None), ChosenSnapshot::plan)?;
-        let recorded = planned.as_ref().map(|planned| planned.file.clone());
+        let restore = match &self.snapshot {
+            Some(snapshot) => snapshot.plan()?,
+            None => None,
+        };
+        let snapshot_path = restore.as_ref().map(|restore| restore.file.clone());
 
         let paths = self
             .files
@@ -452,12 +452,12 @@ impl NewDirectory<'_> {
         for (_, file) in root_key_archive::read(self.kept) {
             root_key_archive::add(root, &file)?;
         }
-        await_restore(root, nodes, planned)?;
+        await_restore(root, nodes, restore)?;
         print_warnings(inventory::update(root, None));
 
         for warning in &self.warnings {
             print_labeled_error("WARNING:", warning);
         }
-        Ok(recorded)
+        Ok(snapshot_path)
     }
 }

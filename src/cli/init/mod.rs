@@ -55,11 +55,12 @@ pub(crate) fn run(args: &InitArgs) -> Result<(), Failure> {
 /// Writes the files, and returns the instructions for the user.
 fn initialize(args: &InitArgs) -> Result<String, Failure> {
     let mut arguments = Arguments::new("kes init", &args.rest);
-    let given = arguments.optional().unwrap_or(DEFAULT_DIRECTORY);
+    let argument = arguments.optional().unwrap_or(DEFAULT_DIRECTORY);
     arguments.finish()?;
-    if given.parse::<u8>().is_ok() {
-        let message =
-            format!("use '--nodes {given}' for a number of nodes, or './{given}' for a directory");
+    if argument.parse::<u8>().is_ok() {
+        let message = format!(
+            "use '--nodes {argument}' for a number of nodes, or './{argument}' for a directory"
+        );
         return Err(arguments.usage(message));
     }
 
@@ -67,14 +68,14 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         return Err(arguments.usage("'--snapshot' needs '--from' or '--root-key'"));
     }
 
-    let (root, directory) = absolute_directory(Path::new(given))?;
+    let (root, directory) = absolute_directory(Path::new(argument))?;
     let directory = directory.as_str();
     let nodes =
         layout::plan(&args.layout(), directory).map_err(|message| arguments.usage(message))?;
     if files::has_entries(&root)? {
         return Err(Failure::Refused(format!(
-            "'{given}' is not empty, and nothing was changed; for another cluster, run 'kes init \
-             <directory>'"
+            "'{argument}' is not empty, and nothing was changed; for another cluster, run 'kes \
+             init <directory>'"
         )));
     }
 
@@ -86,11 +87,15 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         .map_err(|error| Failure::Refused(error.to_string()))?
         .map(|file| file.text);
 
-    let shown = shell_word(given.trim_end_matches('/'));
-    if let Some(kept) = &args.from {
-        let prepared = from_directory::prepare(args, kept, directory, root_key.as_ref())?;
+    let quoted_directory = shell_word(argument.trim_end_matches('/'));
+    if let Some(kept_directory) = &args.from {
+        let prepared = from_directory::prepare(args, kept_directory, directory, root_key.as_ref())?;
         root_key_report::print(&NodeConfig::read_all(&root)?);
-        return Ok(restore_instructions(&prepared, &shown, root_key.is_some()));
+        return Ok(restore_instructions(
+            &prepared,
+            &quoted_directory,
+            root_key.is_some(),
+        ));
     }
 
     let note = root_key.as_ref().map_or("", |_| {
@@ -98,18 +103,19 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
          keep them, use '--from' instead.\n"
     });
 
-    let generated = || {
-        RootKey::generate().map(|key| SecretString::new([key.to_text().expose(), "\n"].concat()))
+    let mut root_key = match root_key {
+        Some(text) => text,
+        None => {
+            let key = RootKey::generate().map_err(IdentityError::from)?;
+            SecretString::new([key.to_text().expose(), "\n"].concat())
+        }
     };
-    let mut root_key = root_key
-        .map_or_else(generated, Ok)
-        .map_err(IdentityError::from)?;
 
-    let mut planned = None;
-    if let Some(given) = &args.snapshot {
-        let mut snapshot = ChosenSnapshot::new(given, None)?;
+    let mut restore = None;
+    if let Some(path) = &args.snapshot {
+        let mut snapshot = ChosenSnapshot::new(path, None)?;
         root_key = snapshot.fit(&root_key, None)?;
-        planned = snapshot.plan()?;
+        restore = snapshot.plan()?;
     }
 
     files::create_tree(
@@ -126,22 +132,25 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         );
     }
     if args.snapshot.is_none() {
-        return Ok(instructions(&nodes, &shown) + note);
+        return Ok(instructions(&nodes, &quoted_directory) + note);
     }
 
-    let snapshot = planned.as_ref().map(|planned| planned.file.clone());
-    await_restore(&root, &nodes, planned)?;
+    let snapshot = restore.as_ref().map(|restore| restore.file.clone());
+    await_restore(&root, &nodes, restore)?;
     let prepared = Prepared {
         nodes,
         has_postponed_settings: false,
         snapshot,
     };
-    Ok(restore_instructions(&prepared, &shown, true) + note)
+    Ok(restore_instructions(&prepared, &quoted_directory, true) + note)
 }
 
 /// Returns the directories that have to be created for the `nodes` in `root`, parents first.
 fn directories(root: &Path, nodes: &[PlannedNode]) -> Vec<PathBuf> {
-    let mut directories = Vec::from_iter((!root.is_dir()).then(|| root.to_owned()));
+    let mut directories = Vec::new();
+    if !root.is_dir() {
+        directories.push(root.to_owned());
+    }
     for node in nodes {
         directories.push(root.join(&node.name));
         directories.extend(
@@ -245,8 +254,9 @@ fn deployment(directory: &str) -> String {
     )
 }
 
-/// Returns the first two steps of the instructions. On hosts, they follow the alternative
-/// `with_ansible`. `directory` is quoted for a shell.
+/// Returns the first two steps of the instructions. For nodes on other hosts, the text
+/// `with_ansible` comes first, as the alternative to these steps. `directory` is quoted for a
+/// shell.
 fn start_steps(nodes: &[PlannedNode], directory: &str, with_ansible: &str) -> String {
     let starts = nodes
         .iter()
@@ -307,7 +317,7 @@ fn restore_instructions(
     directory: &str,
     has_given_key: bool,
 ) -> String {
-    let if_outdated = if has_given_key {
+    let outdated_advice = if has_given_key {
         ""
     } else {
         "If the root key was rotated, wrapped or split after the directory was kept, begin \
@@ -316,7 +326,7 @@ fn restore_instructions(
     };
     // The `sed` of macOS needs a suffix after `-i`.
     let enable = format!("sed -i.postponed 's/^{POSTPONED_MARKER}//'");
-    let on_machines = match nodes[0].home {
+    let machine_steps = match nodes[0].home {
         Some(_) => "",
         None => {
             &format!("  On each machine:\n    sudo {enable} /etc/kes/config.yml\n  Then here:\n")
@@ -326,7 +336,7 @@ fn restore_instructions(
         &format!(
             "\n5. Enable the sections 'keys' and 'aws_kms' again, which would have hindered the \
              restore:\n\n    \
-             {enable} {directory}/*/config.yml\n{on_machines}    kes reload\n"
+             {enable} {directory}/*/config.yml\n{machine_steps}    kes reload\n"
         )
     } else {
         ""
@@ -347,7 +357,7 @@ fn restore_instructions(
     format!(
         "Created {directory} for a restore. Stop the former cluster for good, and give the nodes \
          empty data directories.\n\
-         {if_outdated}\n{}3. Restore the latest snapshot:\n\n    \
+         {outdated_advice}\n{}3. Restore the latest snapshot:\n\n    \
          kes cluster snapshot restore {}\n\n4. {}{last_step}",
         start_steps(nodes, directory, &with_ansible),
         file.as_deref().unwrap_or("FILE"),

@@ -19,16 +19,16 @@ use crate::terminal::output::{Output, print_warnings};
 
 /// Runs `kes cluster save-id`. No file is changed unless all of them pass the checks.
 pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
-    let usual = PathBuf::from(DEFAULT_DIRECTORY);
-    let loaded = loaded_directory::find(None)?.filter(|_| !usual.exists());
-    let default = [loaded.unwrap_or(usual)];
+    let default_directory = PathBuf::from(DEFAULT_DIRECTORY);
+    let loaded_path = loaded_directory::find(None)?.filter(|_| !default_directory.exists());
+    let default_paths = [loaded_path.unwrap_or(default_directory)];
     let mut paths = Vec::new();
-    let given = if args.rest.is_empty() {
-        &default[..]
+    let arguments = if args.rest.is_empty() {
+        &default_paths[..]
     } else {
         &args.rest
     };
-    for path in given {
+    for path in arguments {
         if path.is_dir() {
             paths.extend(
                 node_directories(path)?
@@ -64,16 +64,16 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         }
     };
 
-    let change = |(path, text): (&PathBuf, &SecretString)| {
+    let add_id = |(path, text): (&PathBuf, &SecretString)| {
         with_id(path, text.expose(), &id, cluster.as_ref(), args.force)
     };
-    let changed: Vec<_> = paths
+    let new_texts: Vec<_> = paths
         .iter()
         .zip(&texts)
-        .map(change)
+        .map(add_id)
         .collect::<Result<_, _>>()?;
 
-    for ((path, old), new) in paths.iter().zip(&texts).zip(&changed) {
+    for ((path, old), new) in paths.iter().zip(&texts).zip(&new_texts) {
         if old.expose() != new.expose() {
             files::rewrite(path, new.expose())?;
         }
@@ -86,7 +86,7 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         }
     }
 
-    for directory in given.iter().filter(|path| path.is_dir()) {
+    for directory in arguments.iter().filter(|path| path.is_dir()) {
         print_warnings(inventory::update(directory, None));
     }
     Ok(())
@@ -101,15 +101,15 @@ fn with_id(
     cluster: Option<&RunningCluster>,
     force: bool,
 ) -> Result<SecretString, Failure> {
-    let refused = |problem: String| {
+    let refusal = |problem: String| {
         Failure::Refused(format!(
             "{}: {problem}; nothing was changed",
             path.display()
         ))
     };
-    let invalid = |error: EditError| refused(error.to_string());
+    let invalid = |error: EditError| refusal(error.to_string());
 
-    let changed = edit::set(text, &["cluster"], "id", id).map_err(invalid)?;
+    let new_text = edit::set(text, &["cluster"], "id", id).map_err(invalid)?;
     let settings = edit::settings(text, &["cluster"]).map_err(invalid)?;
 
     let setting = |name: &str| {
@@ -118,21 +118,21 @@ fn with_id(
             .find(|(key, _)| key == name)
             .map(|(_, value)| value)
     };
-    if let Some(other) =
+    if let Some(other_id) =
         setting("id").filter(|old| !force && !old.is_empty() && !old.eq_ignore_ascii_case(id))
     {
-        return Err(refused(format!(
-            "the file has the ID {other} instead of {id}, which only '--force' replaces"
+        return Err(refusal(format!(
+            "the file has the ID {other_id} instead of {id}, which only '--force' replaces"
         )));
     }
 
-    let listed = edit::settings(text, &["cluster", "members"]).map_err(invalid)?;
-    let mut addresses = listed
+    let listed_members = edit::settings(text, &["cluster", "members"]).map_err(invalid)?;
+    let mut addresses = listed_members
         .iter()
         .map(|(_, address)| address)
         .chain(setting("advertise"));
     let Some(cluster) = cluster else {
-        return Ok(changed);
+        return Ok(new_text);
     };
 
     let members = &cluster.status.members;
@@ -146,9 +146,9 @@ fn with_id(
         } else if !cluster.is_origin_of(&node) {
             "has neither the admin nor a root key"
         } else {
-            return Ok(changed);
+            return Ok(new_text);
         };
-    Err(refused(format!(
+    Err(refusal(format!(
         "the file {problem} of the contacted cluster; name the directory of that cluster, or use \
          '--id {id}' if the file belongs to it anyway"
     )))

@@ -23,15 +23,16 @@ pub(super) struct ChosenSnapshot {
 }
 
 impl ChosenSnapshot {
-    /// Takes the file `given`, or the newest one in that folder. `kept_id` is the ID of the lost
+    /// Takes the file `argument`, or the newest one in that folder. `kept_id` is the ID of the lost
     /// cluster, if it is known.
-    pub(super) fn new(given: &Path, kept_id: Option<&str>) -> Result<Self, Failure> {
-        let path = folder::choose(given, kept_id)?;
-        if let Some((kept, found)) = kept_id.zip(folder::cluster_id_in(&path))
-            && kept != found
+    pub(super) fn new(argument: &Path, kept_id: Option<&str>) -> Result<Self, Failure> {
+        let path = folder::choose(argument, kept_id)?;
+        if let Some((expected_id, snapshot_id)) = kept_id.zip(folder::cluster_id_in(&path))
+            && expected_id != snapshot_id
         {
             let warning = format!(
-                "the snapshot is from the cluster {found}, but the kept directory has the ID {kept}"
+                "the snapshot is from the cluster {snapshot_id}, but the kept directory has the \
+                 ID {expected_id}"
             );
             print_labeled_error("WARNING:", &warning);
         }
@@ -44,11 +45,11 @@ impl ChosenSnapshot {
     }
 
     /// Returns the root key file `text` with the keys that the snapshot needs. Former keys come
-    /// from the archive in `kept`.
+    /// from the archive in `kept_directory`.
     pub(super) fn fit(
         &mut self,
         text: &SecretString,
-        kept: Option<&Path>,
+        kept_directory: Option<&Path>,
     ) -> Result<SecretString, Failure> {
         let is_same = |(known, _): &&(SecretString, _)| known.expose() == text.expose();
         if let Some((_, fitted)) = self.checked.iter().find(is_same) {
@@ -56,7 +57,7 @@ impl ChosenSnapshot {
         }
 
         let fitted = with_blocking_progress("Checking the snapshot", || {
-            root_keys::fit(text.clone(), kept, &self.path)
+            root_keys::fit(text.clone(), kept_directory, &self.path)
         })?;
         self.is_opened |= fitted.state.is_some();
         self.checked.push((text.clone(), fitted.text.clone()));

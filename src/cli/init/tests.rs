@@ -147,14 +147,14 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     };
 
     init(&path("old"), &["a,b,c"]).expect("files");
-    let more = format!(
+    let extra_settings = format!(
         "  id: '{:032}'\n  join_secret:\n    file: /etc/kes/join.secret\nkeys:\n  \
          - name: ${{UNSET}}\n",
         7
     );
     fs::write(
         path("old/node1/config.yml"),
-        read("old/node1/config.yml") + &more,
+        read("old/node1/config.yml") + &extra_settings,
     )
     .expect("written");
     fs::write(path("old/node1/join.secret"), "secret").expect("written");

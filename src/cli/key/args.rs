@@ -426,8 +426,8 @@ fn parse_hours(text: &str) -> Result<u32, String> {
         return Ok(0);
     }
     let time = duration::parse(text).ok().and_then(|time| time.to_std());
-    let whole = time.filter(|time| time.as_secs() % 3600 == 0 && time.subsec_nanos() == 0);
-    checked_hours(whole.map_or(0, |time| time.as_secs() / 3600))
+    let whole_hours = time.filter(|time| time.as_secs() % 3600 == 0 && time.subsec_nanos() == 0);
+    checked_hours(whole_hours.map_or(0, |time| time.as_secs() / 3600))
 }
 
 fn parse_unused(text: &str) -> Result<u32, &'static str> {

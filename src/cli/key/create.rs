@@ -33,7 +33,7 @@ pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
             json!({ "name": name })
         };
 
-        // The form of the command that MinIO KES has prints nothing.
+        // Like MinIO KES, print nothing unless a flag is given that only this program has.
         if args.keys.json || args.if_missing || args.signing_type.is_some() {
             report_change(args.keys.json, &line, &result)?;
         }
@@ -47,16 +47,16 @@ async fn create(client: &Client, name: &str, args: &KeyCreateArgs) -> Result<boo
     let context = format!("failed to create key {}: ", quote(name));
     let is_unchecked = args.if_missing && !check_not_removed(client, name, &context).await?;
 
-    let created = match args.signing_type {
+    let result = match args.signing_type {
         Some(key_type) => client.create_signing_key(name, key_type.as_str()).await,
         None => client.create_key(name).await,
     };
-    match created {
+    match result {
         Err(error) if args.if_missing && error.is_api(400, KEY_EXISTS) => {
             check_type(client, name, args.signing_type, &context).await?;
             return Ok(false);
         }
-        created => created.or_failure(&context)?,
+        result => result.or_failure(&context)?,
     }
 
     if is_unchecked {
@@ -75,7 +75,7 @@ async fn create(client: &Client, name: &str, args: &KeyCreateArgs) -> Result<boo
 async fn check_not_removed(client: &Client, name: &str, context: &str) -> Result<bool, Failure> {
     let removal = match client.describe_key_with_versions(name).await {
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => removal_text(client, name).await,
-        described => described.map(|_| None),
+        result => result.map(|_| None),
     };
 
     match removal {
@@ -97,9 +97,9 @@ async fn check_type(
 ) -> Result<(), Failure> {
     match client.describe_key_with_versions(name).await {
         Ok(key) if SigningKeyType::parse(&key.algorithm) != wanted => {
-            let found = escape_for_display(&key.algorithm);
+            let actual_type = escape_for_display(&key.algorithm);
             Err(Failure::Refused(format!(
-                "{context}it exists with the type {found}"
+                "{context}it exists with the type {actual_type}"
             )))
         }
         // Creating an encryption key needs no right to describe it.

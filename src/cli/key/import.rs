@@ -23,7 +23,8 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
     };
     arguments.finish()?;
 
-    // A key in hexadecimal digits or without padding is a valid name, which the server would log.
+    // Catch swapped arguments here: a key in hexadecimal digits or without padding is a valid name,
+    // which the server would log. 32 bytes take at least 43 characters in base64.
     let is_key_sized = |text: &str| text.len() >= 43;
     if text != "-" && !is_key_sized(text) && is_key_sized(name) {
         return Err(Failure::Refused(
@@ -76,7 +77,7 @@ fn parse_key_file(name: &str, content: &SecretBytes) -> Result<SecretBytes, Stri
         "" => return Err("the file is empty".to_owned()),
         text => match text.split_once(':') {
             None => text,
-            Some((named, key)) if named == name => key,
+            Some((name_in_file, key)) if name_in_file == name => key,
             // Objects name their key, so an object store would not find the key under another name.
             Some(_) => return Err(format!("the name before the colon is not {}", quote(name))),
         },

@@ -1,4 +1,5 @@
 //! The `kes key` subcommands that rotate, disable and remove keys, and that change their versions.
+//! Also formats a key's state and last use for `kes key info`.
 
 use std::collections::BTreeSet;
 
@@ -42,16 +43,16 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     Arguments::new("kes key rotate", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
 
-    let mut rotated = Vec::new();
+    let mut rotated_names = Vec::new();
     let result = each_with_progress("Rotating", names, async |name| {
         rotate_one(&client, name, args).await?;
-        rotated.push(name.clone());
+        rotated_names.push(name.clone());
         Ok(())
     })
     .await;
 
     if args.every != Some(0) {
-        note_rotations(&client, &rotated).await;
+        note_rotations(&client, &rotated_names).await;
     }
     result
 }
@@ -94,12 +95,12 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     let client = connect::connect(&args.connection)?.client;
 
     let change = async |name: &String| {
-        let changed = if is_enabled {
+        let result = if is_enabled {
             client.enable_key(name, None).await
         } else {
             client.disable_key(name, None).await
         };
-        changed.or_failure(&format!("failed to {verb} key {}: ", quote(name)))?;
+        result.or_failure(&format!("failed to {verb} key {}: ", quote(name)))?;
 
         let line = if is_enabled {
             format!("Enabled key {}. {RESTART_ADVICE}", quote(name))
@@ -147,11 +148,14 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     };
 
     let client = connect::connect(&args.connection)?.client;
-    let told = match verb {
+    let full_verb = match verb {
         "rm" => "remove",
         verb => verb,
     };
-    let context = format!("failed to {told} version {number} of key {}: ", quote(name));
+    let context = format!(
+        "failed to {full_verb} version {number} of key {}: ",
+        quote(name)
+    );
 
     let id = match id {
         Some(_) => Some(resolve_deleted_key_id(&client, name, id, true, &context).await?),
@@ -163,7 +167,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         ..RestoreOrPurgeRequest::default()
     };
 
-    let what = format!("version {number} of key {}", quote(name));
+    let subject = format!("version {number} of key {}", quote(name));
     let may_be_default_key = match command {
         KeyVersionCommand::Enable(_) | KeyVersionCommand::Restore(_) => false,
         _ => DefaultKeys::find(&client, &[name])
@@ -171,10 +175,10 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
             .warn_if_needed(name),
     };
 
-    let changed = match command {
+    let change_result = match command {
         KeyVersionCommand::Disable(args) => {
-            let asks = may_be_default_key && !args.question.yes && is_interactive_session();
-            if asks && !confirm_or_keep(&format!("Disable {what}?"), &what).await? {
+            let must_ask = may_be_default_key && !args.question.yes && is_interactive_session();
+            if must_ask && !confirm_or_keep(&format!("Disable {subject}?"), &subject).await? {
                 return Ok(());
             }
             client.disable_key(name, Some(number)).await
@@ -182,7 +186,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         KeyVersionCommand::Enable(_) => client.enable_key(name, Some(number)).await,
         KeyVersionCommand::Rm(args) => {
             if !args.question.yes
-                && !confirm_version_removal(&client, name, &what, may_be_default_key).await?
+                && !confirm_version_removal(&client, name, &subject, may_be_default_key).await?
             {
                 return Ok(());
             }
@@ -191,7 +195,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         KeyVersionCommand::Restore(_) => client.restore_key(name, &version).await,
         KeyVersionCommand::Purge(args) => {
             warn_of_recent_requests(&client, name, number).await;
-            if !args.question.yes && !confirm_purge(&what).await? {
+            if !args.question.yes && !confirm_purge(&subject).await? {
                 return Ok(());
             }
             let purge = RestoreOrPurgeRequest {
@@ -202,19 +206,19 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
             let result = json!({ "name": name, "version": number });
             return report_purge(
                 args.keys.json,
-                &what,
+                &subject,
                 result,
                 &pending.or_failure(&context)?,
             );
         }
     };
 
-    if verb == "disable" && changed.is_ok() {
+    if verb == "disable" && change_result.is_ok() {
         unconfirmed::warn_of_members(&client).await;
     }
     if verb == "disable"
         && number == FIRST_VERSION
-        && changed.is_ok()
+        && change_result.is_ok()
         && is_signing_key(&client, name).await
     {
         print_note(
@@ -223,15 +227,15 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         );
     }
 
-    match changed {
+    match change_result {
         Err(error) if error.is_api(404, KEY_NOT_FOUND) && !error.is_result_unknown() => {
             Err(Failure::Refused(format!(
                 "{context}there is no such key, or it has no such version"
             )))
         }
-        changed => {
-            changed.or_failure(&context)?;
-            let (state, line) = version_outcome(command, &what);
+        change_result => {
+            change_result.or_failure(&context)?;
+            let (state, line) = version_outcome(command, &subject);
             report_change(
                 args.json,
                 &line,
@@ -246,14 +250,14 @@ async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchec
     Rights::of(client).await?.require(routes::DIAGNOSE, "")?;
 
     let mut reports = Vec::new();
-    let mut silent = BTreeSet::new();
+    let mut silent_members = BTreeSet::new();
     let mut error = None;
     for survey in client.survey_all(false).await {
         match survey {
             Ok(survey) => {
                 reports.push(survey.server);
                 for member in survey.members {
-                    silent.insert(member.name);
+                    silent_members.insert(member.name);
                     reports.extend(member.report.filter(|report| !report.is_partial()));
                 }
             }
@@ -261,11 +265,11 @@ async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchec
         }
     }
 
-    silent.retain(|name| reports.iter().all(|report| report.name != *name));
-    let silent = silent
+    silent_members.retain(|name| reports.iter().all(|report| report.name != *name));
+    let gap = silent_members
         .first()
         .map(|name| Unchecked::Unfinished(format!("{name} has not responded")));
-    Ok((reports, silent.or(error)))
+    Ok((reports, gap.or(error)))
 }
 
 /// Prints a warning if a node has rejected requests for version `number` of the key `name` in the
@@ -299,17 +303,18 @@ async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
     print_labeled_error("WARNING:", &warning);
 }
 
-/// Returns the state of the version `what` after `command`, and the line that confirms the change.
-fn version_outcome(command: &KeyVersionCommand, what: &str) -> (&'static str, String) {
+/// Returns the state of a version after `command`, and the line that confirms the change. `subject`
+/// names the version.
+fn version_outcome(command: &KeyVersionCommand, subject: &str) -> (&'static str, String) {
     match command {
-        KeyVersionCommand::Disable(_) => ("disabled", format!("Disabled {what}")),
-        KeyVersionCommand::Enable(_) => ("enabled", format!("Enabled {what}. {RESTART_ADVICE}")),
+        KeyVersionCommand::Disable(_) => ("disabled", format!("Disabled {subject}")),
+        KeyVersionCommand::Enable(_) => ("enabled", format!("Enabled {subject}. {RESTART_ADVICE}")),
         KeyVersionCommand::Restore(_) => (
             "disabled",
-            format!("Restored {what}, which is still disabled"),
+            format!("Restored {subject}, which is still disabled"),
         ),
         KeyVersionCommand::Rm(_) | KeyVersionCommand::Purge(_) => {
-            ("removed", format!("Removed {what}"))
+            ("removed", format!("Removed {subject}"))
         }
     }
 }
@@ -320,13 +325,13 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.keys.connection)?.client;
 
     // For compatibility, scripts get neither a prompt nor a hint.
-    let is_by_hand = is_interactive_session();
+    let is_interactive = is_interactive_session();
     let default_keys = DefaultKeys::find(&client, names).await;
 
     each_with_progress("Removing", names, async |name| {
         let context = format!("failed to remove key {}: ", quote(name));
         let may_be_default_key = default_keys.warn_if_needed(name);
-        if is_by_hand
+        if is_interactive
             && !args.question.yes
             && !confirm_removal(&client, name, may_be_default_key).await?
         {
@@ -334,7 +339,7 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
             return Ok(());
         }
 
-        let before = if is_by_hand {
+        let earlier_removals = if is_interactive {
             deleted_keys(&client, name).await
         } else {
             None
@@ -345,8 +350,8 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
         }
         if args.keys.json {
             Output::detect().print_fields(&[("name", name), ("state", "removed")])?;
-        } else if let Some(before) = before {
-            print_restore_hint(&client, name, &before).await;
+        } else if let Some(earlier_removals) = earlier_removals {
+            print_restore_hint(&client, name, &earlier_removals).await;
         }
         Ok(())
     })
@@ -360,7 +365,7 @@ async fn confirm_removal(
     name: &str,
     may_be_default_key: bool,
 ) -> Result<bool, Failure> {
-    let mut asks = may_be_default_key;
+    let mut must_ask = may_be_default_key;
     let last_use = match client.describe_key_with_versions(name).await {
         // The server will reject the removal, so a question would be pointless.
         Ok(key) if key.deletion_protected => return Ok(true),
@@ -371,13 +376,13 @@ async fn confirm_removal(
         Err(error) => {
             let gap = Unchecked::from(error);
             gap.report("when the key was last used");
-            asks |= gap.is_unfinished();
+            must_ask |= gap.is_unfinished();
             None
         }
     };
-    let used = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
+    let usage_reason = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
 
-    let is_final = match client.deleted_keys_page(name).await {
+    let finality_reason = match client.deleted_keys_page(name).await {
         Ok(page) => (page.keep_hours == Some(0)).then_some("cannot be restored afterwards"),
         // The keystore or this server version doesn't keep removed keys.
         Err(error) if matches!(error.status(), Some(404 | 501)) => {
@@ -386,12 +391,12 @@ async fn confirm_removal(
         Err(_) => Some("may not be restorable afterwards"),
     };
 
-    let reasons = used
+    let reasons = usage_reason
         .as_deref()
         .into_iter()
-        .chain(is_final)
+        .chain(finality_reason)
         .collect::<Vec<_>>();
-    if reasons.is_empty() && asks {
+    if reasons.is_empty() && must_ask {
         prompt_yes_no(&format!("Remove key {}?", quote(name))).await
     } else if reasons.is_empty() {
         Ok(true)
@@ -410,7 +415,7 @@ async fn confirm_removal(
 async fn confirm_version_removal(
     client: &Client,
     name: &str,
-    what: &str,
+    subject: &str,
     may_be_default_key: bool,
 ) -> Result<bool, Failure> {
     if !is_interactive_session() {
@@ -418,14 +423,16 @@ async fn confirm_version_removal(
     }
 
     match client.deleted_keys_page(name).await {
-        Ok(page) if page.keep_hours == Some(0) => confirm_purge(what).await,
-        Ok(_) if may_be_default_key => confirm_or_keep(&format!("Remove {what}?"), what).await,
+        Ok(page) if page.keep_hours == Some(0) => confirm_purge(subject).await,
+        Ok(_) if may_be_default_key => {
+            confirm_or_keep(&format!("Remove {subject}?"), subject).await
+        }
         Ok(_) => Ok(true),
         // The name is invalid, or the server has no key versions. The removal will report that.
         Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(true),
         Err(_) => {
-            let question = format!("Remove {what}? It may not be restorable afterwards.");
-            confirm_or_keep(&question, what).await
+            let question = format!("Remove {subject}? It may not be restorable afterwards.");
+            confirm_or_keep(&question, subject).await
         }
     }
 }
@@ -458,16 +465,18 @@ pub(crate) async fn removal_text(
         page => page?,
     };
 
-    let mut removed = page.keys.iter().filter(|key| key.name == name);
-    let Some((at, hours)) = removed.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))
+    let mut removed_keys = page.keys.iter().filter(|key| key.name == name);
+    let Some((removal_time, hours)) =
+        removed_keys.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))
     else {
         return Ok(None);
     };
 
-    let at = time::format_in_server_zone(at);
-    let left = format_hours(hours);
+    let removal_time = time::format_in_server_zone(removal_time);
+    let time_left = format_hours(hours);
     Ok(Some(format!(
-        "It was removed at {at}, and can be restored for {left}: kes key restore {name}"
+        "It was removed at {removal_time}, and can be restored for {time_left}: \
+         kes key restore {name}"
     )))
 }
 
@@ -532,20 +541,21 @@ pub(crate) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     };
 
     let at = time::format_in_server_zone(&last.at);
+    // The time has the form `2026-11-22 05:00:00`. Cut off the seconds.
     let at = at.get(..16).unwrap_or(&at);
     let operations = last.operations.join(", ");
     let hour = at.get(11..13).unwrap_or_default();
 
     let is_ahead = Timestamp::parse_rfc3339(&last.at)
         .is_some_and(|at| at.seconds > Timestamp::now().seconds + 3600);
-    let doubt = if is_ahead {
+    let clock_warning = if is_ahead {
         ", by a wrong clock: it may be in use"
     } else {
         ""
     };
 
     format!(
-        "{at}-{hour}:59{} ({}){doubt}",
+        "{at}-{hour}:59{} ({}){clock_warning}",
         time::zone_suffix(),
         escape_for_display(&operations)
     )

@@ -147,7 +147,7 @@ mod tests {
         let Some(super::super::args::Command::Key { command }) = command else {
             panic!("not key");
         };
-        run(&command).await.expect_err("a complaint").to_string()
+        run(&command).await.expect_err("a usage error").to_string()
     }
 
     #[tokio::test]

@@ -67,14 +67,14 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
                  key back, leave it out"
             )))
         }
-        restored => {
-            restored.or_failure(&context)?;
+        response => {
+            response.or_failure(&context)?;
             let new_name = args.to.as_deref().unwrap_or(name);
-            let restored = quote(new_name);
+            let quoted_name = quote(new_name);
             let line = if args.add {
-                format!("Key {restored} now also decrypts the data of the removed key")
+                format!("Key {quoted_name} now also decrypts the data of the removed key")
             } else {
-                format!("Restored key {restored}")
+                format!("Restored key {quoted_name}")
             };
             let result = json!({ "name": new_name, "id": request.id, "added": args.add });
             report_change(
@@ -127,11 +127,11 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
         ..RestoreOrPurgeRequest::default()
     };
     let pending = client.purge_key(name, &request).await;
-    let what = format!("key {}", quote(name));
+    let subject = format!("key {}", quote(name));
     let result = json!({ "name": name, "id": request.id });
     report_purge(
         args.keys.json,
-        &what,
+        &subject,
         result,
         &pending.or_failure(&context)?,
     )
@@ -139,30 +139,30 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
 
 /// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session
 /// is not interactive.
-pub(crate) async fn confirm_purge(what: &str) -> Result<bool, Failure> {
-    let question = format!("Remove {what} for good? It cannot be restored afterwards.");
-    Ok(!is_interactive_session() || confirm_or_keep(&question, what).await?)
+pub(crate) async fn confirm_purge(subject: &str) -> Result<bool, Failure> {
+    let question = format!("Remove {subject} for good? It cannot be restored afterwards.");
+    Ok(!is_interactive_session() || confirm_or_keep(&question, subject).await?)
 }
 
-/// Returns whether the user confirms `question`. Otherwise reports that `what` was kept.
-pub(super) async fn confirm_or_keep(question: &str, what: &str) -> Result<bool, Failure> {
+/// Returns whether the user confirms `question`. Otherwise reports that `subject` was kept.
+pub(super) async fn confirm_or_keep(question: &str, subject: &str) -> Result<bool, Failure> {
     let is_confirmed = prompt_yes_no(question).await?;
     if !is_confirmed {
-        print_stderr(&format!("Kept {what}\n"));
+        print_stderr(&format!("Kept {subject}\n"));
     }
     Ok(is_confirmed)
 }
 
-/// Confirms the purge of `what`, which the disks of the `pending` nodes may still have.
+/// Confirms the purge of `subject`, which the disks of the `pending` nodes may still have.
 pub(crate) fn report_purge(
     json: bool,
-    what: &str,
+    subject: &str,
     mut result: serde_json::Value,
     pending: &[String],
 ) -> Result<(), Failure> {
     result["state"] = "purged".into();
     result["pending"] = pending.into();
-    report_change(json, &format!("Purged {what}"), &result)?;
+    report_change(json, &format!("Purged {subject}"), &result)?;
 
     report_pending_nodes(pending);
     Ok(())
@@ -218,33 +218,33 @@ pub(super) async fn resolve_deleted_key_id(
     context: &str,
 ) -> Result<String, Failure> {
     let deleted = client.deleted_keys(name).await.or_failure(context)?;
-    let is_meant = |deleted: &&DeletedKeyDescription| {
+    let is_match = |deleted: &&DeletedKeyDescription| {
         deleted.name == name && id.is_none_or(|id| deleted.id.starts_with(id))
     };
-    let found: Vec<_> = deleted.iter().filter(is_meant).collect();
+    let matches: Vec<_> = deleted.iter().filter(is_match).collect();
 
     // A removed key that has been merged into the current key has no purge time.
-    let mut on_their_own: Vec<_> = found
+    let mut candidates: Vec<_> = matches
         .iter()
         .filter(|deleted| deleted.purge_in_hours.is_some())
         .copied()
         .collect();
-    if let ([added, ..], []) = (found.as_slice(), on_their_own.as_slice()) {
+    if let ([added, ..], []) = (matches.as_slice(), candidates.as_slice()) {
         if !with_added {
             return Err(Failure::Refused(format!(
                 "{context}the removed key {} is part of the current key, and cannot be restored or \
                  purged on its own",
-                escape_for_display(shortest_unique_id(added, &found))
+                escape_for_display(shortest_unique_id(added, &matches))
             )));
         }
-        on_their_own = found;
+        candidates = matches;
     }
 
-    match on_their_own.as_slice() {
+    match candidates.as_slice() {
         [] => Err(Failure::Refused(format!(
             "{context}there is no such removed key; 'kes key ls --deleted' lists them"
         ))),
-        [one] => Ok(one.id.clone()),
+        [key] => Ok(key.id.clone()),
         several => {
             let lines: String = several
                 .iter()
@@ -269,16 +269,16 @@ fn shortest_unique_id<'a>(
     deleted: &'a DeletedKeyDescription,
     others: &[&DeletedKeyDescription],
 ) -> &'a str {
-    let begins = |length: usize| deleted.id.get(..length).unwrap_or(&deleted.id);
+    let prefix = |length: usize| deleted.id.get(..length).unwrap_or(&deleted.id);
     let is_unique = |length: &usize| {
-        let same = others
+        let keys_with_prefix = others
             .iter()
-            .filter(|other| other.id.starts_with(begins(*length)));
-        same.count() <= 1
+            .filter(|other| other.id.starts_with(prefix(*length)));
+        keys_with_prefix.count() <= 1
     };
     (SHORT_ID_DIGITS_MIN..deleted.id.len())
         .find(is_unique)
-        .map_or(&deleted.id, begins)
+        .map_or(&deleted.id, prefix)
 }
 
 pub(crate) async fn list_deleted(
@@ -302,10 +302,10 @@ pub(crate) async fn list_deleted(
     }
 
     let time_width = time::column_width();
-    let all: Vec<&DeletedKeyDescription> = deleted.iter().collect();
-    let width = all
+    let keys: Vec<&DeletedKeyDescription> = deleted.iter().collect();
+    let width = keys
         .iter()
-        .map(|one| one.name.len())
+        .map(|key| key.name.len())
         .max()
         .unwrap_or(0)
         .max(4);
@@ -316,17 +316,19 @@ pub(crate) async fn list_deleted(
 
     // A shortened ID only has to be unique among the keys with the same name.
     let mut rows = Vec::new();
-    for of_name in all.chunk_by(|one, next| one.name == next.name) {
-        for one in of_name {
-            let left = match one.purge_in_hours {
+    for keys_of_name in keys.chunk_by(|key, next| key.name == next.name) {
+        for key in keys_of_name {
+            let time_left = match key.purge_in_hours {
                 Some(hours) => format_hours(hours),
-                None => added_key_text(one),
+                None => added_key_text(key),
             };
-            let name = escape_for_display(&one.name).into_owned();
-            let id = escape_for_display(shortest_unique_id(one, of_name)).into_owned();
-            let removed = time::format_in_server_zone(&one.deleted_at);
-            text.push_str(&format!("{name:<width$}  {id:<9} {removed:<19} {left}\n"));
-            rows.push([name, id, removed, left]);
+            let name = escape_for_display(&key.name).into_owned();
+            let id = escape_for_display(shortest_unique_id(key, keys_of_name)).into_owned();
+            let removed = time::format_in_server_zone(&key.deleted_at);
+            text.push_str(&format!(
+                "{name:<width$}  {id:<9} {removed:<19} {time_left}\n"
+            ));
+            rows.push([name, id, removed, time_left]);
         }
     }
 
@@ -339,13 +341,13 @@ fn added_key_text(key: &DeletedKeyDescription) -> String {
     let versions = key
         .restorable_versions
         .iter()
-        .map(|one| match one.purge_in_hours {
+        .map(|version| match version.purge_in_hours {
             Some(hours) => format!(
                 "; version {} can be restored for {}",
-                one.version,
+                version.version,
                 format_hours(hours)
             ),
-            None => format!("; version {} is disabled", one.version),
+            None => format!("; version {} is disabled", version.version),
         });
     format!("is part of the current key{}", versions.collect::<String>())
 }
@@ -368,11 +370,11 @@ mod tests {
 
     #[test]
     fn hours_are_formatted_as_days() {
-        let told = [0, 1, 23, 24, 30, 48, 720, 721].map(format_hours);
+        let texts = [0, 1, 23, 24, 30, 48, 720, 721].map(format_hours);
         let expected = [
             "0 hours", "1 hour", "23 hours", "1 day", "30 hours", "2 days", "30 days", "30 days",
         ];
-        assert_eq!(told, expected);
+        assert_eq!(texts, expected);
     }
 
     #[test]

@@ -30,8 +30,13 @@ pub(super) async fn run(client: Client, args: &KubernetesKmsArgs) -> Result<(), 
     print_stderr(&format!("Listening on {}\n", path.display()));
 
     let stop = signals.stop();
-    let tell = |problem: &str| print_stderr(&format!("{problem}\n"));
-    serve(Provider::new(client, &args.key), &socket, stop, tell)
-        .await
-        .map_err(|error| Failure::Refused(error.to_string()))
+    let report_problem = |problem: &str| print_stderr(&format!("{problem}\n"));
+    serve(
+        Provider::new(client, &args.key),
+        &socket,
+        stop,
+        report_problem,
+    )
+    .await
+    .map_err(|error| Failure::Refused(error.to_string()))
 }

@@ -42,8 +42,8 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::Refused(format!("source: {error}")))?;
 
     let cluster = connect::connect(&args.common.connection)?.client;
-    let served = cluster.kv_mounts().await.or_failure("cluster: ")?;
-    if !served.iter().any(|served| served == mount) {
+    let served_mounts = cluster.kv_mounts().await.or_failure("cluster: ")?;
+    if !served_mounts.iter().any(|other| other == mount) {
         let warning = format!("clients need '{mount}' in 'transit.kv_mount' of all nodes");
         print_labeled_error("WARNING:", &warning);
     }
@@ -81,8 +81,8 @@ impl Copier<'_> {
     /// Returns the sorted paths below the mount that start with `prefix`. A folder that can't be
     /// copied is returned instead of its secrets.
     async fn paths(&self, prefix: &str) -> Result<Vec<String>, Failure> {
-        let top = prefix.trim_end_matches(|char| char != '/');
-        let mut folders = vec![top.to_owned()];
+        let top_folder = prefix.trim_end_matches(|char| char != '/');
+        let mut folders = vec![top_folder.to_owned()];
         let mut paths = Vec::new();
 
         while let Some(folder) = folders.pop() {
@@ -95,8 +95,8 @@ impl Copier<'_> {
                 Err(CopyError::Server(reason)) => return Err(Failure::Refused(reason)),
             };
 
-            let found = entries.iter().map(|entry| format!("{folder}{entry}"));
-            for path in found.filter(|path| path.starts_with(prefix)) {
+            let entry_paths = entries.iter().map(|entry| format!("{folder}{entry}"));
+            for path in entry_paths.filter(|path| path.starts_with(prefix)) {
                 if path.ends_with('/') && path != folder {
                     folders.push(path);
                 } else {
@@ -122,6 +122,7 @@ impl Copier<'_> {
 
     /// Copies the secret at `path` below the mount, or compares it with its earlier copy.
     async fn copy(&self, path: &str) -> CopyResult {
+        // `paths` returns a folder only if it can't be listed. List it again to get the error.
         if is_folder(path) {
             self.list(path).await?;
         }
@@ -133,8 +134,8 @@ impl Copier<'_> {
             return Ok((SKIPPED, "it has no version".to_owned()));
         }
 
-        let (versions, deleted) = self.read_versions(path, &metadata).await?;
-        if let Some(number) = deleted.filter(|_| !self.args.skip_deleted) {
+        let (versions, first_deleted) = self.read_versions(path, &metadata).await?;
+        if let Some(number) = first_deleted.filter(|_| !self.args.skip_deleted) {
             if versions.iter().all(|(_, json)| json.is_none()) {
                 let reason = "it is deleted at the source; an earlier copy stays readable here";
                 return Ok((SKIPPED, reason.to_owned()));
@@ -151,17 +152,17 @@ impl Copier<'_> {
             .collect::<Vec<_>>();
 
         let is_dry_run = self.args.dry_run;
-        let existed = self.cluster.import_secret(&target, &versions, is_dry_run);
-        let result = match (existed.await?, is_dry_run) {
+        let import = self.cluster.import_secret(&target, &versions, is_dry_run);
+        let result = match (import.await?, is_dry_run) {
             (true, _) => "already copied",
             (false, true) => "would be copied",
             (false, false) => "copied",
         };
 
-        let all = versions.len();
+        let version_count = versions.len();
         let remark = match versions.iter().filter(|(_, json)| json.is_none()).count() {
             0 => String::new(),
-            count => format!("{count} of {all} versions are not readable at the source"),
+            count => format!("{count} of {version_count} versions are not readable at the source"),
         };
         Ok((result, remark))
     }
@@ -173,24 +174,28 @@ impl Copier<'_> {
         path: &str,
         metadata: &KvMetadata,
     ) -> Result<(Vec<(Timestamp, Option<SecretString>)>, Option<u32>), CopyError> {
-        let refused = |reason: &str| CopyError::Single(reason.to_owned());
+        let copy_error = |reason: &str| CopyError::Single(reason.to_owned());
         if metadata.current_version > KEY_VERSIONS_MAX {
-            return Err(refused(&format!("it has over {KEY_VERSIONS_MAX} versions")));
+            return Err(copy_error(&format!(
+                "it has over {KEY_VERSIONS_MAX} versions"
+            )));
         }
 
         let mut versions = Vec::new();
-        let mut deleted = None;
+        let mut first_deleted = None;
         let mut bytes = 0;
         for number in 1..=metadata.current_version {
             let version = metadata.versions.get(&number);
             let time = version.map_or(&metadata.created_time, |version| &version.created_time);
             let time = Timestamp::parse_rfc3339(time)
-                .ok_or_else(|| refused("source: invalid creation time"))?;
+                .ok_or_else(|| copy_error("source: invalid creation time"))?;
 
             let json = match version.filter(|version| !version.destroyed) {
                 Some(version) => {
                     let json = self.read(path, number, version).await?;
-                    deleted = deleted.or(json.is_none().then_some(number));
+                    if json.is_none() && first_deleted.is_none() {
+                        first_deleted = Some(number);
+                    }
                     json
                 }
                 None => None,
@@ -198,12 +203,12 @@ impl Copier<'_> {
 
             bytes += json.as_ref().map_or(0, |json| json.expose().len());
             if bytes > ENCODED_BYTES_MAX {
-                return Err(refused("its versions exceed the 1 MB of one import"));
+                return Err(copy_error("its versions exceed the 1 MB of one import"));
             }
             versions.push((time, json));
         }
 
-        Ok((versions, deleted))
+        Ok((versions, first_deleted))
     }
 
     /// Reads a version that is not destroyed. Returns `None` if it is deleted.
@@ -225,14 +230,14 @@ impl Copier<'_> {
     /// Names the cluster's secrets with `prefix` that are not among the sorted `paths` of the
     /// source, or below one of its folders that could not be listed.
     async fn note_secrets_deleted_at_source(&self, prefix: &str, paths: &[String]) {
-        let start = format!("{}/", self.mount);
-        let wanted = format!("{start}{prefix}");
+        let mount_prefix = format!("{}/", self.mount);
+        let full_prefix = format!("{mount_prefix}{prefix}");
         let secrets = match self
             .cluster
-            .list_secrets(ListingKind::Current, &wanted)
+            .list_secrets(ListingKind::Current, &full_prefix)
             .await
         {
-            Ok(listed) => listed.secrets,
+            Ok(listing) => listing.secrets,
             Err(error) => {
                 return print_note(&format!(
                     "not checked whether the source has deleted secrets that were copied earlier: \
@@ -241,20 +246,22 @@ impl Copier<'_> {
             }
         };
 
-        let unlisted = paths
+        let unlisted_folders = paths
             .iter()
             .filter(|path| is_folder(path))
             .collect::<Vec<_>>();
         let is_at_source = |path: &str| {
             paths
-                .binary_search_by(|known| known.as_str().cmp(path))
+                .binary_search_by(|source_path| source_path.as_str().cmp(path))
                 .is_ok()
-                || unlisted.iter().any(|folder| path.starts_with(*folder))
+                || unlisted_folders
+                    .iter()
+                    .any(|folder| path.starts_with(*folder))
         };
         let only_in_cluster = secrets
             .into_iter()
             .map(|secret| secret.path)
-            .filter(|path| !path.strip_prefix(&start).is_some_and(is_at_source))
+            .filter(|path| !path.strip_prefix(&mount_prefix).is_some_and(is_at_source))
             .collect::<Vec<_>>();
         note_only_in_cluster("secrets", &only_in_cluster, "see connect/kv.md");
     }

@@ -28,7 +28,8 @@ pub(crate) async fn run(command: &KvCommand) -> Result<(), Failure> {
     }
 }
 
-/// Returns the prefix that the user means, who may have written it like a rule or a stored name.
+/// Returns the prefix in `text`, without the leading `/` of a stored name and the final `*` of a
+/// rule.
 fn parse_prefix(text: Option<&str>) -> &str {
     let text = text.unwrap_or_default();
     text.trim_start_matches('/').trim_end_matches('*')
@@ -47,36 +48,41 @@ async fn list(args: &KvListArgs) -> Result<(), Failure> {
     };
     let mut secrets = Vec::new();
     for kind in kinds {
-        let listed = with_progress("Listing", client.list_secrets(*kind, prefix))
+        let listing = with_progress("Listing", client.list_secrets(*kind, prefix))
             .await
             .or_failure("failed to list secrets: ")?;
-        warn_if_unserved(&listed);
-        secrets.extend(listed.secrets);
+        warn_if_unserved(&listing);
+        secrets.extend(listing.secrets);
     }
-    secrets.sort_by_cached_key(|one| (one.path.clone(), one.written_at.clone()));
+    secrets.sort_by_cached_key(|secret| (secret.path.clone(), secret.written_at.clone()));
 
     let output = Output::detect();
-    match (args.common.json, secrets.is_empty(), args.deleted) {
-        (true, ..) => output.print_json(&secrets, false),
-        (_, true, _) => Ok(()),
-        (.., true) => output.print(&restorable_table(&output, &secrets)),
-        (.., false) => {
-            let header = ["Secret", "Version", "State", "Written"];
-            output.print(&output.table(header, secrets.iter().map(columns)))
-        }
+    if args.common.json {
+        output.print_json(&secrets, false)
+    } else if secrets.is_empty() {
+        Ok(())
+    } else if args.deleted {
+        output.print(&restorable_table(&output, &secrets))
+    } else {
+        let header = ["Secret", "Version", "State", "Written"];
+        output.print(&output.table(header, secrets.iter().map(columns)))
     }
 }
 
 /// Warns of the first listed secret whose mount the responding node doesn't serve.
-fn warn_if_unserved(listed: &SecretList) {
-    let folders = listed
+fn warn_if_unserved(listing: &SecretList) {
+    let folders = listing
         .mounts
         .iter()
         .map(|mount| format!("{mount}/"))
         .collect::<Vec<_>>();
     let is_served = |path: &str| folders.iter().any(|folder| path.starts_with(folder));
 
-    if let Some(secret) = listed.secrets.iter().find(|one| !is_served(&one.path)) {
+    if let Some(secret) = listing
+        .secrets
+        .iter()
+        .find(|secret| !is_served(&secret.path))
+    {
         let path = quote(&secret.path);
         let warning = format!("clients cannot read {path}: its mount is not in 'transit.kv_mount'");
         print_labeled_error("WARNING:", &warning);
@@ -95,9 +101,9 @@ fn columns(secret: &ListedSecret) -> [String; 4] {
 fn restorable_table(output: &Output, secrets: &[ListedSecret]) -> String {
     let rows = secrets.iter().map(|secret| {
         let [path, version, state, written] = columns(secret);
-        let kept = secret.purge_in_hours.map(format_hours).unwrap_or_default();
+        let time_left = secret.purge_in_hours.map(format_hours).unwrap_or_default();
         let id = secret.id.clone().unwrap_or_default();
-        [path, version, state, written, kept, id]
+        [path, version, state, written, time_left, id]
     });
 
     let header = ["Secret", "Version", "State", "Written", "Kept for", "ID"];
@@ -197,16 +203,16 @@ async fn removed_id(
     start: Option<&str>,
     context: &str,
 ) -> Result<String, Failure> {
-    let mut found = client
+    let mut matches = client
         .list_secrets(ListingKind::Removed, path)
         .await
         .or_failure(context)?
         .secrets;
     let has_id = |id: &String| id.starts_with(start.unwrap_or_default());
-    found.retain(|secret| secret.path == path && secret.id.as_ref().is_some_and(has_id));
-    found.sort_by_cached_key(|secret| secret.written_at.clone());
+    matches.retain(|secret| secret.path == path && secret.id.as_ref().is_some_and(has_id));
+    matches.sort_by_cached_key(|secret| secret.written_at.clone());
 
-    let problem = match &found[..] {
+    let problem = match &matches[..] {
         [ListedSecret { id: Some(id), .. }] => return Ok(id.clone()),
         [] => "there is none; see 'kes kv ls --deleted', and use --version for a destroyed version",
         several => &format!(

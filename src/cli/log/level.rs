@@ -64,14 +64,14 @@ fn changes(args: &LogLevelArgs) -> Result<Vec<ModuleLevelOverride>, Failure> {
 /// Formats the default level, followed by one line for each module that has its own level.
 fn text(levels: &LogLevels) -> String {
     let line = |level: &ModuleLevel| {
-        let left = match level.seconds {
+        let time_left = match level.seconds {
             0 => String::new(),
             seconds => {
                 let nanos = seconds.saturating_mul(1_000_000_000);
                 format!(" for {}", duration::format(nanos))
             }
         };
-        format!("{:<10} {}{left}\n", level.module, level.level)
+        format!("{:<10} {}{time_left}\n", level.module, level.level)
     };
 
     let is_changed = |module: &str| {

@@ -169,8 +169,8 @@ impl EventPrinter<'_> {
     }
 }
 
-fn warn_if_lost(lost: Option<u64>, server: &str) {
-    if let Some(count) = lost {
+fn warn_if_lost(lost_count: Option<u64>, server: &str) {
+    if let Some(count) = lost_count {
         let warning = format!(
             "{count} events of {server} are missing here, because the output was read too slowly"
         );
@@ -187,9 +187,10 @@ fn audit_line(output: &Output, event: &AuditEvent) -> String {
     };
     let status = output.paint(style, &format!("{:<5}", event.response.code));
     let identity: String = event.request.identity.chars().take(20).collect();
-    let ip = Some(event.request.ip.as_str())
-        .filter(|ip| !ip.is_empty())
-        .unwrap_or("<unknown>");
+    let ip = match event.request.ip.as_str() {
+        "" => "<unknown>",
+        ip => ip,
+    };
 
     format!(
         "{}    {status}     {:<20}    {:<15}    {:<30}    {}",

@@ -30,8 +30,8 @@ pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
 }
 
 fn write_pages(command: &Command, folder: &Path) -> Result<(), FileError> {
-    for below in visible_subcommands(command) {
-        write_pages(below, folder)?;
+    for subcommand in visible_subcommands(command) {
+        write_pages(subcommand, folder)?;
     }
 
     let path = folder.join(format!("{}.1", name(command)));
@@ -43,7 +43,7 @@ fn write_pages(command: &Command, folder: &Path) -> Result<(), FileError> {
 fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
     command
         .get_subcommands()
-        .filter(|below| !below.is_hide_set())
+        .filter(|subcommand| !subcommand.is_hide_set())
 }
 
 /// Returns the name of the command's page, such as `kes-key-create`.

@@ -36,6 +36,7 @@ pub(crate) async fn run(args: &MetricArgs) -> Result<(), Failure> {
     };
 
     if output.terminal {
+        // Show the cursor again.
         output.print("\x1b[?25h")?;
     }
     result
@@ -49,7 +50,7 @@ async fn sample_repeatedly(
     let connection = connect::connect(&args.connection)?;
     let mut ticks = tokio::time::interval(rate);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut before: Option<(Sample, Instant)> = None;
+    let mut previous: Option<(Sample, Instant)> = None;
 
     loop {
         ticks.tick().await;
@@ -62,17 +63,22 @@ async fn sample_repeatedly(
         let now = Instant::now();
 
         if output.terminal {
-            let frequency = before.as_ref().map_or(0.0, |(earlier, at)| {
+            let frequency = previous.as_ref().map_or(0.0, |(earlier, sampled_at)| {
                 let requests = sample.requests().saturating_sub(earlier.requests());
-                ratio(requests, 1) / now.duration_since(*at).as_secs_f64().max(f64::EPSILON)
+                ratio(requests, 1)
+                    / now
+                        .duration_since(*sampled_at)
+                        .as_secs_f64()
+                        .max(f64::EPSILON)
             });
-            let start = if before.is_some() {
+            // Erase the eight lines of the previous table, or else hide the cursor.
+            let start = if previous.is_some() {
                 "\x1b[2K\x1b[F\r".repeat(8)
             } else {
                 "\x1b[?25l".to_owned()
             };
             output.print(&format!("{start}{}", table(output, &sample, frequency)))?;
-            before = Some((sample, now));
+            previous = Some((sample, now));
         } else {
             output.print_json(&sample, false)?;
         }
@@ -167,13 +173,13 @@ impl Sample {
         buckets.sort_unstable();
 
         let mut sum = 0_u128;
-        let mut below = 0;
+        let mut request_count = 0;
         for &(bound, count) in &buckets {
-            sum += u128::from(bound) * u128::from(count.saturating_sub(below));
-            below = below.max(count);
+            sum += u128::from(bound) * u128::from(count.saturating_sub(request_count));
+            request_count = request_count.max(count);
         }
 
-        sum.checked_div(u128::from(below))
+        sum.checked_div(u128::from(request_count))
             .and_then(|mean| u64::try_from(mean).ok())
             .unwrap_or(0)
     }
@@ -218,12 +224,13 @@ fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
 
     let requests = "Request    OK [2xx]       Err [4xx]       Err [5xx]      Req/s        Latency";
     let system = "System       UpTime            Heap           Stack       CPUs        Threads";
-    let milliseconds = (sample.mean_latency() + 500_000) / 1_000_000 * 1_000_000;
+    // Round to whole milliseconds.
+    let rounded_nanos = (sample.mean_latency() + 500_000) / 1_000_000 * 1_000_000;
     format!(
         "\n{}\n{}{frequency:11.2}{:>15}\n{}\n\n{}\n{:>19}{:>16}{:>16}{:>11}{:>15}\n\n",
         output.paint(Style::HEADING, requests),
         numbers.concat(),
-        duration::format(milliseconds),
+        duration::format(rounded_nanos),
         shares.concat(),
         output.paint(Style::HEADING, system),
         duration::format(sample.kes_system_up_time),

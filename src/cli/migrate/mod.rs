@@ -44,7 +44,9 @@ use keswick_keystore::{KeyStore, StoreError};
 
 pub(crate) use self::error::MigrateError;
 use self::plan::Plan;
-use self::report::{MigrationCounts, add_one, print_doubts, progress, summary, summary_json};
+use self::report::{
+    MigrationCounts, add_one, note_suspicious_configuration, progress, summary, summary_json,
+};
 use super::args::MigrateArgs;
 use super::failure::Failure;
 use super::glob::Glob;
@@ -94,7 +96,7 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
         dry_run: args.dry_run,
         waits: args.wait && !args.dry_run,
         counts: MigrationCounts::default(),
-        same_names: RefCell::default(),
+        colliding_names: RefCell::default(),
         stopping: Cell::new(false),
         waiter: QuotaWaiter::default(),
     };
@@ -109,7 +111,7 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
     } else {
         output.print(&summary(&migration))?;
     }
-    print_doubts(&migration);
+    note_suspicious_configuration(&migration);
 
     if migration.counts.has_unmigrated_keys(plan.on_conflict) {
         return Err(Failure::LeftOut);
@@ -131,7 +133,7 @@ pub(crate) struct Migration<'a> {
     pub(crate) counts: MigrationCounts,
     /// Lowercased names of source keys that differ only in case. Empty if the target keystore is
     /// case-sensitive.
-    same_names: RefCell<HashSet<String>>,
+    colliding_names: RefCell<HashSet<String>>,
     /// Whether the migration has stopped starting new copies, after Ctrl-C or the first error.
     stopping: Cell<bool>,
     waiter: QuotaWaiter,
@@ -149,7 +151,7 @@ impl Migration<'_> {
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         ticks.tick().await; // The first tick completes immediately.
 
-        let mut shown = false;
+        let mut has_printed_progress = false;
         let result = loop {
             tokio::select! {
                 biased;
@@ -157,12 +159,12 @@ impl Migration<'_> {
                 () = interrupts.recv() => self.stopping.set(true),
                 _ = ticks.tick(), if shows_progress => {
                     output.print(&progress(output, &self.counts))?;
-                    shown = true;
+                    has_printed_progress = true;
                 }
             }
         };
 
-        if shown && output.terminal {
+        if has_printed_progress && output.terminal {
             output.print("\r\x1b[2K")?;
         }
         result
@@ -179,43 +181,43 @@ impl Migration<'_> {
 
     /// Copies every key that the pattern selects.
     async fn run(&self) -> Result<(), Failure> {
-        let is_whole = !self.dry_run && self.glob.matches_everything();
-        if is_whole {
+        let copies_all_keys = !self.dry_run && self.glob.matches_everything();
+        if copies_all_keys {
             self.call(|| mark_incomplete(self.to, self.from))
                 .await
                 .map_err(MigrateError::List)?;
         }
 
         let names = self.names().await?;
-        let known: HashSet<String> = names.iter().cloned().collect();
+        let first_listing: HashSet<String> = names.iter().cloned().collect();
         if self.to.properties().ignores_case {
-            let mut seen = HashSet::new();
-            let same = names
+            let mut lowercase_names = HashSet::new();
+            let collisions = names
                 .iter()
                 .map(|name| name.to_ascii_lowercase())
-                .filter(|name| !seen.insert(name.clone()));
-            self.same_names.borrow_mut().extend(same);
+                .filter(|name| !lowercase_names.insert(name.clone()));
+            self.colliding_names.borrow_mut().extend(collisions);
         }
         self.copy_all(names).await?;
 
         if self.waits && !self.from.properties().listing_lag.is_zero() {
-            let mut left = self.from.properties().listing_lag;
+            let mut remaining_time = self.from.properties().listing_lag;
             print_note(&format!(
-                "waiting {left:?} for keys that the source does not list yet"
+                "waiting {remaining_time:?} for keys that the source does not list yet"
             ));
-            while !left.is_zero() && !self.stopping.get() {
-                let pause = left.min(PROGRESS_INTERVAL);
+            while !remaining_time.is_zero() && !self.stopping.get() {
+                let pause = remaining_time.min(PROGRESS_INTERVAL);
                 tokio::time::sleep(pause).await;
-                left -= pause;
+                remaining_time -= pause;
             }
 
             let mut names = self.names().await?;
-            names.retain(|name| !known.contains(name));
+            names.retain(|name| !first_listing.contains(name));
             self.copy_all(names).await?;
         }
 
         // A server would report an unread key as absent, and let clients create it again.
-        let has_all_keys = is_whole && self.counts.damaged.borrow().is_empty();
+        let has_all_keys = copies_all_keys && self.counts.damaged.borrow().is_empty();
         if has_all_keys && check_in_use(self.to).await.is_err() {
             self.check_complete().await?;
             self.call(|| mark_complete(self.to))
@@ -250,7 +252,7 @@ impl Migration<'_> {
         let mut copies = stream::iter(names)
             .take_while(|_| std::future::ready(!self.stopping.get()))
             .map(|name| async move {
-                let copied = match KeyName::parse(&name) {
+                let copy_result = match KeyName::parse(&name) {
                     Some(key) => self.copy(key).await,
                     // Not a valid key name, so no server can have used this entry.
                     None => {
@@ -259,11 +261,11 @@ impl Migration<'_> {
                     }
                 };
                 add_one(&self.counts.done);
-                copied
+                copy_result
             })
             .buffer_unordered(CONCURRENT_COPIES);
 
-        let mut failed = None;
+        let mut first_error = None;
         while let Some(result) = copies.next().await {
             match result {
                 // The copy has stopped waiting for a quota, which is not the reason for the stop.
@@ -271,13 +273,13 @@ impl Migration<'_> {
                     if self.stopping.get() && source.is_throttled() => {}
                 Err(error) => {
                     self.stopping.set(true);
-                    failed.get_or_insert(error);
+                    first_error.get_or_insert(error);
                 }
                 Ok(()) => {}
             }
         }
 
-        match failed {
+        match first_error {
             Some(error) => Err(error.into()),
             None if self.stopping.get() => Err(Failure::Interrupted { context: None }),
             None => Ok(()),
@@ -287,14 +289,14 @@ impl Migration<'_> {
     /// Lists the source names that match the pattern. Records the expired entries among them.
     async fn names(&self) -> Result<Vec<String>, Failure> {
         let prefix = self.glob.prefix();
-        let listed = self
+        let listing = self
             .call(|| self.from.list(&prefix, None, usize::MAX))
             .await;
         if self.stopping.get() {
             return Err(Failure::Interrupted { context: None });
         }
 
-        let mut page = listed.map_err(MigrateError::List)?;
+        let mut page = listing.map_err(MigrateError::List)?;
         for name in page.expired.iter().filter(|name| self.glob.matches(name)) {
             self.counts.skip(name, "the entry has expired");
         }
@@ -358,7 +360,7 @@ impl Migration<'_> {
                     },
                 ) if self.dry_run => return Err(key_error(name, error)),
                 Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
-                found => return self.resolve(name, value, found).await,
+                target_value => return self.resolve(name, value, target_value).await,
             }
         }
 
@@ -393,8 +395,8 @@ impl Migration<'_> {
             self.to.create(name, value.clone())
         };
 
-        let created = self.waiter.run_while(may_wait, create).await;
-        match created {
+        let result = self.waiter.run_while(may_wait, create).await;
+        match result {
             // An earlier attempt may have stored the key before it reached the quota.
             Err(StoreError::Exists) if attempts > 1 => {
                 if is_written_value(self.call(|| self.to.get_newest(name)).await, value)? {
@@ -403,19 +405,19 @@ impl Migration<'_> {
                     Err(StoreError::Exists)
                 }
             }
-            created => created,
+            result => result,
         }
     }
 
     /// Handles a key that already exists in the target keystore, according to `on_conflict`.
-    /// `found` is the result of reading it there.
+    /// `target_value` is the result of reading it there.
     async fn resolve(
         &self,
         name: KeyName<'_>,
         value: SecretBytes,
-        found: Result<SecretBytes, StoreError>,
+        target_value: Result<SecretBytes, StoreError>,
     ) -> Result<(), MigrateError> {
-        let comparison = KeyComparison::of(Ok(value.clone()), found)
+        let comparison = KeyComparison::of(Ok(value.clone()), target_value)
             .map_err(|source| key_error(name, source))?;
         let is_same = !comparison.is_difference();
         if !is_same {
@@ -442,7 +444,7 @@ impl Migration<'_> {
     /// case-insensitive.
     fn has_case_collision(&self, name: KeyName<'_>) -> bool {
         let lower = name.as_str().to_ascii_lowercase();
-        self.same_names.borrow().contains(&lower)
+        self.colliding_names.borrow().contains(&lower)
     }
 
     /// Replaces the target's value for `name`. Writes the old value back if creating the new one

@@ -18,44 +18,46 @@ pub(super) struct Plan<'a> {
 impl<'a> Plan<'a> {
     /// Validates the arguments, in the same order as MinIO KES.
     pub(super) fn check(args: &'a MigrateArgs) -> Result<Self, Failure> {
-        let refused = |message: &str| Failure::Refused(message.to_owned());
+        let refusal = |message: &str| Failure::Refused(message.to_owned());
         let pattern = match args.rest.as_slice() {
             [] => "*",
             [pattern] => pattern,
-            _ => return Err(refused("too many arguments")),
+            _ => return Err(refusal("too many arguments")),
         };
 
         let from = args
             .from
             .as_ref()
-            .ok_or_else(|| refused("no source specified. Use '--from' flag"))?;
+            .ok_or_else(|| refusal("no source specified. Use '--from' flag"))?;
 
-        let given = |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
+        let has_value =
+            |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
+        // An unsupported target is reported only after the conflict of `--force` and `--merge`.
         let to = match &args.to {
             Some(to) => {
                 let conflicts = [
-                    ("-s / --server", given(&args.server)),
-                    ("-e / --enclave", given(&args.enclave)),
-                    ("-a / --api-key", given(&args.api_key)),
+                    ("-s / --server", has_value(&args.server)),
+                    ("-e / --enclave", has_value(&args.enclave)),
+                    ("-a / --api-key", has_value(&args.api_key)),
                     ("-k / --insecure", args.insecure),
                 ];
-                if let Some((flag, _)) = conflicts.iter().find(|(_, given)| *given) {
-                    return Err(refused(&format!("cannot use '{flag}' and '--to' flag")));
+                if let Some((flag, _)) = conflicts.iter().find(|(_, is_set)| *is_set) {
+                    return Err(refusal(&format!("cannot use '{flag}' and '--to' flag")));
                 }
                 Ok(to)
             }
-            None if !given(&args.server) => {
-                return Err(refused(
+            None if !has_value(&args.server) => {
+                return Err(refusal(
                     "missing migration target. Use '--to' or '--server'",
                 ));
             }
-            None if !given(&args.enclave) => {
-                return Err(refused("no KMS enclave specified. Use '--enclave'"));
+            None if !has_value(&args.enclave) => {
+                return Err(refusal("no KMS enclave specified. Use '--enclave'"));
             }
-            None if !given(&args.api_key) => {
-                return Err(refused("no KMS API key specified. Use '--api-key'"));
+            None if !has_value(&args.api_key) => {
+                return Err(refusal("no KMS API key specified. Use '--api-key'"));
             }
-            None => Err(refused(
+            None => Err(refusal(
                 "a MinIO KMS server cannot be a migration target: it is another product with \
                  another protocol; use '--to'",
             )),
@@ -63,7 +65,7 @@ impl<'a> Plan<'a> {
 
         let on_conflict = match (args.force, args.merge) {
             (true, true) => {
-                return Err(refused(
+                return Err(refusal(
                     "'--force' and '--merge' flags are mutually exclusive",
                 ));
             }

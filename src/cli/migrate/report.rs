@@ -42,8 +42,9 @@ pub(crate) struct MigrationCounts {
 impl MigrationCounts {
     /// Returns whether any source key is missing from the target or differs there.
     pub(crate) fn has_unmigrated_keys(&self, on_conflict: OnConflict) -> bool {
-        let stay = on_conflict != OnConflict::Replace && !self.differing.borrow().is_empty();
-        stay || !self.damaged.borrow().is_empty() || !self.skipped.borrow().is_empty()
+        let has_differences =
+            on_conflict != OnConflict::Replace && !self.differing.borrow().is_empty();
+        has_differences || !self.damaged.borrow().is_empty() || !self.skipped.borrow().is_empty()
     }
 
     /// Records an entry that holds no usable key. The target is complete without it.
@@ -85,10 +86,10 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
     let counts = &migration.counts;
     let migrated = counts.migrated.get();
     let same = counts.same.get();
-    let is_all = !counts.has_unmigrated_keys(migration.on_conflict);
+    let is_complete = !counts.has_unmigrated_keys(migration.on_conflict);
     let mut text = match (migration.dry_run, migrated) {
         (true, _) => format!("Would migrate {migrated:6} keys. Nothing was changed.\n"),
-        (false, _) if !is_all => format!("Migrated {migrated:6} keys, but not all:\n"),
+        (false, _) if !is_complete => format!("Migrated {migrated:6} keys, but not all:\n"),
         (false, 0) => "Migration succeeded! No keys migrated.\n".to_owned(),
         (false, _) => format!("Migrated {migrated:6} keys successfully!\n"),
     };
@@ -98,34 +99,34 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
         ));
     }
 
-    let mut tell = |names: &[String], what: &str| {
+    let mut add_section = |names: &[String], description: &str| {
         if !names.is_empty() {
-            text.push_str(&format!("         {:6} keys {what}:\n", names.len()));
+            text.push_str(&format!("         {:6} keys {description}:\n", names.len()));
             for name in names {
                 text.push_str(&format!("         {}\n", escape_for_display(name)));
             }
         }
     };
 
-    let stay = match (migration.on_conflict, migration.dry_run) {
+    let difference_text = match (migration.on_conflict, migration.dry_run) {
         (OnConflict::Replace, true) => "in the target would be replaced by different ones",
         (OnConflict::Replace, false) => "in the target were replaced by different ones",
         _ => "are different in the target, and were not replaced",
     };
-    tell(&counts.differing.borrow(), stay);
-    tell(
+    add_section(&counts.differing.borrow(), difference_text);
+    add_section(
         &counts.damaged.borrow(),
         "are corrupted or unreadable in the source, and were not copied",
     );
-    tell(
+    add_section(
         &counts.skipped.borrow().iter().cloned().collect::<Vec<_>>(),
         "are deleted, expired or not written by KES in the source, and were left alone",
     );
-    tell(
+    add_section(
         &counts.absent.borrow(),
         "are listed in the source, but were deleted there",
     );
-    tell(
+    add_section(
         &counts.foreign.borrow(),
         "have invalid names, and were skipped",
     );
@@ -138,17 +139,17 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
         );
     }
 
-    let lag = migration
+    let lag_minutes = migration
         .from
         .properties()
         .listing_lag
         .as_secs()
         .div_ceil(60);
-    if lag > 0 && !migration.waits {
+    if lag_minutes > 0 && !migration.waits {
         text.push_str(&format!(
-            "The source may list new keys late: usually {lag} minutes, with GCP sometimes hours. \
-             If keys were created recently, run this again after that time with '--merge', or use \
-             '--wait'.\n"
+            "The source may list new keys late: usually {lag_minutes} minutes, with GCP sometimes \
+             hours. If keys were created recently, run this again after that time with '--merge', \
+             or use '--wait'.\n"
         ));
     }
 
@@ -157,7 +158,7 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
 
 /// Prints a note if the migration may have succeeded only because of a wrong configuration. Scripts
 /// rely on its summary and its exit code, so these stay.
-pub(crate) fn print_doubts(migration: &Migration<'_>) {
+pub(crate) fn note_suspicious_configuration(migration: &Migration<'_>) {
     if migration.counts.total.get() == Some(0) {
         print_note("the source lists no such keys; check its location, and the pattern");
     } else if migration.from.describe() == migration.to.describe() {

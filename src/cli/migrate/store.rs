@@ -26,10 +26,11 @@ pub(crate) async fn open_source(
     let store = open(path, config, true).await?;
 
     if !allows_missing_keys {
+        // Return only an error of the keystore as `Err`, so that the waiter can retry it.
         let check = || async {
             match check_in_use(&*store).await {
                 Err(KeystoreUnusable::Store(error)) => Err(error),
-                checked => Ok(checked),
+                verdict => Ok(verdict),
             }
         };
         QuotaWaiter::default()
@@ -62,31 +63,31 @@ async fn open(
     config: Config,
     must_exist: bool,
 ) -> Result<Arc<dyn KeyStore>, MigrateError> {
-    let failed = |reason: String| MigrateError::Open {
+    let open_error = |reason: String| MigrateError::Open {
         config: path.to_owned(),
         reason,
     };
 
     match config.keystore {
-        KeystoreConfig::Cluster => Err(failed(
+        KeystoreConfig::Cluster => Err(open_error(
             "its keys are in the cluster, which only its nodes can open; see 'kes cluster migrate \
              --help'"
                 .to_owned(),
         )),
-        KeystoreConfig::Kes(_) => Err(failed(
+        KeystoreConfig::Kes(_) => Err(open_error(
             "a central KES server neither exports keys nor imports them as they are stored; run \
              the migration with the configuration of that server"
                 .to_owned(),
         )),
         keystore => {
-            let opened = if must_exist {
+            let result = if must_exist {
                 open::open_existing(keystore).await
             } else {
                 open::open(keystore).await
             };
-            opened.map_err(|error| match error {
+            result.map_err(|error| match error {
                 NodeError::Config(error) => error.into(),
-                error => failed(error.to_string()),
+                error => open_error(error.to_string()),
             })
         }
     }

@@ -63,7 +63,7 @@ fn migration<'a>(
         dry_run: false,
         waits: false,
         counts: MigrationCounts::default(),
-        same_names: RefCell::default(),
+        colliding_names: RefCell::default(),
         stopping: Cell::new(false),
         waiter: QuotaWaiter::default(),
     }
@@ -97,8 +97,8 @@ async fn a_conflict_stops_skips_or_replaces() {
     let from = store(&entries).await;
 
     let to = store(&[("b", "old")]).await;
-    let stopped = migrate(&from, &to, "*", OnConflict::Fail).await;
-    assert_eq!(stopped, Err("key already exists".to_owned()));
+    let result = migrate(&from, &to, "*", OnConflict::Fail).await;
+    assert_eq!(result, Err("key already exists".to_owned()));
     assert_eq!(value(&to, "a").await.as_deref(), Some("1"));
     assert_eq!(value(&to, "b").await.as_deref(), Some("old"));
 
@@ -129,16 +129,19 @@ async fn a_key_is_not_replaced_by_one_whose_name_differs_in_case() {
 
 #[tokio::test]
 async fn a_store_migrated_onto_itself_stays_as_it_is() {
-    let both = store(&[("a", "1"), ("b", "2")]).await;
-    assert_eq!(migrate(&both, &both, "*", OnConflict::Replace).await, Ok(2));
-    assert_eq!(value(&both, "a").await.as_deref(), Some("1"));
+    let keystore = store(&[("a", "1"), ("b", "2")]).await;
+    assert_eq!(
+        migrate(&keystore, &keystore, "*", OnConflict::Replace).await,
+        Ok(2)
+    );
+    assert_eq!(value(&keystore, "a").await.as_deref(), Some("1"));
 }
 
 /// A keystore that rejects or corrupts the values written to it.
 struct FaultyKeyStore {
     inner: MemoryStore,
-    refuses: Option<&'static str>,
-    garbles: bool,
+    rejected_value: Option<&'static str>,
+    corrupts_values: bool,
 }
 
 impl KeyStore for FaultyKeyStore {
@@ -153,18 +156,18 @@ impl KeyStore for FaultyKeyStore {
     }
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         let create = |name, value: SecretBytes| async move {
-            let present = self.inner.get(name).await.is_ok();
-            if !present
+            let exists = self.inner.get(name).await.is_ok();
+            if !exists
                 && self
-                    .refuses
-                    .is_some_and(|refused| value == encoded_test_key(refused))
+                    .rejected_value
+                    .is_some_and(|rejected| value == encoded_test_key(rejected))
             {
                 return Err(StoreError::Failed {
                     store: "faulty",
                     source: "disk full".into(),
                 });
             }
-            let value = if self.garbles {
+            let value = if self.corrupts_values {
                 SecretBytes::new(b"garbled".to_vec())
             } else {
                 value
@@ -216,8 +219,8 @@ async fn the_old_value_is_restored_if_the_new_one_cannot_be_written() {
     let from = store(&[("a", "new")]).await;
     let to = FaultyKeyStore {
         inner: store(&[("a", "old")]).await,
-        refuses: Some("new"),
-        garbles: false,
+        rejected_value: Some("new"),
+        corrupts_values: false,
     };
     let failure = migrate(&from, &to, "*", OnConflict::Replace).await;
     assert_eq!(failure, Err("key 'a': faulty: disk full".to_owned()));
@@ -228,8 +231,8 @@ async fn the_old_value_is_restored_if_the_new_one_cannot_be_written() {
 async fn the_target_stays_incomplete_until_every_key_was_read() {
     let from = FaultyKeyStore {
         inner: store(&[("a", "1"), ("unreadable", "2")]).await,
-        refuses: None,
-        garbles: false,
+        rejected_value: None,
+        corrupts_values: false,
     };
     let to = MemoryStore::new();
     assert_eq!(migrate(&from, &to, "*", OnConflict::Fail).await, Ok(1));
@@ -246,8 +249,8 @@ async fn a_copy_that_differs_is_reported() {
     let from = store(&[("a", "new")]).await;
     let to = FaultyKeyStore {
         inner: MemoryStore::new(),
-        refuses: None,
-        garbles: true,
+        rejected_value: None,
+        corrupts_values: true,
     };
     let failure = migrate(&from, &to, "*", OnConflict::Fail).await;
     assert_eq!(
@@ -263,8 +266,8 @@ async fn no_copy_starts_after_an_error() {
     let entries: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "v")).collect();
     let from = store(&entries).await;
     let to = store(&[("key-00000", "other")]).await;
-    let stopped = migrate(&from, &to, "*", OnConflict::Fail).await;
-    assert_eq!(stopped, Err("key already exists".to_owned()));
+    let result = migrate(&from, &to, "*", OnConflict::Fail).await;
+    assert_eq!(result, Err("key already exists".to_owned()));
     let copied = to.list("", None, 100).await.expect("names").names.len();
     assert!(copied <= CONCURRENT_COPIES, "{copied}");
 }
@@ -386,11 +389,11 @@ async fn a_new_target_is_marked_incomplete_until_all_keys_are_copied() {
     let from = store(&[("a", "1"), ("b", "2")]).await;
     let to = FaultyKeyStore {
         inner: MemoryStore::new(),
-        refuses: Some("2"),
-        garbles: false,
+        rejected_value: Some("2"),
+        corrupts_values: false,
     };
-    let stopped = migrate(&from, &to, "*", OnConflict::Fail).await;
-    assert!(stopped.is_err());
+    let result = migrate(&from, &to, "*", OnConflict::Fail).await;
+    assert!(result.is_err());
     check_in_use(&to).await.expect_err("incomplete");
     let to = to.inner;
     migrate(&from, &to, "*", OnConflict::Skip)

@@ -82,15 +82,15 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.connection)?.client;
     let context = format!("failed to create policy {}: ", quote(name));
-    let replaced = existing_policy(&client, name).await;
+    let old_policy = existing_policy(&client, name).await;
     client
         .write_policy(name, &policy)
         .await
         .or_failure(&context)?;
 
     unconfirmed::warn_of_members(&client).await;
-    if let Some(Some(replaced)) = replaced.or_report("which rules this has replaced") {
-        warn_of_removed_rules(&replaced, &policy);
+    if let Some(Some(old_policy)) = old_policy.or_report("which rules this has replaced") {
+        warn_of_removed_rules(&old_policy, &policy);
     }
 
     let policy = Policy::new(policy.allow.0, policy.deny.0);
@@ -99,11 +99,11 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     }
 
     if policy.has_secret_rules()
-        && let Some(stored) = client
+        && let Some(stored_policy) = client
             .get_policy(name)
             .await
             .or_report("whether the KV rules are active")
-        && stored.kv_rules_inactive
+        && stored_policy.kv_rules_inactive
     {
         let warning = "the KV rules grant nothing; repeat this command after 'kes cluster upgrade'";
         print_labeled_error("WARNING:", warning);
@@ -192,12 +192,12 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
 
     change_each(&client, &args.rest, async |name| {
         let context = format!("failed to remove policy {}: ", quote(name));
-        let removed = if only_unused {
+        let result = if only_unused {
             client.delete_unused_policy(name).await
         } else {
             client.delete_policy(name).await
         };
-        match removed {
+        match result {
             Err(ClientError::Api {
                 status: 409,
                 message,
@@ -206,7 +206,7 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
                 let hint = "use '--force' to unassign and delete the policy";
                 return Err(Failure::Refused(format!("{context}{message}; {hint}")));
             }
-            removed => removed.or_failure(&context)?,
+            result => result.or_failure(&context)?,
         }
 
         let line = format!("Removed policy {}", quote(name));
@@ -252,19 +252,19 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
     let content = decoding::utf8(content.expose());
     let Members(members) = serde_json::from_slice(&content)?;
     for (index, (name, value)) in members.iter().enumerate() {
-        let is = |other: &str| other.eq_ignore_ascii_case(name);
-        if !POLICY_FILE_FIELDS.into_iter().any(is) {
+        let is_named = |other: &str| other.eq_ignore_ascii_case(name);
+        if !POLICY_FILE_FIELDS.into_iter().any(is_named) {
             return Err(PolicyFileError::UnknownMember(name.clone()));
         }
 
-        let differs = |(other, rules): &(String, Value)| is(other) && rules != value;
-        if (is("allow") || is("deny")) && members[..index].iter().any(differs) {
+        let differs = |(other, rules): &(String, Value)| is_named(other) && rules != value;
+        if (is_named("allow") || is_named("deny")) && members[..index].iter().any(differs) {
             return Err(PolicyFileError::Repeated(name.clone()));
         }
 
         let mut rules = value
             .as_object()
-            .filter(|_| is("allow"))
+            .filter(|_| is_named("allow"))
             .into_iter()
             .flatten();
         if let Some((path, _)) =
@@ -328,7 +328,7 @@ mod tests {
             },
             _ => panic!("{line}"),
         };
-        result.expect_err("a complaint").to_string()
+        result.expect_err("a usage error").to_string()
     }
 
     #[tokio::test]
@@ -360,14 +360,14 @@ mod tests {
             parse(&content).map_err(|error| error.to_string())
         };
 
-        let shown = r#"{"allow":{"/v1/a":{}},"created_at":"t","created_by":"x"}"#;
-        let policy = read(shown).expect("what `kes policy show` prints");
+        let show_output = r#"{"allow":{"/v1/a":{}},"created_at":"t","created_by":"x"}"#;
+        let policy = read(show_output).expect("what `kes policy show` prints");
         assert_eq!(policy.allow, ["/v1/a"].into_iter().collect());
         assert!(policy.deny.is_empty());
 
         let utf16 = "\u{feff}"
             .encode_utf16()
-            .chain(shown.encode_utf16())
+            .chain(show_output.encode_utf16())
             .flat_map(u16::to_le_bytes)
             .collect();
         let utf16 = SecretBytes::new(utf16);

@@ -125,7 +125,7 @@ async fn identities_with(
     policy: &str,
     is_required: bool,
 ) -> Result<Option<Vec<String>>, Failure> {
-    let described = match client.list_identities("").await {
+    let result = match client.list_identities("").await {
         Ok(names) if !is_required && names.len() > QUICK_IDENTITIES_MAX => {
             print_note("'--identities' shows who has the policy, which takes a while");
             return Ok(None);
@@ -133,18 +133,18 @@ async fn identities_with(
         Ok(names) => assignments::describe(client, &names).await,
         Err(error) => Err(error),
     };
-    let all = if is_required {
-        described.or_failure("failed to list identities: ")?
-    } else if let Some(all) = described.or_report("which identities have the policy") {
-        all
+    let entries = if is_required {
+        result.or_failure("failed to list identities: ")?
+    } else if let Some(entries) = result.or_report("which identities have the policy") {
+        entries
     } else {
         return Ok(None);
     };
 
-    let members = all
+    let members = entries
         .into_iter()
-        .filter(|one| one.description.policy == policy);
-    Ok(Some(members.map(|one| one.identity).collect()))
+        .filter(|entry| entry.description.policy == policy);
+    Ok(Some(members.map(|entry| entry.identity).collect()))
 }
 
 /// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than
@@ -205,13 +205,16 @@ fn rules_text(output: &Output, rules: &PolicyRules) -> String {
         }
     }
 
-    let created_by = Some(rules.created_by.as_str()).filter(|creator| !creator.is_empty());
+    let created_by = match rules.created_by.as_str() {
+        "" => "<unknown>",
+        creator => creator,
+    };
     text.push_str(&format!(
         "\n{} {}\n{} {}\n",
         output.paint(CREATED, "Created at:"),
         time::format_in_local_zone(&rules.created_at),
         output.paint(CREATED, "Created by:"),
-        created_by.unwrap_or("<unknown>"),
+        created_by,
     ));
     text
 }

@@ -14,11 +14,14 @@ use crate::version;
 /// Formats the listen addresses for the banner.
 pub(super) fn banner_addresses(text: &str, address: SocketAddr) -> Result<Vec<String>, NodeError> {
     let port = text.rsplit_once(':').map_or("", |(_, port)| port);
-    let show = |ip: IpAddr| match ip {
+    let with_port = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => format!("{ip}:{port}"),
         IpAddr::V6(ip) => format!("[{ip}]:{port}"),
     };
-    Ok(local_addresses(address)?.into_iter().map(show).collect())
+    Ok(local_addresses(address)?
+        .into_iter()
+        .map(with_port)
+        .collect())
 }
 
 /// Startup banner, which a server prints when it is ready.

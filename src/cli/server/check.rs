@@ -19,8 +19,8 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
         return ExitCode::FAILURE;
     };
 
-    let checked = run_system(check(path, args.addr.as_deref()));
-    let findings = match checked.and_then(|checked: Result<_, NodeError>| checked) {
+    let result = run_system(check(path, args.addr.as_deref()));
+    let findings = match result.and_then(|inner: Result<_, NodeError>| inner) {
         Ok(findings) => findings,
         Err(error) => {
             print_labeled_error("Error:", &error.to_string());

@@ -58,16 +58,16 @@ pub(super) fn start_telemetry() -> Result<(Telemetry, OutputStreams), NodeError>
 ///
 /// The write runs on its own thread, so that the process exits even if standard error is blocked.
 pub(super) fn print_exit_reason(reason: &str) {
-    let (done, told) = mpsc::channel::<()>();
+    let (done_sender, done_receiver) = mpsc::channel::<()>();
     let text = reason.to_owned();
     let thread = std::thread::Builder::new().spawn(move || {
         print_labeled_error("Error:", &text);
-        drop(done);
+        drop(done_sender);
     });
 
     match thread {
         Ok(_) => {
-            let _ = told.recv_timeout(SHUTDOWN_GRACE);
+            let _ = done_receiver.recv_timeout(SHUTDOWN_GRACE);
         }
         Err(_) => print_labeled_error("Error:", reason),
     }

@@ -55,8 +55,8 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     let outcome = run_system(serve(args, hardening)).and_then(|outcome| outcome);
     match outcome {
         Ok(StopReason::Signal) => ExitCode::SUCCESS,
-        Ok(StopReason::Died(death)) => {
-            let (what, code) = match death {
+        Ok(StopReason::Failed(failure)) => {
+            let (cause, code) = match failure {
                 FatalFailure::Actor(actor) => (
                     format!("the {actor} actor stopped unexpectedly"),
                     EXIT_INTERNAL_ERROR,
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
                     EXIT_STORAGE_FAILED,
                 ),
             };
-            print_exit_reason(&format!("{what}; exiting for a restart"));
+            print_exit_reason(&format!("{cause}; exiting for a restart"));
             ExitCode::from(code)
         }
         Err(error) => {
@@ -114,7 +114,7 @@ fn apply_test_overrides() {
 /// Reason why a server stopped.
 enum StopReason {
     Signal,
-    Died(FatalFailure),
+    Failed(FatalFailure),
 }
 
 async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopReason, NodeError> {
@@ -152,7 +152,7 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
                     node = &mut starting => break node?,
                     () = signals.stop() => return Ok(StopReason::Signal),
                     () = supervision::until_panic() => {
-                        return Ok(StopReason::Died(FatalFailure::Panic));
+                        return Ok(StopReason::Failed(FatalFailure::Panic));
                     }
                     () = reloads.postpone_signal() => {
                         consoles.print_stderr("SIGHUP signal received. The configuration is \
@@ -180,10 +180,10 @@ fn cache_directory() -> Option<PathBuf> {
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
-    let of_user = || {
+    let user_cache = || {
         variable("XDG_CACHE_HOME").or_else(|| Some(variable(system::HOME_VARIABLE)?.join(".cache")))
     };
-    variable("CACHE_DIRECTORY").or_else(|| Some(of_user()?.join("kes")))
+    variable("CACHE_DIRECTORY").or_else(|| Some(user_cache()?.join("kes")))
 }
 
 async fn handle_signals(
@@ -195,22 +195,22 @@ async fn handle_signals(
     consoles: &OutputStreams,
 ) -> Result<StopReason, NodeError> {
     // A reload that hangs on a file system must not keep the node from stopping.
-    let death = tokio::select! {
+    let failure = tokio::select! {
         () = signals.stop() => None,
-        death = node.until_fatal_failure() => Some(death),
+        failure = node.until_fatal_failure() => Some(failure),
         never = reloads.serve(&node, config, banner, consoles) => match never {},
     };
-    if let Some(death) = death {
+    if let Some(failure) = failure {
         node.shut_down().await;
-        return Ok(StopReason::Died(death));
+        return Ok(StopReason::Failed(failure));
     }
 
     consoles.print("\n=> Stopping server... ");
-    let mut again = listen_for_stop()?;
+    let mut second_signals = listen_for_stop()?;
     tokio::select! {
         () = node.shut_down() => {}
         // A second signal during shutdown stops the server immediately.
-        () = again.stop() => {}
+        () = second_signals.stop() => {}
     }
 
     consoles.print("Goodbye.\n");

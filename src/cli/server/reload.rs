@@ -77,21 +77,21 @@ impl ReloadTriggers {
 
         loop {
             // All requests that wait before the files are read share one reload.
-            let mut waiting = Vec::new();
+            let mut waiting_requests = Vec::new();
             let limit = requests.max_capacity();
             let trigger = tokio::select! {
                 () = hangup.recv() => SIGNAL,
-                1.. = requests.recv_many(&mut waiting, limit) => "API request",
+                1.. = requests.recv_many(&mut waiting_requests, limit) => "API request",
             };
 
             // The operator may have fixed the cause of a rejected login.
             rejected_credentials::forget_logins();
-            let callers = waiting
+            let callers = waiting_requests
                 .iter()
                 .map(|request| &request.caller)
                 .collect::<Vec<_>>();
             let report = reload(node, path, trigger, &callers, banner, consoles).await;
-            for request in waiting {
+            for request in waiting_requests {
                 // Ignore the error: the request was cancelled.
                 let _ = request.reply.send(report.clone());
             }
@@ -127,11 +127,11 @@ async fn reload(
         Err(error) => return fail("Failed to reload server config", &error),
     };
 
-    let mut reloaded = banner.clone();
-    reloaded.fill(&prepared);
+    let mut new_banner = banner.clone();
+    new_banner.fill(&prepared);
 
     // An admin that the file replaces loses its access on purpose.
-    let replaced_admin = (reloaded.admin != banner.admin).then_some(banner.admin.as_str());
+    let replaced_admin = (new_banner.admin != banner.admin).then_some(banner.admin.as_str());
     for caller in callers {
         if Some(caller.identity.as_str()) != replaced_admin
             && let Err(error) = node.check_admin_keeps_access(&prepared, &caller.certificates)
@@ -140,27 +140,27 @@ async fn reload(
         }
     }
 
-    let applied = match node.reload(prepared).await {
-        Ok(applied) => applied,
+    let applied_reload = match node.reload(prepared).await {
+        Ok(applied_reload) => applied_reload,
         Err(error) => return fail(NOT_UPDATED, &error),
     };
 
-    let mut report = report_of(&applied);
-    if reloaded.admin != banner.admin {
-        let admin = reloaded.admin_text();
+    let mut report = report_of(&applied_reload);
+    if new_banner.admin != banner.admin {
+        let admin = new_banner.admin_text();
         report
             .warnings
             .push(format!("the admin identity is now {admin}"));
-        banner.admin.clone_from(&reloaded.admin);
+        banner.admin.clone_from(&new_banner.admin);
     }
 
-    if let Some(error) = &applied.keystore_error {
+    if let Some(error) = &applied_reload.keystore_error {
         fail(NOT_UPDATED, error);
         return report;
     }
 
     node.record_reload(ReloadOutcome::Succeeded);
-    *banner = reloaded;
+    *banner = new_banner;
     banner.print(consoles);
     consoles.print(&format!(
         "=> Reloading configuration after {trigger} completed.\n"

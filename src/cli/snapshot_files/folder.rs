@@ -149,9 +149,12 @@ impl Folder {
             .find(|file| !file.state.is_kept())
     }
 
-    /// Returns the snapshot to restore, or the doubt and the candidates. `kept` is the ID of the
-    /// lost cluster, if it is known.
-    fn choose(&self, kept: Option<&str>) -> Result<&SnapshotName, (String, Vec<&SnapshotName>)> {
+    /// Returns the snapshot to restore. If the choice is unclear, returns the reason and the
+    /// candidates instead. `expected_cluster` is the ID of the lost cluster, if it is known.
+    fn choose(
+        &self,
+        expected_cluster: Option<&str>,
+    ) -> Result<&SnapshotName, (String, Vec<&SnapshotName>)> {
         let mut clusters = BTreeSet::new();
         let newest_of_each = self
             .snapshots
@@ -159,9 +162,9 @@ impl Folder {
             .rev()
             .filter(|file| clusters.insert(&file.cluster))
             .collect::<Vec<_>>();
-        let cluster = match (kept, &newest_of_each[..]) {
+        let cluster = match (expected_cluster, &newest_of_each[..]) {
             (_, []) => return Err(("it has no scheduled snapshot".to_owned(), Vec::new())),
-            (Some(kept), _) => kept,
+            (Some(expected_cluster), _) => expected_cluster,
             (None, [only]) => &only.cluster,
             (None, _) => {
                 let doubt = "it has snapshots of several clusters".to_owned();
@@ -178,11 +181,11 @@ impl Folder {
                 || file.is_from_future()
                 || file.time > newest.time
         };
-        let doubtful = self
+        let doubtful_files = self
             .snapshots_of(cluster)
             .filter(is_doubtful)
             .collect::<Vec<_>>();
-        let doubt = match doubtful.first() {
+        let doubt = match doubtful_files.first() {
             None => return Ok(newest),
             Some(file) if file.is_from_future() => {
                 "by this machine's clock, a name has a time in the future, so a file with an \
@@ -195,14 +198,14 @@ impl Folder {
             Some(_) => "its newest file is marked as '.unverified'",
         };
 
-        let usual = self.snapshots_of(cluster).find(|file| !is_doubtful(file));
+        let regular_file = self.snapshots_of(cluster).find(|file| !is_doubtful(file));
         Err((
             doubt.to_owned(),
-            usual.into_iter().chain(doubtful).collect(),
+            regular_file.into_iter().chain(doubtful_files).collect(),
         ))
     }
 
-    /// Warns of each snapshot with a name of the user's choice that may be newer than `newest`.
+    /// Warns of each manually saved snapshot that may be newer than `newest`.
     fn warn_of_saved_files(&self, newest: &SnapshotName) {
         let may_be_newer = |path: &PathBuf| {
             let modified = Timestamp::from(path.metadata().ok()?.modified().ok()?).seconds;
@@ -236,30 +239,36 @@ pub(crate) fn cluster_id_of(configs: &[NodeConfig]) -> Option<String> {
         .filter_map(|config| Some(config.get("cluster.id")?.to_ascii_lowercase()))
         .filter(|id| !id.is_empty())
         .collect::<BTreeSet<_>>();
-    ids.pop_first().filter(|_| ids.is_empty())
+    if ids.len() == 1 {
+        ids.pop_first()
+    } else {
+        None
+    }
 }
 
-/// Returns `path`, or the newest snapshot in it if it is a folder. `kept` is the ID of the lost
-/// cluster, if it is known. In doubt, fails and lists the candidates.
-pub(crate) fn choose(path: &Path, kept: Option<&str>) -> Result<PathBuf, Failure> {
+/// Returns `path`, or the newest snapshot in it if it is a folder. `expected_cluster` is the ID of
+/// the lost cluster, if it is known. If the choice is unclear, fails and lists the candidates.
+pub(crate) fn choose(path: &Path, expected_cluster: Option<&str>) -> Result<PathBuf, Failure> {
     if path == Path::new("-") || !path.is_dir() {
         return Ok(path.to_owned());
     }
 
     let folder = Folder::read(path)?;
-    let newest = folder.choose(kept).map_err(|(doubt, candidates)| {
-        let mut message = format!(
-            "failed to choose a snapshot in '{}': {doubt}. Name a file instead of the folder",
-            path.display()
-        );
-        if !candidates.is_empty() {
-            message += "; 'kes cluster snapshot show' lists the keys of each:";
-        }
-        for file in candidates.iter().take(CANDIDATES_MAX) {
-            let _ = write!(message, "\n    {}", path.join(&file.name).display());
-        }
-        Failure::Refused(message)
-    })?;
+    let newest = folder
+        .choose(expected_cluster)
+        .map_err(|(doubt, candidates)| {
+            let mut message = format!(
+                "failed to choose a snapshot in '{}': {doubt}. Name a file instead of the folder",
+                path.display()
+            );
+            if !candidates.is_empty() {
+                message += "; 'kes cluster snapshot show' lists the keys of each:";
+            }
+            for file in candidates.iter().take(CANDIDATES_MAX) {
+                let _ = write!(message, "\n    {}", path.join(&file.name).display());
+            }
+            Failure::Refused(message)
+        })?;
 
     folder.warn_of_saved_files(newest);
     Ok(path.join(&newest.name))

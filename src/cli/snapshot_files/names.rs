@@ -130,9 +130,10 @@ pub(crate) fn commands_after_restore(snapshot: &Path) -> String {
     text
 }
 
-/// Returns the newest `list` in `history` with its time, or `None` if an admin has emptied it. A
-/// list that an earlier restore has emptied doesn't count: that cluster had none of the former
-/// nodes.
+/// Returns the newest non-empty `list` in `history`, which is sorted newest first, with its time.
+///
+/// Returns `None` if an admin has emptied the list since. If a restore has emptied it, which shows
+/// in a next record that has none of the former nodes, the list is still returned.
 fn last_list(
     history: &[(i64, UnsavedNames)],
     list: fn(&UnsavedNames) -> &Vec<String>,

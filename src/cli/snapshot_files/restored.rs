@@ -54,20 +54,20 @@ pub(crate) async fn warn_of_missing_keys(client: &Client, summary: &RestoreSumma
 }
 
 /// Prints what the operator must know about other snapshots. The restore of `path` has started at
-/// `began`. If `path` is a URL, `modified` is the Unix time of its object.
+/// `start`. If `path` is a URL, `modified` is the Unix time of its object.
 pub(crate) async fn report_other_snapshots(
     client: &Client,
     path: &Path,
     modified: Option<i64>,
-    began: Instant,
+    start: Instant,
 ) {
     warn_if_named_in_future(path);
 
     let deadline = Instant::now() + LISTING_TIMEOUT;
-    let mut files = earlier_files(client, began).await;
+    let mut files = earlier_files(client, start).await;
     while !files.is_complete && Instant::now() < deadline {
         tokio::time::sleep(POLL_PAUSE).await;
-        files = earlier_files(client, began).await;
+        files = earlier_files(client, start).await;
     }
     if !files.is_complete {
         let warning = "it is unknown whether the nodes have newer snapshots of this cluster; check \
@@ -78,7 +78,7 @@ pub(crate) async fn report_other_snapshots(
     let Some((time, file, node)) = files.newest else {
         return;
     };
-    if time_of(path, modified).is_some_and(|restored| time > restored) {
+    if time_of(path, modified).is_some_and(|restored_time| time > restored_time) {
         print_labeled_error(
             "WARNING:",
             &format!(
@@ -119,52 +119,52 @@ pub(crate) fn warn_if_named_in_future(path: &Path) {
 /// Returns the Unix time of the restored snapshot, or `None` if it came from a pipe. A copy may
 /// have a later time.
 fn time_of(path: &Path, modified: Option<i64>) -> Option<i64> {
-    let of_file = || {
+    let file_time = || {
         let file = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
         Some(Timestamp::from(file.modified().ok()?).seconds)
     };
     scheduled_snapshot_time(&path.file_name()?.to_string_lossy())
         .or(modified)
-        .or_else(of_file)
+        .or_else(file_time)
 }
 
-async fn earlier_files(client: &Client, began: Instant) -> EarlierFiles {
+async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
     let responses = client
         .survey_all(false)
         .await
         .into_iter()
         .map(|survey| (String::new(), survey.map_err(survey_failure)))
         .collect::<Vec<_>>();
-    let observed = Observations::new(&responses, Timestamp::now().seconds);
+    let observations = Observations::new(&responses, Timestamp::now().seconds);
 
     let mut files = EarlierFiles {
         newest: None,
-        is_complete: observed.silent_members().is_empty(),
+        is_complete: observations.silent_members().is_empty(),
     };
     let mut cluster_ids = BTreeSet::new();
-    for (node, report) in &observed.nodes {
+    for (node, report) in &observations.nodes {
         let Some((now, facts)) = report.time.zip(report.cluster.as_ref()) else {
             files.is_complete = false;
             continue;
         };
         cluster_ids.insert(&facts.cluster_id);
 
-        let Some(scheduled) = &facts.snapshots else {
+        let Some(schedule) = &facts.snapshots else {
             continue;
         };
-        if scheduled.files_are_unknown || scheduled.cluster_id.as_ref() != Some(&facts.cluster_id) {
+        if schedule.files_are_unknown || schedule.cluster_id.as_ref() != Some(&facts.cluster_id) {
             files.is_complete = false;
             continue;
         }
 
         // Leave out the files that the restored cluster may have written itself.
-        let began = now.saturating_sub_unsigned(began.elapsed().as_secs() + 1);
-        let newest = scheduled
+        let start_on_node = now.saturating_sub_unsigned(start.elapsed().as_secs() + 1);
+        let newest = schedule
             .files
             .iter()
-            .find(|file| file.time < began)
+            .find(|file| file.time < start_on_node)
             .map(|file| {
-                let path = Path::new(&scheduled.directory).join(&file.name);
+                let path = Path::new(&schedule.directory).join(&file.name);
                 (file.time, path.display().to_string(), (*node).to_string())
             });
         files.newest = files.newest.max(newest);

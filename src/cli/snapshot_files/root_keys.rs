@@ -42,16 +42,21 @@ pub(crate) fn of_node(config: &NodeConfig) -> Result<Option<(String, SecretStrin
 }
 
 /// Adds the former keys that `snapshot` needs to the end of the root key file `text`. They come
-/// from the archive in `kept`. Opens the whole snapshot if all keys are plain.
+/// from the archive in `kept_directory`. Opens the whole snapshot if all keys are plain.
 pub(crate) fn fit(
     text: SecretString,
-    kept: Option<&Path>,
+    kept_directory: Option<&Path>,
     snapshot: &Path,
 ) -> Result<FittedKeys, Failure> {
     let mut input = input_file::open(snapshot).map_err(files::failed("open", snapshot))?;
     let header = SnapshotHeader::read(&mut input)
         .map_err(|error| refused(&format!("{}: {error}", snapshot.display())))?;
-    let mut text = with_key(text, &header.root_key_id.to_string(), kept, snapshot)?;
+    let mut text = with_key(
+        text,
+        &header.root_key_id.to_string(),
+        kept_directory,
+        snapshot,
+    )?;
 
     let is_file = !input_file::is_standard_input(snapshot) && snapshot.is_file();
     while let Some(keyring) = plain_keyring(&text).filter(|_| is_file) {
@@ -66,7 +71,7 @@ pub(crate) fn fit(
             Err(OpenSnapshotError::Seal(SealError::UnknownRootKey { key_id, .. }))
                 if !has_key(&key_id) =>
             {
-                text = with_key(text, &key_id, kept, snapshot)?;
+                text = with_key(text, &key_id, kept_directory, snapshot)?;
             }
             Err(error) => return Err(not_opened(snapshot, &error.to_string())),
         }
@@ -74,32 +79,34 @@ pub(crate) fn fit(
     Ok(FittedKeys { text, state: None })
 }
 
-/// Returns the root key file `text` with the key whose ID is `needed`.
+/// Returns the root key file `text` with the key whose ID is `key_id`.
 fn with_key(
     text: SecretString,
-    needed: &str,
-    kept: Option<&Path>,
+    key_id: &str,
+    kept_directory: Option<&Path>,
     snapshot: &Path,
 ) -> Result<SecretString, Failure> {
     let keys = RootKeyFile::parse("the root key file", text.expose().as_bytes())
         .map_err(|error| refused(&error.to_string()))?
         .protections();
-    if keys.iter().any(|key| key.id().to_string() == needed) {
+    if keys.iter().any(|key| key.id().to_string() == key_id) {
         return Ok(text);
     }
 
     let fits = |key: &KeyProtection| {
-        key.id().to_string() == needed && key.wrapped().is_some() == keys[0].wrapped().is_some()
+        key.id().to_string() == key_id && key.wrapped().is_some() == keys[0].wrapped().is_some()
     };
-    let archive = kept.map(root_key_archive::read).unwrap_or_default();
-    let found = archive
+    let archive = kept_directory
+        .map(root_key_archive::read)
+        .unwrap_or_default();
+    let archived_key = archive
         .iter()
         .flat_map(|(_, file)| file.keys())
         .find(|(key, _)| fits(key));
-    match found {
+    match archived_key {
         Some((_, line)) => Ok(SecretString::new([text.expose(), line, "\n"].concat())),
         None => Err(refused(&format!(
-            "'{}' needs root key {needed}, but the nodes would get {}; use the latest copy of the \
+            "'{}' needs root key {key_id}, but the nodes would get {}; use the latest copy of the \
              directory, or name a file with that key in '--root-key'",
             snapshot.display(),
             keys[0].id()
@@ -123,16 +130,16 @@ pub(crate) async fn open(
     config: Option<&Path>,
     file: Option<RootKeyFile>,
 ) -> Result<Keyring, Box<dyn Error>> {
-    let opened = RootKeySettings::load(config)?.open(file).await?;
+    let results = RootKeySettings::load(config)?.open(file).await?;
 
-    let problems = opened
+    let problems = results
         .iter()
         .filter_map(|key| Some(key.as_ref().err()?.to_string()))
         .collect::<Vec<_>>();
-    let keys = opened
+    let keys = results
         .iter()
         .flatten()
-        .map(|opened| opened.key.clone())
+        .map(|root_key| root_key.key.clone())
         .collect();
     let keyring = Keyring::new(keys).map_err(|_| problems.join("; "))?;
 

@@ -37,13 +37,13 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     if let Some(limit) = args.wait.limit() {
         let servers = connection.client.servers();
         wait_until("Waiting for the servers", limit, async || {
-            all_work(&servers, args.check).await
+            check_all(&servers, args.check).await
         })
         .await?;
     }
 
-    if let Some(what) = args.check {
-        return check(what, &connection.client).await.or_failure("");
+    if let Some(kind) = args.check {
+        return check(kind, &connection.client).await.or_failure("");
     }
     if args.watch.interval().is_some() || connection.endpoints.len() > 1 && !args.api {
         return show_all(args, &connection.client).await;
@@ -120,8 +120,8 @@ async fn show_all(args: &StatusArgs, client: &Client) -> Result<(), Failure> {
 }
 
 /// Runs the selected health check: liveness or readiness.
-async fn check(what: Check, client: &Client) -> Result<(), ClientError> {
-    match what {
+async fn check(kind: Check, client: &Client) -> Result<(), ClientError> {
+    match kind {
         Check::Live => match client.live().await {
             // Older releases and MinIO KES have no liveness route, so request the version instead.
             Err(ClientError::Api { status: 404, .. }) => client.version().await.map(drop),
@@ -131,11 +131,11 @@ async fn check(what: Check, client: &Client) -> Result<(), ClientError> {
     }
 }
 
-/// Succeeds if all `servers` pass the health check `what`. Without a check, their status must be
+/// Succeeds if all `servers` pass the health check `kind`. Without a check, their status must be
 /// ready.
-async fn all_work(servers: &[Client], what: Option<Check>) -> Result<(), NotYet> {
+async fn check_all(servers: &[Client], kind: Option<Check>) -> Result<(), NotYet> {
     for server in servers {
-        let Some(what) = what else {
+        let Some(kind) = kind else {
             let (status, _) = server.status().await?;
             match table::phase(&status) {
                 "ready" => continue,
@@ -147,7 +147,7 @@ async fn all_work(servers: &[Client], what: Option<Check>) -> Result<(), NotYet>
                 }
             }
         };
-        check(what, server).await?;
+        check(kind, server).await?;
     }
     Ok(())
 }
@@ -238,7 +238,7 @@ impl<'a> RouteJson<'a> {
 }
 
 fn non_zero(number: u64) -> Option<u64> {
-    Some(number).filter(|&number| number != 0)
+    (number != 0).then_some(number)
 }
 
 /// Formats the detail rows that follow the endpoint line.

@@ -51,16 +51,16 @@ pub(crate) struct Table {
 impl Table {
     /// Queries all servers of `client` concurrently.
     pub(crate) async fn fetch(client: &Client) -> Self {
-        let answers = client.status_of_all(STATUS_TIMEOUT).await;
+        let responses = client.status_of_all(STATUS_TIMEOUT).await;
         let endpoints = client.endpoints().iter().map(String::as_str);
-        Self::of(endpoints.zip(answers))
+        Self::of(endpoints.zip(responses))
     }
 
     fn of<'a>(
-        answers: impl Iterator<Item = (&'a str, Result<(StatusResponse, Duration), ClientError>)>,
+        responses: impl Iterator<Item = (&'a str, Result<(StatusResponse, Duration), ClientError>)>,
     ) -> Self {
-        let mut rows: Vec<Row> = answers
-            .map(|(name, answer)| Row::of(name, answer))
+        let mut rows: Vec<Row> = responses
+            .map(|(name, response)| Row::of(name, response))
             .collect();
 
         let newest = rows.iter().filter_map(Row::applied).max().unwrap_or(0);
@@ -133,9 +133,9 @@ impl Table {
 }
 
 impl Row {
-    fn of(endpoint: &str, answer: Result<(StatusResponse, Duration), ClientError>) -> Self {
+    fn of(endpoint: &str, response: Result<(StatusResponse, Duration), ClientError>) -> Self {
         let endpoint = endpoint.trim_start_matches("https://").to_owned();
-        match answer {
+        match response {
             Ok((status, latency)) => Self {
                 endpoint,
                 ok: matches!(phase(&status), "ready"),
@@ -239,13 +239,13 @@ mod tests {
         }
     }
 
-    fn table(answers: Vec<Result<StatusResponse, ClientError>>) -> Table {
+    fn table(responses: Vec<Result<StatusResponse, ClientError>>) -> Table {
         let names = ["https://a:7373", "https://b:7373", "https://c:7373"];
         let latency = Duration::from_millis(3);
-        let answers = answers
+        let responses = responses
             .into_iter()
-            .map(|answer| answer.map(|status| (status, latency)));
-        Table::of(names.into_iter().zip(answers))
+            .map(|response| response.map(|status| (status, latency)));
+        Table::of(names.into_iter().zip(responses))
     }
 
     #[test]
@@ -284,13 +284,13 @@ mod tests {
 
     #[test]
     fn the_status_of_an_older_server_fills_a_row() {
-        let old = StatusResponse::default();
-        let away = StatusResponse {
+        let ready = StatusResponse::default();
+        let unreachable = StatusResponse {
             keystore_unavailable: true,
             keystore_unreachable: true,
             ..StatusResponse::default()
         };
-        assert!(table(vec![Ok(old.clone())]).is_ok());
-        assert!(!table(vec![Ok(old), Ok(away)]).is_ok());
+        assert!(table(vec![Ok(ready.clone())]).is_ok());
+        assert!(!table(vec![Ok(ready), Ok(unreachable)]).is_ok());
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
     hint.map(str::to_owned)
 }
 
-/// Says as whom the user has acted, or returns `None` if that is unknown.
+/// Returns a hint that names the identity which was denied, or `None` if that is unknown.
 fn denial_hint() -> Option<String> {
     if has_used_development_server() && !dev_trust::has_used_development_key() {
         return Some(format!(

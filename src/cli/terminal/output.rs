@@ -36,10 +36,11 @@ pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 impl ColorSupport {
     /// Detects the color support of standard output from environment variables.
     fn detect(env: EnvLookup<'_>, stdout_is_terminal: bool) -> Self {
-        let is = |name: &str, value: &str| env(name).as_deref() == Some(value);
-        let forced = env("CLICOLOR_FORCE").is_some_and(|value| !value.is_empty() && value != "0");
+        let has_value = |name: &str, value: &str| env(name).as_deref() == Some(value);
+        let is_forced =
+            env("CLICOLOR_FORCE").is_some_and(|value| !value.is_empty() && value != "0");
         if env("NO_COLOR").is_some_and(|value| !value.is_empty())
-            || (is("CLICOLOR", "0") && !forced)
+            || (has_value("CLICOLOR", "0") && !is_forced)
         {
             return Self::None;
         }
@@ -49,7 +50,7 @@ impl ColorSupport {
         } else {
             Self::None
         };
-        if forced {
+        if is_forced {
             palette.max(Self::Ansi16)
         } else {
             palette
@@ -243,7 +244,7 @@ impl Output {
         header: [&str; N],
         rows: impl Iterator<Item = [String; N]>,
     ) -> String {
-        let shown = |cell: String| {
+        let format_cell = |cell: String| {
             if cell.is_empty() {
                 "-".to_owned()
             } else {
@@ -253,7 +254,7 @@ impl Output {
 
         let rows = [header.map(str::to_owned)]
             .into_iter()
-            .chain(rows.map(|row| row.map(shown)))
+            .chain(rows.map(|row| row.map(format_cell)))
             .collect::<Vec<_>>();
 
         // One long cell must not widen all rows.

@@ -13,12 +13,14 @@ pub(crate) async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
 
     // Read on a separate thread, so that the runtime can still handle Ctrl-C. The runtime would
     // wait for a thread of its blocking pool.
-    let (sender, line) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let read = move || drop(sender.send(io::stdin().lines().next().transpose()));
-    let failed = |error: io::Error| Failure::Refused(error.to_string());
-    std::thread::Builder::new().spawn(read).map_err(failed)?;
+    let to_failure = |error: io::Error| Failure::Refused(error.to_string());
+    std::thread::Builder::new()
+        .spawn(read)
+        .map_err(to_failure)?;
 
-    let answer = line.await.unwrap_or(Ok(None)).map_err(failed)?;
+    let answer = receiver.await.unwrap_or(Ok(None)).map_err(to_failure)?;
     let answer = answer.unwrap_or_default().trim().to_ascii_lowercase();
     Ok(answer == "y" || answer == "yes")
 }

@@ -48,7 +48,7 @@ pub(crate) fn format_in_local_zone(rfc3339: &str) -> String {
     for_terminal(rfc3339).unwrap_or_else(|| format_in_zone(rfc3339, TimeZone::system()))
 }
 
-/// Returns `None` for a pipe.
+/// Formats the time in UTC, with the zone. Returns `None` if the output is a pipe.
 fn for_terminal(rfc3339: &str) -> Option<String> {
     let suffix = zone_suffix();
     (!suffix.is_empty()).then(|| format_in_zone(rfc3339, TimeZone::UTC) + suffix)

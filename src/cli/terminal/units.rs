@@ -25,8 +25,8 @@ pub(crate) fn uptime(seconds: u64) -> String {
 fn div_round_ties_even(value: u64, unit: u64) -> u64 {
     let whole = value / unit;
     let rest = value % unit;
-    let up = rest * 2 > unit || (rest * 2 == unit && whole % 2 == 1);
-    whole + u64::from(up)
+    let rounds_up = rest * 2 > unit || (rest * 2 == unit && whole % 2 == 1);
+    whole + u64::from(rounds_up)
 }
 
 /// Formats a size in decimal units with one fractional digit.

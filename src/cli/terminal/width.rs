@@ -69,12 +69,12 @@ impl Output {
             return table;
         }
 
-        let escaped = |row: &[String; N]| {
+        let escape_row = |row: &[String; N]| {
             row.each_ref()
                 .map(|cell| escape_for_display(cell).into_owned())
         };
         rows.iter()
-            .map(|row| self.record(header, &escaped(row)))
+            .map(|row| self.record(header, &escape_row(row)))
             .collect()
     }
 
@@ -167,11 +167,11 @@ mod tests {
             ]
             .map(str::to_owned)]
         };
-        let shown = |width| output(width).table(["Name", "Keys", "Count"], rows().into_iter());
+        let table_for = |width| output(width).table(["Name", "Keys", "Count"], rows().into_iter());
 
-        assert_eq!(shown(Some(77)), shown(None));
+        assert_eq!(table_for(Some(77)), table_for(None));
         assert_eq!(
-            shown(Some(32)),
+            table_for(Some(32)),
             "a-name-that-is-wider-than-the-terminal\n    Keys: first-key, second-key,\n    \
              third-key Count: 1\n"
         );

@@ -21,7 +21,8 @@ pub(super) struct Outcome {
 }
 
 impl Grant<'_> {
-    /// Makes the changes of `plan`, whose rules then include the record of the default key.
+    /// Makes the changes of `plan`. If that records the default key in the policy, also adds the
+    /// rule to `plan`, so that the report shows it.
     pub(super) async fn execute(&self, plan: &mut Plan) -> Result<Outcome, Failure> {
         let default_key = plan.wanted.default_key.as_deref();
         let mut protections = match default_key.filter(|_| self.args.protect) {
@@ -30,16 +31,15 @@ impl Grant<'_> {
         };
 
         // Protect the former keys first, because no later command would know them.
-        for (former, key) in plan
-            .former_default_keys
-            .iter()
-            .zip(default_key.iter().cycle())
-        {
-            protections.extend(default_keys::protect_former(self.client, former, key).await?);
+        if let Some(key) = default_key {
+            for former in &plan.former_default_keys {
+                protections.extend(default_keys::protect_former(self.client, former, key).await?);
+            }
         }
 
-        // Change the server before writing the files. An API key in a file that has no access was
-        // then revoked, and was not left behind by an interrupted command.
+        // Change the server before writing the files. If an API key in a file has no access, a
+        // later command can then conclude that it was revoked, and not left by an interrupted
+        // command.
         let (is_granted, mut changes) = match self.change_server(plan).await {
             Err(ClientError::NotClustered) => (false, Vec::new()),
             changes => (true, changes.or_failure(&self.context)?),
@@ -48,7 +48,8 @@ impl Grant<'_> {
         let written = self.write_files(plan).await?;
         changes.extend(written.changes);
 
-        // A guess is not recorded, because the commands guard all keys that it could have chosen.
+        // Don't record a guessed default key: commands such as `kes key rm` already warn of every
+        // key that the guess could have chosen.
         let certain_key = default_key.filter(|_| !plan.wanted.is_default_key_guessed);
         if let Some(key) = certain_key.filter(|key| is_granted && plan.wanted.allows_key(key)) {
             let is_given = self.args.default_key.is_some();

@@ -51,9 +51,9 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
 
     let directory = &args.out.clone().unwrap_or_else(|| usual_directory(name));
     let credentials = Credentials::read_or_generate(directory, args)?;
-    let names_rights = !keys.is_empty() || !kv.is_empty() || args.preset.is_some();
-    let names_client = names_rights || args.default_key.is_some();
-    if credentials.is_new && !names_client && args.out.is_none() {
+    let has_rights_flags = !keys.is_empty() || !kv.is_empty() || args.preset.is_some();
+    let has_client_flags = has_rights_flags || args.default_key.is_some();
+    if credentials.is_new && !has_client_flags && args.out.is_none() {
         return Err(usage(format!(
             "there are no credentials in '{name}-access'; use '--keys' for a new application, or \
              '--out' for another directory"
@@ -62,12 +62,12 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
 
     let client = &connect_to_all(&args.connection).await?.client;
     let context = format!("failed to give {} access: ", quote(name));
-    let admin = admins::identity_of(client, name)
+    let admin_identity = admins::identity_of(client, name)
         .await
         .or_failure(&context)?;
-    if admin.is_some() || args.preset == Some(Preset::Admin) {
-        let admin = admin.as_deref();
-        return admins::grant(args, client, name, admin, &credentials, directory).await;
+    if admin_identity.is_some() || args.preset == Some(Preset::Admin) {
+        let admin_identity = admin_identity.as_deref();
+        return admins::grant(args, client, name, admin_identity, &credentials, directory).await;
     }
 
     warn_of_expanded_patterns(client, &keys).await;

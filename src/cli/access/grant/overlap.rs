@@ -39,8 +39,9 @@ impl Grant<'_> {
     /// Warns of the other policies that overlap with the `wanted` rules, and returns their names.
     /// Returns `None` if not all policies could be read.
     pub(super) async fn warn_of_overlaps(&self, wanted: &Wanted) -> Option<Vec<String>> {
-        let own = Policy::new(wanted.rules.allow.0.clone(), wanted.rules.deny.0.clone());
-        if describe_overlap(&own, &own).is_none() {
+        let own_rules = Policy::new(wanted.rules.allow.0.clone(), wanted.rules.deny.0.clone());
+        // Rules that don't overlap with themselves allow no use of a key or secret.
+        if describe_overlap(&own_rules, &own_rules).is_none() {
             return Some(Vec::new());
         }
 
@@ -49,14 +50,14 @@ impl Grant<'_> {
             .found
             .iter()
             .filter(|other| other.name != self.name)
-            .filter_map(|other| Some((other, describe_overlap(&own, &rules_of(other))?)))
+            .filter_map(|other| Some((other, describe_overlap(&own_rules, &rules_of(other))?)))
             .collect::<Vec<_>>();
 
         for (other, overlap) in overlaps.iter().take(WARNINGS_MAX) {
             warn(other, overlap, wanted.default_key.as_deref());
         }
-        if let Some(more @ 1..) = overlaps.len().checked_sub(WARNINGS_MAX) {
-            let warning = format!("{more} more policies overlap; '--json' lists them");
+        if let Some(omitted_count @ 1..) = overlaps.len().checked_sub(WARNINGS_MAX) {
+            let warning = format!("{omitted_count} more policies overlap; '--json' lists them");
             print_labeled_error("WARNING:", &warning);
         }
 
@@ -99,9 +100,9 @@ fn describe_overlap(one: &Policy, other: &Policy) -> Option<String> {
 
 /// Returns the patterns of the names for which each policy allows one of `routes`.
 ///
-/// Of two overlapping patterns, one includes the other, so it is enough to try the patterns of the
-/// rules as names. No real name has a `*`, so such a name stands for those that no longer rule
-/// matches.
+/// If two patterns overlap, one includes the other, so it is enough to test the pattern of each
+/// rule as if it were a name. No real name has a `*`, so the name `app*` represents the names that
+/// start with `app` and that match no more specific rule.
 fn shared_patterns<'a>(one: &'a Policy, other: &'a Policy, routes: &[&str]) -> Vec<&'a str> {
     let candidates = one
         .allow()

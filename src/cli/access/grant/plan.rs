@@ -42,11 +42,11 @@ impl Grant<'_> {
             policy => Some(policy.or_failure(&self.context)?),
         };
 
-        // A further identity of the application gets the settings of the first one, if those are at
-        // hand. That also applies after a revocation, but not in another cluster.
-        let first = usual_directory(self.name);
-        if credentials.is_new && (policy.is_some() || servers.are_those_of(&first)) {
-            credentials.inherit_from(&first, self.args)?;
+        // An additional identity inherits the settings of the application's first identity, if its
+        // directory is available. That also applies after a revocation, but not in another cluster.
+        let first_directory = usual_directory(self.name);
+        if credentials.is_new && (policy.is_some() || servers.are_those_of(&first_directory)) {
+            credentials.inherit_from(&first_directory, self.args)?;
         }
 
         let mut wanted = self.wanted(policy.as_ref(), &credentials.variables)?;
@@ -56,7 +56,7 @@ impl Grant<'_> {
                 Err(_) if credentials.is_new && policy.is_none() && !self.asks_for_sidecar() => {
                     credentials.sidecar = None;
                 }
-                added => added.map_err(usage)?,
+                result => result.map_err(usage)?,
             }
         }
         if let Some(sidecar) = &mut credentials.sidecar
@@ -156,9 +156,10 @@ impl Grant<'_> {
         ];
         let mut changes = differences
             .iter()
-            .flat_map(|(kind, one, other)| {
-                one.0
-                    .difference(&other.0)
+            .flat_map(|(kind, patterns, excluded)| {
+                patterns
+                    .0
+                    .difference(&excluded.0)
                     .map(move |rule| format!("{kind} {rule}"))
             })
             .collect::<Vec<_>>();
@@ -186,12 +187,12 @@ impl Grant<'_> {
     async fn is_assigned(&self) -> Result<bool, Failure> {
         let directory = self.directory.display();
         match self.client.describe_identity(self.identity).await {
-            Ok(known) if known.policy == self.name => Ok(true),
-            Ok(known) => {
-                let owner = if known.policy.is_empty() {
+            Ok(description) if description.policy == self.name => Ok(true),
+            Ok(description) => {
+                let owner = if description.policy.is_empty() {
                     "the admin"
                 } else {
-                    &quote(&known.policy)
+                    &quote(&description.policy)
                 };
                 Err(self.refused(&format!(
                     "'{directory}' has the credentials of {owner}; choose another directory with \

@@ -33,7 +33,7 @@ impl Grant<'_> {
         self.warn_of_keys(&plan.wanted).await;
         let overlaps = self.warn_of_overlaps(&plan.wanted).await;
         self.warn_of_guesses(plan);
-        let roles = self.name_login_roles(plan).await;
+        let roles = self.report_login_roles(plan).await;
 
         let output = Output::detect();
         let directory = self.directory.to_string_lossy();
@@ -117,7 +117,7 @@ impl Grant<'_> {
     }
 
     /// Prints and returns the login roles that have the policy too.
-    async fn name_login_roles(&self, plan: &Plan) -> Vec<String> {
+    async fn report_login_roles(&self, plan: &Plan) -> Vec<String> {
         let roles = login_roles_of(self.client, self.name).await;
         if !roles.is_empty() {
             let label = if plan.rule_changes.is_empty() {
@@ -134,7 +134,7 @@ impl Grant<'_> {
         roles
     }
 
-    /// Returns the result for people. `changes` is `None` for a new application.
+    /// Formats the result as text. `changes` is `None` for a new application.
     fn summary(&self, plan: &Plan, changes: Option<&[String]>, loading: &[String]) -> String {
         let wanted = &plan.wanted;
         let client = wanted.kind.description(plan.credentials.sidecar.is_some());
@@ -277,16 +277,16 @@ impl Wanted {
     /// Warns if this shell has another default key. `env` keeps that one, but `service.env`
     /// doesn't.
     fn warn_if_default_key_is_overridden(&self) {
-        let own = std::env::var(DEFAULT_KEY).unwrap_or_default();
+        let shell_key = std::env::var(DEFAULT_KEY).unwrap_or_default();
         if let Some(key) = self
             .default_key
             .as_ref()
-            .filter(|key| !own.is_empty() && **key != own)
+            .filter(|key| !shell_key.is_empty() && **key != shell_key)
         {
             let warning = format!(
-                "this shell has {DEFAULT_KEY}={own}, but 'service.env' and '--protect' use \
-                 '{key}'. If MinIO runs with '{own}', repeat this command with \
-                 '--default-key {own}'"
+                "this shell has {DEFAULT_KEY}={shell_key}, but 'service.env' and '--protect' use \
+                 '{key}'. If MinIO runs with '{shell_key}', repeat this command with \
+                 '--default-key {shell_key}'"
             );
             print_labeled_error("WARNING:", &warning);
         }
@@ -308,7 +308,7 @@ impl Wanted {
             ),
         ];
 
-        for (route, signs, problem) in purposes {
+        for (route, needs_signing_key, problem) in purposes {
             let names = self
                 .rules
                 .allow
@@ -319,7 +319,7 @@ impl Wanted {
                 let key = default_keys::existing_key(client, name).await;
                 if let Some(Some(key)) =
                     key.or_report(&format!("the type of the key {}", quote(name)))
-                    && SigningKeyType::parse(&key.algorithm).is_some() != signs
+                    && SigningKeyType::parse(&key.algorithm).is_some() != needs_signing_key
                 {
                     print_labeled_error("WARNING:", &format!("{} is {problem}", quote(name)));
                 }

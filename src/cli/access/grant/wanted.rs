@@ -27,24 +27,27 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// Completes the `given` preset, `keys` and `kv` patterns from the existing `policy` and
+    /// Completes `given_preset` and the patterns `keys` and `kv` from the existing `policy` and
     /// `files`, or returns a usage error.
     pub(super) fn new<'a>(
-        given: Option<Preset>,
+        given_preset: Option<Preset>,
         mut keys: Vec<&'a str>,
         mut kv: Vec<&'a str>,
         policy: Option<&'a PolicyResponse>,
         files: &VariableFiles,
     ) -> Result<Self, &'static str> {
         let former_kind = files.client_kind();
-        let object_store = (former_kind == Some(ClientKind::Minio)).then_some(Preset::ObjectStore);
-        let unchanged = policy.filter(|_| given.is_none() && keys.is_empty() && kv.is_empty());
-        let preset = match (
-            given.or(policy.and_then(Preset::of)).or(object_store),
-            policy,
-        ) {
+        let preset_from_files =
+            (former_kind == Some(ClientKind::Minio)).then_some(Preset::ObjectStore);
+        // Without a flag for rights, the existing policy keeps its rules.
+        let unchanged_policy =
+            policy.filter(|_| given_preset.is_none() && keys.is_empty() && kv.is_empty());
+        let known_preset = given_preset
+            .or(policy.and_then(Preset::of))
+            .or(preset_from_files);
+        let preset = match (known_preset, policy) {
             (Some(preset), _) => preset,
-            (None, Some(custom)) if unchanged.is_none() => Preset::underlying(custom)?,
+            (None, Some(custom)) if unchanged_policy.is_none() => Preset::underlying(custom)?,
             (None, _) => Preset::Encrypt,
         };
 
@@ -55,16 +58,19 @@ impl Wanted {
 
         // Only '--kv' activates rules that no admin has confirmed.
         if kv.is_empty() && uses_keys {
-            let active = policy.filter(|policy| !policy.kv_rules_inactive);
-            kv = active.map(secrets::patterns_of).unwrap_or_default();
+            let active_policy = policy.filter(|policy| !policy.kv_rules_inactive);
+            kv = active_policy.map(secrets::patterns_of).unwrap_or_default();
         }
 
-        if let Some(policy) = policy.filter(|_| given.is_none() && unchanged.is_none()) {
+        if let Some(policy) =
+            policy.filter(|_| given_preset.is_none() && unchanged_policy.is_none())
+        {
             check_patterns_are_known(policy, &keys, &kv)?;
         }
 
         let is_only_for_kv = !kv.is_empty() && preset == Preset::Encrypt;
-        let (mut allow, deny) = match (unchanged, preset, keys.is_empty() && !is_only_for_kv) {
+        let lacks_keys = keys.is_empty() && !is_only_for_kv;
+        let (mut allow, deny) = match (unchanged_policy, preset, lacks_keys) {
             (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
             (None, Preset::Monitor, false) => {
                 return Err(
@@ -92,14 +98,17 @@ impl Wanted {
             allow.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
         }
 
-        let recorded = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
+        let recorded_default_key =
+            policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
         if preset == Preset::ObjectStore {
-            allow.0.extend(recorded.map(preset::default_key_rule));
+            allow
+                .0
+                .extend(recorded_default_key.map(preset::default_key_rule));
         }
 
         // Only '--preset' removes the variables of MinIO, whatever has happened to the policy.
-        let custom = unchanged.filter(|policy| Preset::of(policy).is_none());
-        let kind = match (given, former_kind) {
+        let custom = unchanged_policy.filter(|policy| Preset::of(policy).is_none());
+        let kind = match (given_preset, former_kind) {
             (None, Some(kind @ (ClientKind::Minio | ClientKind::Unknown))) => kind,
             _ if preset == Preset::ObjectStore => ClientKind::Minio,
             (None, None) if custom.is_some_and(preset::may_be_of_minio) => ClientKind::Unknown,
@@ -127,20 +136,20 @@ impl Wanted {
         files: &VariableFiles,
         pattern: &str,
     ) {
-        let recorded = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
-        let known = policy.and_then(default_keys::of_policy);
-        let derived = preset::default_key(pattern);
+        let recorded_key = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
+        let policy_key = policy.and_then(default_keys::of_policy);
+        let derived_key = preset::default_key(pattern);
 
         // If the files disagree, the user has edited the one that differs from the policy.
-        let in_files = files.default_keys();
-        let unedited = known.as_ref().unwrap_or(&derived);
-        let edited = in_files.iter().find(|key| *key != unedited);
-        let in_files = edited.or(in_files.first()).copied();
+        let file_keys = files.default_keys();
+        let expected_key = policy_key.as_ref().unwrap_or(&derived_key);
+        let edited_key = file_keys.iter().find(|key| *key != expected_key);
+        let file_key = edited_key.or(file_keys.first()).copied();
 
-        let implied = known.as_deref().filter(|key| self.allows_key(key));
-        let kept = in_files.or(recorded).or(implied);
-        self.is_default_key_guessed = kept.is_none() && policy.is_some();
-        self.default_key = Some(kept.unwrap_or(&derived).to_owned());
+        let implied_key = policy_key.as_deref().filter(|key| self.allows_key(key));
+        let existing_key = file_key.or(recorded_key).or(implied_key);
+        self.is_default_key_guessed = existing_key.is_none() && policy.is_some();
+        self.default_key = Some(existing_key.unwrap_or(&derived_key).to_owned());
     }
 
     /// Makes `key` MinIO's default key, or returns a usage error. With a custom policy, this is how

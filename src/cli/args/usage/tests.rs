@@ -171,6 +171,7 @@ fn help_is_found_for_every_command() {
 
 #[test]
 fn booleans_are_grouped_and_take_values_only_after_an_equals_sign() {
+    // Returns the values of `--insecure`, `--identity` and `--json`, and the other arguments.
     let list = |line: &str| match read(line).map(|cli| cli.command) {
         Ok(Some(Command::Ls(ls))) => (ls.connection.insecure, ls.identity, ls.json, ls.rest),
         _ => panic!("{line}"),
@@ -237,6 +238,7 @@ fn lists_are_repeated_or_separated_by_commas() {
 
 #[test]
 fn the_first_argument_of_identity_may_be_a_command() {
+    // Returns whether the line has a subcommand, and the other arguments.
     let rest = |line: &str| match read(line).map(|cli| cli.command) {
         Ok(Some(Command::Identity(identity))) => (identity.command.is_some(), identity.rest),
         _ => panic!("{line}"),
@@ -291,9 +293,9 @@ fn help_is_accepted_before_any_command() {
 
 /// Returns the path and definition of every command without subcommands.
 fn leaf_commands(path: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
-    let below = |sub: &clap::Command| leaf_commands(&format!("{path} {}", sub.get_name()), sub);
+    let leaves_of = |sub: &clap::Command| leaf_commands(&format!("{path} {}", sub.get_name()), sub);
     if command.has_subcommands() {
-        command.get_subcommands().flat_map(below).collect()
+        command.get_subcommands().flat_map(leaves_of).collect()
     } else {
         vec![(path.to_owned(), command.clone())]
     }
@@ -356,8 +358,12 @@ fn the_help_of_every_command_fits_80_columns_and_keeps_its_words() {
 
     let mut pending = vec![("kes".to_owned(), Cli::command())];
     while let Some((path, command)) = pending.pop() {
-        let below = command.get_subcommands();
-        pending.extend(below.map(|below| (format!("{path} {}", below.get_name()), below.clone())));
+        for subcommand in command.get_subcommands() {
+            pending.push((
+                format!("{path} {}", subcommand.get_name()),
+                subcommand.clone(),
+            ));
+        }
 
         let help = help(&path);
         let wrapped = output(Some(80)).wrap_help(&help);

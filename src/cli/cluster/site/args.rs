@@ -27,6 +27,8 @@ pub(crate) struct PlanFlags {
     /// Print JSON at the end, and the plan and the progress on standard error
     #[arg(long)]
     pub(super) json: bool,
+    // Positional arguments, such as the site of `switch`. Each command reports missing or extra
+    // ones itself.
     #[arg(hide = true, num_args = 0..)]
     pub(super) rest: Vec<String>,
 }

@@ -16,36 +16,38 @@ use crate::wait::{NotYet, wait_until};
 /// Time within which the members must catch up, and compare their old data.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Returns the facts of the responding members by name, once their comparisons include all changes
-/// up to `status`. With `only`, waits just for that member, which must also have compared the given
-/// files.
+/// Waits until the responding members have compared their old data with all changes up to `status`,
+/// and returns their facts by name.
+///
+/// `single_member` limits the wait to the member with this name, which must also have compared
+/// these files.
 pub(super) async fn compared_facts(
     client: &Client,
     status: &ClusterStatus,
-    only: Option<(&str, &[PathBuf])>,
+    single_member: Option<(&str, &[PathBuf])>,
 ) -> Result<BTreeMap<String, MemberFacts>, Failure> {
-    let applied = status
+    let required_index = status
         .members
         .iter()
         .filter(|member| member.name == status.leader)
         .filter_map(|leader| leader.applied)
         .fold(status.applied, u64::max);
-    let files = only.map(|(_, files)| files);
-    let is_wanted = |name: &str| only.is_none_or(|(only, _)| only == name);
+    let files = single_member.map(|(_, files)| files);
+    let is_wanted = |name: &str| single_member.is_none_or(|(member, _)| member == name);
 
     let check = async || {
         let mut members = member_facts(client, &status.node).await?;
         members.retain(|name, _| is_wanted(name));
 
-        let wanted = status
+        let wanted_members = status
             .members
             .iter()
             .filter(|member| is_wanted(&member.name));
-        for member in wanted {
+        for member in wanted_members {
             let name = &member.name;
             let problem = match members.get(name) {
                 None if member.reachable => "is still starting, or does not respond in time",
-                Some(facts) if is_comparing(facts, applied, files) => {
+                Some(facts) if is_comparing(facts, required_index, files) => {
                     "has not compared its old data with the cluster"
                 }
                 _ => continue,
@@ -69,7 +71,7 @@ fn is_comparing(facts: &MemberFacts, applied: u64, files: Option<&[PathBuf]>) ->
     let has_file = |file: &PathBuf| {
         data.snapshots
             .iter()
-            .any(|known| Path::new(&known.file).file_name() == file.file_name())
+            .any(|snapshot| Path::new(&snapshot.file).file_name() == file.file_name())
     };
     let lacks_file = match files {
         Some(files) => !files.iter().all(has_file),
@@ -136,7 +138,7 @@ pub(super) fn print_differences(snapshot: &FormerSnapshot) -> Result<(), Failure
     ))
 }
 
-/// Names what no comparison covers, because snapshot files omit it.
+/// Prints that named admins and essential keys were not compared, because snapshot files omit them.
 pub(super) async fn print_uncompared(client: &Client) -> Result<(), Failure> {
     let admins = match client.roles_and_admins("*").await {
         Ok(list) if list.admins.is_empty() => "none".to_owned(),

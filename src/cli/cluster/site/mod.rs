@@ -98,6 +98,7 @@ fn print_text(text: &str) -> Result<(), Failure> {
         print_stderr(text);
     });
 
+    // `MESSAGES` is not set without `--json`.
     collected.or_else(|_| Output::detect().print(text))
 }
 
@@ -130,12 +131,10 @@ pub(super) async fn members_with_sites(client: &Client) -> Vec<MemberStatus> {
             .unwrap_or_default()
             .members;
         let has_sites = members.iter().any(|member| !member.site.is_empty());
-        if !has_sites
-            || Instant::now() > deadline
-            || members
-                .iter()
-                .all(|member| !member.voter || !member.site.is_empty())
-        {
+        let has_voter_without_site = members
+            .iter()
+            .any(|member| member.voter && member.site.is_empty());
+        if !has_sites || !has_voter_without_site || Instant::now() > deadline {
             return members;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -48,17 +48,17 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
 
     let name = &node.name;
-    let data = node.path.display();
+    let data_path = node.path.display();
     let member = status.members.iter().find(|member| member.name == *name);
     // The member was silent during a forced takeover, and has returned with newer data.
-    let has_rejected = |member: &&MemberStatus| {
-        let rejecting = data_directory::node_that_rejected_leader(&node.path);
-        member.rejects_leader || rejecting.is_some_and(|id| format!("{id:016x}") == member.id)
+    let rejects_leader = |member: &&MemberStatus| {
+        let rejecting_id = data_directory::node_that_rejected_leader(&node.path);
+        member.rejects_leader || rejecting_id.is_some_and(|id| format!("{id:016x}") == member.id)
     };
-    let rejecting = member.filter(has_rejected);
+    let rejecting_member = member.filter(rejects_leader);
 
     let mut steps = Vec::new();
-    if let Some(member) = rejecting {
+    if let Some(member) = rejecting_member {
         if member.reachable || member.voter || data_directory::is_in_use(&node.path) {
             return Err(rejected_leader(member));
         }
@@ -67,10 +67,10 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         ));
     }
 
-    let is_member = member.is_some() && rejecting.is_none();
+    let is_member = member.is_some() && rejecting_member.is_none();
     if !is_member {
         steps.push(format!(
-            "move the old data in '{data}' aside, and save it as a snapshot"
+            "move the old data in '{data_path}' aside, and save it as a snapshot"
         ));
         steps.push(format!(
             "wait until you start {name}, and add it as a learner"
@@ -86,7 +86,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         return Ok(());
     }
 
-    if rejecting.is_some() {
+    if rejecting_member.is_some() {
         client
             .remove_member(name, true)
             .await
@@ -107,7 +107,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     let is_running = !is_member && set_data_aside(&client, &node).await?;
     // A failure to read the old data must not keep the node out of the cluster, so it is reported
     // last.
-    let saved = save_former_data(path, &node).await;
+    let save_result = save_former_data(path, &node).await;
 
     if is_member {
         print_line(&format!(
@@ -119,12 +119,12 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
 
     let status = current_status(&client).await?;
-    let own = status.members.iter().find(|member| member.name == *name);
-    if own.is_some_and(|own| !own.reachable) {
+    let rejoined_member = status.members.iter().find(|member| member.name == *name);
+    if rejoined_member.is_some_and(|member| !member.reachable) {
         print_line(&format!(
             "Start {name}. If it then rejects the leader, stop it, and repeat this command."
         ))?;
-    } else if own.is_some_and(|own| !own.voter)
+    } else if rejoined_member.is_some_and(|member| !member.voter)
         && status
             .members
             .iter()
@@ -135,9 +135,9 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         ))?;
     }
 
-    saved?;
+    save_result?;
     match &former_directory::snapshots(&node.path, name)[..] {
-        [] => print_line(&format!("There is no old data beside '{data}'.")),
+        [] => print_line(&format!("There is no old data beside '{data_path}'.")),
         files => compare(&client, &status, name, files).await,
     }
 }
@@ -168,10 +168,10 @@ async fn save_former_data(config: &Path, node: &ClusterConfig) -> Result<(), Fai
 
 async fn save_directory(
     config: &Path,
-    own: &ClusterConfig,
+    cluster_config: &ClusterConfig,
     directory: &Path,
 ) -> Result<(), Failure> {
-    let failed = |error| {
+    let to_failure = |error| {
         Failure::Refused(format!(
             "failed to save the old data in '{}': {error}",
             directory.display()
@@ -187,17 +187,17 @@ async fn save_directory(
                 directory.display()
             ));
         }
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(to_failure(error)),
     };
 
     for damage in &node.damage {
         print_labeled_error("WARNING:", damage);
     }
 
-    // The node ID tells this file from that of an earlier takeover.
-    let file = former_directory::snapshot_path(&own.path, &own.name, node.id);
+    // The node ID distinguishes this file from that of an earlier takeover.
+    let file = former_directory::snapshot_path(&cluster_config.path, &cluster_config.name, node.id);
     if !file.exists() {
-        node.save(&file).map_err(failed)?;
+        node.save(&file).map_err(to_failure)?;
     }
     print_line(&format!(
         "Saved '{}' as '{}'.",
@@ -222,8 +222,8 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
         learner: true,
     };
     let join = async || Ok(client.join_member(&request).await?);
-    let joined = wait_until(&format!("Waiting for {}", node.name), START_TIMEOUT, join).await;
-    joined.map_err(|error| {
+    let result = wait_until(&format!("Waiting for {}", node.name), START_TIMEOUT, join).await;
+    result.map_err(|error| {
         error.explained(|error| {
             format!(
                 "failed to add {}: {error}. If it runs with its old data, stop it, and repeat this \
@@ -264,37 +264,39 @@ async fn compare(
     for file in files {
         let mut steps = Vec::new();
         if !status.keys_elsewhere {
-            let compared = client
+            let summary = client
                 .merge_snapshot(file, true)
                 .await
                 .or_failure("failed to compare the old data with the cluster: ")?;
             let output = Output::detect();
-            super::print_text(&snapshot::merge_text(&output, file, &compared, true))?;
-            steps = next_steps(&compared, file, can_restore);
+            super::print_text(&snapshot::merge_text(&output, file, &summary, true))?;
+            steps = next_steps(&summary, file, can_restore);
         }
 
         match snapshots
             .iter()
-            .find(|known| Path::new(&known.file).file_name() == file.file_name())
+            .find(|comparison| Path::new(&comparison.file).file_name() == file.file_name())
         {
-            Some(known)
-                if known.error.is_none() && known.differences.is_empty() && steps.is_empty() =>
+            Some(comparison)
+                if comparison.error.is_none()
+                    && comparison.differences.is_empty()
+                    && steps.is_empty() =>
             {
-                let compared = if status.keys_elsewhere {
+                let subjects = if status.keys_elsewhere {
                     "policies and identities"
                 } else {
                     "keys, policies and identities"
                 };
                 print_line(&format!(
-                    "The cluster has all {compared} of '{}'. Move this old data off the host; see \
+                    "The cluster has all {subjects} of '{}'. Move this old data off the host; see \
                      'Archive old data' in operate/backup.md.",
                     file.display()
                 ))?;
             }
-            Some(known) if known.error.is_none() => print_differences(known)?,
+            Some(comparison) if comparison.error.is_none() => print_differences(comparison)?,
             other => {
                 let reason = other
-                    .and_then(|known| known.error.as_deref())
+                    .and_then(|comparison| comparison.error.as_deref())
                     .unwrap_or("it is stopped, or runs an older release");
                 print_labeled_error(
                     "WARNING:",
@@ -315,7 +317,7 @@ async fn compare(
 
 /// Tells the operator what to do about each kind of difference between the snapshot `file` and the
 /// cluster.
-fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
+fn next_steps(summary: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
     let restore = format!(
         "The deleted keys or versions were in the old data, and a merge leaves them deleted. Keep \
          the snapshot, which may have their only copy. Check them, and run 'kes key restore' or \
@@ -334,12 +336,12 @@ fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<St
 
     let steps = [
         (
-            compared.conflicts.count,
+            summary.conflicts.count,
             "Keep the snapshot: a merge does not resolve the conflicts. See 'Two keys with one \
              name' in operate/merge.md.",
         ),
-        (compared.deleted.count, &restore),
-        (compared.missing.count + compared.removed.count, &merge),
+        (summary.deleted.count, &restore),
+        (summary.missing.count + summary.removed.count, &merge),
     ];
     steps
         .into_iter()
@@ -354,17 +356,15 @@ mod tests {
 
     #[test]
     fn deleted_keys_and_conflicts_are_not_reported_as_complete() {
-        let mut compared = MergeSummary::default();
-        let steps =
-            |compared: &MergeSummary| next_steps(compared, Path::new("file"), false).concat();
-        assert!(steps(&compared).is_empty());
-        compared.deleted.count = 1;
-        assert!(steps(&compared).contains("Keep the snapshot, which may have their only copy"));
-        assert!(steps(&compared).contains("you need, right after"));
-        compared.conflicts.count = 1;
+        let mut summary = MergeSummary::default();
+        let steps = |summary: &MergeSummary| next_steps(summary, Path::new("file"), false).concat();
+        assert!(steps(&summary).is_empty());
+        summary.deleted.count = 1;
+        assert!(steps(&summary).contains("Keep the snapshot, which may have their only copy"));
+        assert!(steps(&summary).contains("you need, right after"));
+        summary.conflicts.count = 1;
         assert!(
-            steps(&compared).starts_with("Keep the snapshot")
-                && !steps(&compared).contains("run: ")
+            steps(&summary).starts_with("Keep the snapshot") && !steps(&summary).contains("run: ")
         );
     }
 }

@@ -59,8 +59,8 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
             return Ok(());
         }
 
-        let next = async || perform_next_step(&client, site).await;
-        while let Some(step) = Box::pin(wait_until("Switching", STEP_TIMEOUT, next)).await? {
+        let next_step = async || perform_next_step(&client, site).await;
+        while let Some(step) = Box::pin(wait_until("Switching", STEP_TIMEOUT, next_step)).await? {
             print_line(&format!("Done: {step}"))?;
         }
     }
@@ -82,12 +82,12 @@ async fn perform_next_step(client: &Client, site: &str) -> Result<Option<Step>, 
         return Ok(None);
     };
 
-    let performed = match &step {
+    let result = match &step {
         Step::Promote(name) => client.promote_member(name, false).await,
         Step::TransferLeadership(name) => client.transfer_leadership(name).await,
         Step::Demote(name) => client.demote_member(name).await,
     };
-    match performed {
+    match result {
         Ok(()) => Ok(Some(step)),
         // The leader may have changed since the status, or an interrupted step may still be in
         // progress.
@@ -102,25 +102,32 @@ async fn perform_next_step(client: &Client, site: &str) -> Result<Option<Step>, 
 fn remaining_steps(status: &ClusterStatus, site: &str) -> Result<Vec<Step>, String> {
     let mut members = Vec::from_iter(&status.members);
     members.sort_by_key(|member| &member.name);
-    let (own, others): (Vec<_>, Vec<_>) = members
+    let (site_members, other_members): (Vec<_>, Vec<_>) = members
         .into_iter()
         .partition(|member| !site.is_empty() && member.site == site);
-    let Some(next_leader) = own.iter().find(|member| is_ready(member)).or(own.first()) else {
+    let Some(next_leader) = site_members
+        .iter()
+        .find(|member| is_ready(member))
+        .or(site_members.first())
+    else {
         return Err(format!(
             "no member has the site {}; see 'kes cluster status'",
             quote(site)
         ));
     };
 
-    let learners = own.iter().filter(|member| !member.voter);
+    let learners = site_members.iter().filter(|member| !member.voter);
     let mut steps = learners
         .map(|member| Step::Promote(member.name.clone()))
         .collect::<Vec<_>>();
-    if own.iter().all(|member| member.name != status.leader) {
+    if site_members
+        .iter()
+        .all(|member| member.name != status.leader)
+    {
         steps.push(Step::TransferLeadership(next_leader.name.clone()));
     }
 
-    let voters = others.iter().filter(|member| member.voter);
+    let voters = other_members.iter().filter(|member| member.voter);
     steps.extend(voters.map(|member| Step::Demote(member.name.clone())));
     Ok(steps)
 }

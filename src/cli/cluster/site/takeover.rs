@@ -30,12 +30,12 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     }
 
     let site = config.site;
-    let run = async |mode| {
+    let run_recovery = async |mode| {
         Box::pin(recover(path, None, mode))
             .await
             .map_err(|error| Failure::Refused(format!("{error}; nothing was changed")))
     };
-    let node = run(RecoveryMode::Inspect).await?;
+    let node = run_recovery(RecoveryMode::Inspect).await?;
     for damage in &node.damage {
         print_labeled_error("WARNING:", damage);
     }
@@ -49,30 +49,32 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
         )));
     }
 
-    let own_site = node
+    let site_member_ids = node
         .remains
         .others
         .iter()
         .map(|(id, _, _)| *id)
         .filter(|id| labels.get(id) == Some(&site))
         .collect::<BTreeSet<_>>();
-    if own_site.len() == node.remains.others.len() {
+    if site_member_ids.len() == node.remains.others.len() {
         return print_line(&format!(
             "All members belong to site {site}; nothing was changed. Start {name}."
         ));
     }
 
     let question = "Are all nodes of the other site stopped, and will they stay stopped?";
-    args.plan.confirm(&plan(&node, &own_site), question).await?;
+    args.plan
+        .confirm(&plan(&node, &site_member_ids), question)
+        .await?;
 
-    let done = run(RecoveryMode::Takeover {
-        site: own_site,
+    let outcome = run_recovery(RecoveryMode::Takeover {
+        site: site_member_ids,
         force: args.force,
         is_dry_run: args.plan.dry_run,
     })
     .await?;
 
-    let result = match done.replaced {
+    let result = match outcome.replaced {
         Some(_) => format!(
             "Site {site} has taken over. Start {name} at once: because of the damage, it does not \
              repeat the checks."
@@ -109,14 +111,13 @@ fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
     ))
 }
 
-/// Returns the steps of a takeover by `node`. `own_site` has the IDs of the other members of its
-/// site.
-fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
+/// Returns the steps of a takeover by `node`. `site_member_ids` has the other members of its site.
+fn plan(node: &RecoveryPreview, site_member_ids: &BTreeSet<u64>) -> Vec<String> {
     let names = |are_kept: bool| {
         node.remains
             .others
             .iter()
-            .filter(|(id, _, _)| own_site.contains(id) == are_kept)
+            .filter(|(id, _, _)| site_member_ids.contains(id) == are_kept)
             .map(|(_, member, _)| member.name.as_str())
             .collect::<Vec<_>>()
             .join(", ")
@@ -132,7 +133,7 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
             last.index, last.leader_id.term
         ),
     ];
-    if !own_site.is_empty() {
+    if !site_member_ids.is_empty() {
         steps.push(format!(
             "make {} voters as soon as {name} runs",
             names(true)
@@ -154,15 +155,15 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
 
     let status = current_status(&client).await?;
-    let mut holders = status.takeover_excluded.clone();
-    if holders.is_empty() {
+    let mut uncompared_nodes = status.takeover_excluded.clone();
+    if uncompared_nodes.is_empty() {
         return print_line("No takeover is in progress.");
     }
     if let Some(member) = status.members.iter().find(|member| member.rejects_leader) {
         return Err(super::rejected_leader(member));
     }
 
-    let obstacles = obstacles(&client, &status)
+    let obstacles = find_obstacles(&client, &status)
         .await
         .unwrap_or_else(|error| vec![error.to_string()]);
     for obstacle in &obstacles {
@@ -176,15 +177,15 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
         ));
     }
 
-    holders.retain(|name| status.members.iter().all(|member| member.name != *name));
+    uncompared_nodes.retain(|name| status.members.iter().all(|member| member.name != *name));
     // A member that has been silent since a forced takeover may have newer keys too.
-    let silent = status
+    let silent_members = status
         .members
         .into_iter()
         .filter(|member| !member.reachable);
-    holders.extend(silent.map(|member| member.name));
+    uncompared_nodes.extend(silent_members.map(|member| member.name));
 
-    let (first_step, question) = match holders.join(", ") {
+    let (first_step, question) = match uncompared_nodes.join(", ") {
         names if names.is_empty() => (
             "report unknown keys as absent".to_owned(),
             "End the takeover?",
@@ -223,14 +224,14 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
 
 /// Prints how the members' old data differs from the cluster. Returns the reasons why the takeover
 /// should not end yet.
-async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String>, Failure> {
+async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String>, Failure> {
     let members = compared_facts(client, status, None).await?;
     let has_rejoined = |name: &String| status.takeover_excluded.contains(name);
-    let silent = status
+    let silent_members = status
         .members
         .iter()
         .filter(|member| has_rejoined(&member.name) && !members.contains_key(&member.name));
-    let mut found = silent
+    let mut reasons = silent_members
         .map(|member| {
             format!(
                 "{} does not respond, so its old data was not compared; start it",
@@ -252,7 +253,7 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
         if facts
             .snapshots
             .as_ref()
-            .is_some_and(|scheduled| scheduled.files_are_unknown)
+            .is_some_and(|schedule| schedule.files_are_unknown)
         {
             print_labeled_error(
                 "WARNING:",
@@ -262,20 +263,20 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
             );
         }
 
-        if let Some(scheduled) = facts
+        if let Some(schedule) = facts
             .snapshots
-            .filter(|scheduled| scheduled.files_with_lost_keys > 0)
+            .filter(|schedule| schedule.files_with_lost_keys > 0)
         {
-            found.push(format!(
+            reasons.push(format!(
                 "{name} has snapshots marked as lost-keys in {}; merge each, and then move it \
                  elsewhere; see 'Archive old data' in operate/backup.md",
-                shell_word(&scheduled.directory)
+                shell_word(&schedule.directory)
             ));
         }
 
         let data = facts.former_data.unwrap_or_default();
         for directory in data.unsaved.iter().filter(|_| has_rejoined(&name)) {
-            found.push(format!(
+            reasons.push(format!(
                 "{} on {name} was not compared; run 'kes cluster site rejoin' there",
                 shell_word(directory)
             ));
@@ -285,14 +286,14 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
             print_differences(&snapshot)?;
             let file = shell_word(&snapshot.file);
             if let Some(error) = snapshot.error {
-                found.push(format!("{name} cannot compare {file}: {error}"));
+                reasons.push(format!("{name} cannot compare {file}: {error}"));
             } else if snapshot.missing > 0 {
-                found.push(format!(
+                reasons.push(format!(
                     "{name} has keys that the cluster lacks; run there: kes cluster snapshot merge \
                      {file}"
                 ));
             } else if snapshot.differing_secrets > 0 {
-                found.push(format!(
+                reasons.push(format!(
                     "{name} has KV secrets that are deleted in the cluster, or differ, and their \
                      clients may replace their keys; see 'After a takeover' in connect/kv.md"
                 ));
@@ -301,5 +302,5 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
     }
 
     print_uncompared(client).await?;
-    Ok(found)
+    Ok(reasons)
 }

@@ -1,4 +1,5 @@
-//! The rules for buckets and their objects.
+//! Checks the encryption rules of the buckets and the state of their objects, and reports how much
+//! of the store was read.
 
 use keswick_base::os::system;
 use keswick_diagnosis::Finding;
@@ -14,8 +15,8 @@ const FIND_CAUSE: &str = "run 'kes diagnose', which shows the requests that the 
                           Bring back a lost key or version with 'kes cluster snapshot merge'; see \
                           'Unreadable objects' in repair/stores.md";
 
-/// Judges whether each bucket has an encryption rule.
-pub(super) fn rules(report: &StoreReport) -> Outcome {
+/// Checks whether each bucket has an encryption rule.
+pub(super) fn check_rules(report: &StoreReport) -> Outcome {
     if let Some(gap) = &report.settings.bucket_gap {
         return Outcome::not_checked("any bucket", gap);
     }
@@ -27,15 +28,15 @@ pub(super) fn rules(report: &StoreReport) -> Outcome {
         .map(|(bucket, rule)| {
             let outcome = match rule {
                 Ok(BucketRule::DefaultKey | BucketRule::Key(_)) => Outcome::passed(),
-                Ok(BucketRule::None) => without_rule(report, bucket),
+                Ok(BucketRule::None) => missing_rule_failure(report, bucket),
                 Err(gap) => Outcome::not_checked("the encryption rule", gap),
             };
-            in_bucket(bucket, outcome)
+            with_bucket(bucket, outcome)
         })
         .collect()
 }
 
-fn without_rule(report: &StoreReport, bucket: &str) -> Outcome {
+fn missing_rule_failure(report: &StoreReport, bucket: &str) -> Outcome {
     let message = "the bucket has no encryption rule, so it can get plain text";
     // The store names no key for an object with SSE-S3.
     let has_sse_s3 = report
@@ -62,33 +63,36 @@ fn without_rule(report: &StoreReport, bucket: &str) -> Outcome {
     ))
 }
 
-/// Judges the objects of all buckets.
-pub(super) fn objects(report: &StoreReport) -> Outcome {
+/// Checks the objects of all buckets.
+pub(super) fn check_objects(report: &StoreReport) -> Outcome {
     let buckets = report.buckets.iter().map(|bucket| {
-        let outcome = listing(report, bucket).and(groups(report, bucket));
-        in_bucket(&bucket.name, outcome)
+        let outcome = check_listing(report, bucket).and(check_read_objects(report, bucket));
+        with_bucket(&bucket.name, outcome)
     });
-    let unknown = report
+    let unlisted_buckets = report
         .settings
         .bucket_gap
         .as_ref()
         .map(|_| Outcome::blocked());
-    buckets.chain(unknown).chain([coverage(report)]).collect()
+    buckets
+        .chain(unlisted_buckets)
+        .chain([check_coverage(report)])
+        .collect()
 }
 
-/// Judges whether the work on `bucket` has reached its end.
-fn listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
-    let what = match bucket.count() {
+/// Checks whether the listing of `bucket` was complete.
+fn check_listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
+    let subject = match bucket.count() {
         0 => "the objects".to_owned(),
         count => format!("the objects after the first {count}"),
     };
 
     match &bucket.gap {
         Some(gap) if gap.obstacle == Obstacle::UnreadableObject => {
-            let message = format!("an unreadable object hides {what}: {}", gap.cause);
-            unreadable(report, None, message)
+            let message = format!("an unreadable object hides {subject}: {}", gap.cause);
+            unreadable_failure(report, None, message)
         }
-        Some(gap) => Outcome::not_checked(&what, gap),
+        Some(gap) => Outcome::not_checked(&subject, gap),
         None if !bucket.has_ended => Outcome::blocked(),
         // A mistyped prefix must not pass.
         None if bucket.count() == 0 && !report.scope.prefix.is_empty() => {
@@ -99,10 +103,10 @@ fn listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
     }
 }
 
-/// Judges the objects of `bucket` that were read.
-fn groups(report: &StoreReport, bucket: &BucketScan) -> Outcome {
+/// Checks the objects of `bucket` that were read.
+fn check_read_objects(report: &StoreReport, bucket: &BucketScan) -> Outcome {
     let total = counted(bucket.count(), "object");
-    let share = |group: &ObjectGroup| match report.coverage {
+    let describe_share = |group: &ObjectGroup| match report.coverage {
         Coverage::Sample => format!("{} of a sample of {total}", group.count),
         _ => format!("{} of {total}", group.count),
     };
@@ -110,16 +114,16 @@ fn groups(report: &StoreReport, bucket: &BucketScan) -> Outcome {
     let states = bucket.groups.iter().map(|(state, group)| {
         let outcome = match state {
             ObjectState::Plain => {
-                let message = format!("plain text in {}", share(group));
+                let message = format!("plain text in {}", describe_share(group));
                 let action = "copy them onto themselves, and delete plain old versions once you no \
                               longer need them; see 'Encrypt old objects' in deploy/minio.md";
                 Outcome::failed(Finding::new(Critical, "plain_objects", message, action))
             }
             ObjectState::Unreadable { key, cause } => {
-                let message = format!("cannot read {}: {cause}", share(group));
-                unreadable(report, key.as_deref(), message)
+                let message = format!("cannot read {}: {cause}", describe_share(group));
+                unreadable_failure(report, key.as_deref(), message)
             }
-            ObjectState::NotChecked(gap) => Outcome::not_checked(&share(group), gap),
+            ObjectState::NotChecked(gap) => Outcome::not_checked(&describe_share(group), gap),
             ObjectState::Encrypted(_) | ObjectState::CustomerKey | ObjectState::Empty => {
                 Outcome::passed()
             }
@@ -128,7 +132,10 @@ fn groups(report: &StoreReport, bucket: &BucketScan) -> Outcome {
     });
 
     let unreplicated = (bucket.unreplicated.count > 0).then(|| {
-        let message = format!("replication has failed for {}", share(&bucket.unreplicated));
+        let message = format!(
+            "replication has failed for {}",
+            describe_share(&bucket.unreplicated)
+        );
         let action = "check that the target runs, and has a key server with a key of the same \
                       name; see 'Before you turn on encryption' in connect/object-stores.md";
         let finding = Finding::new(Warning, "replication_failed", message, action);
@@ -138,7 +145,7 @@ fn groups(report: &StoreReport, bucket: &BucketScan) -> Outcome {
 }
 
 /// Returns the outcome for objects that need `key`, or else probably the default key.
-fn unreadable(report: &StoreReport, key: Option<&str>, message: String) -> Outcome {
+fn unreadable_failure(report: &StoreReport, key: Option<&str>, message: String) -> Outcome {
     let action = match report.settings.kms {
         Ok(KmsStatus::NotConfigured) => {
             Some("give MinIO its key server again, or its static key".to_owned())
@@ -155,43 +162,43 @@ fn unreadable(report: &StoreReport, key: Option<&str>, message: String) -> Outco
         message,
         action,
     ))
-    .about_key(key)
+    .with_key(key)
 }
 
 /// Names the store, and says which of its objects were read.
-fn coverage(report: &StoreReport) -> Outcome {
+fn check_coverage(report: &StoreReport) -> Outcome {
     let objects = counted(report.buckets.iter().map(BucketScan::count).sum(), "object");
     let buckets = counted(report.buckets.len() as u64, "bucket");
-    let found = format!("{objects} in {buckets} at {}", report.address);
+    let totals = format!("{objects} in {buckets} at {}", report.address);
 
-    let ended = report.buckets.iter().filter(|bucket| bucket.has_ended);
+    let finished_buckets = report.buckets.iter().filter(|bucket| bucket.has_ended);
     let rest = format!(
         "the rest, after {objects} and {} of {buckets}",
-        ended.count()
+        finished_buckets.count()
     );
-    let resume = if report.is_resumable {
+    let resume_advice = if report.is_resumable {
         "repeat the command to continue"
     } else {
         "repeat the command with '--resume FILE', so that a stopped scan can continue"
     };
-    let stop = match &report.coverage {
+    let stop_outcome = match &report.coverage {
         Coverage::Sample | Coverage::All => Outcome::not_applicable(),
-        Coverage::Interrupted => Outcome::not_checked_because(&rest, "interrupted", resume),
+        Coverage::Interrupted => Outcome::not_checked_because(&rest, "interrupted", resume_advice),
         Coverage::Abandoned(gap) => {
-            let action = format!("{}; {resume}", advice(gap.obstacle));
+            let action = format!("{}; {resume_advice}", advice(gap.obstacle));
             Outcome::not_checked_because(&rest, &gap.cause, action)
         }
     };
 
     let outcome = match report.coverage {
-        Coverage::Sample => stop.with_note(
+        Coverage::Sample => stop_outcome.with_note(
             "store_coverage",
-            format!("checked only a sample: {found}"),
+            format!("checked only a sample: {totals}"),
             "add '--all-objects' to read every version of every object",
         ),
-        _ => stop.with_note(
+        _ => stop_outcome.with_note(
             "store_coverage",
-            format!("found {found}, counting each version"),
+            format!("found {totals}, counting each version"),
             "check that no bucket is missing: a store lists only what the credentials may see",
         ),
     };
@@ -205,12 +212,12 @@ fn coverage(report: &StoreReport) -> Outcome {
     }
 }
 
-fn in_bucket(name: &str, outcome: Outcome) -> Outcome {
-    outcome.about(|finding| finding.bucket = Some(name.to_owned()))
+fn with_bucket(name: &str, outcome: Outcome) -> Outcome {
+    outcome.edit_findings(|finding| finding.bucket = Some(name.to_owned()))
 }
 
 fn with_examples(group: &ObjectGroup, outcome: Outcome) -> Outcome {
-    outcome.about(|finding| finding.objects.clone_from(&group.examples))
+    outcome.edit_findings(|finding| finding.objects.clone_from(&group.examples))
 }
 
 fn counted(count: u64, noun: &str) -> String {
@@ -229,8 +236,8 @@ mod tests {
                 has_ended: true,
                 ..BucketScan::default()
             };
-            bucket.add_sound(&ObjectState::Encrypted(key.map(str::to_owned)), 1);
-            let mut report = StoreReport::of_sound_minio();
+            bucket.add_healthy(&ObjectState::Encrypted(key.map(str::to_owned)), 1);
+            let mut report = StoreReport::of_healthy_minio();
             let rules = &mut report.settings.rules;
             rules.insert(bucket.name.clone(), Ok(BucketRule::None));
             report.buckets.push(bucket);

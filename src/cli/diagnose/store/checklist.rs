@@ -107,14 +107,14 @@ impl Outcome {
     }
 
     /// Applies `change` to each finding, to name its bucket, key or objects.
-    pub(super) fn about(mut self, change: impl Fn(&mut Finding)) -> Self {
+    pub(super) fn edit_findings(mut self, change: impl Fn(&mut Finding)) -> Self {
         self.findings.iter_mut().for_each(change);
         self
     }
 
     /// Names `key` in each finding.
-    pub(super) fn about_key(self, key: Option<&str>) -> Self {
-        self.about(|finding| finding.keys.extend(key.map(str::to_owned)))
+    pub(super) fn with_key(self, key: Option<&str>) -> Self {
+        self.edit_findings(|finding| finding.keys.extend(key.map(str::to_owned)))
     }
 
     /// Combines the outcomes of two items of a part.
@@ -147,12 +147,12 @@ pub(super) struct Checklist {
 }
 
 impl Checklist {
-    /// Asks `judge` for the outcome of every part.
-    pub(super) fn new(judge: impl Fn(Part) -> Outcome) -> Self {
+    /// Calls `check_part` for the outcome of every part.
+    pub(super) fn new(check_part: impl Fn(Part) -> Outcome) -> Self {
         let mut checks = Vec::new();
         let mut findings = Vec::new();
         for part in PARTS {
-            let outcome = judge(part);
+            let outcome = check_part(part);
             checks.push(Check {
                 part,
                 result: outcome.result,
@@ -221,11 +221,11 @@ mod tests {
     #[test]
     fn a_part_that_was_not_checked_fails_the_check_even_without_a_finding() {
         let passes = |log: fn() -> Outcome| {
-            let judge = |part| match part {
+            let check_part = |part| match part {
                 Part::Log => Outcome::passed().and(log()),
                 _ => Outcome::passed(),
             };
-            Checklist::new(judge).diagnosis().result().is_ok()
+            Checklist::new(check_part).diagnosis().result().is_ok()
         };
 
         assert!(passes(Outcome::not_applicable));

@@ -85,7 +85,7 @@ impl ObjectGroup {
 
 impl BucketScan {
     /// Counts `count` objects that have `state`, and no problem.
-    pub(super) fn add_sound(&mut self, state: &ObjectState, count: u64) {
+    pub(super) fn add_healthy(&mut self, state: &ObjectState, count: u64) {
         self.group(state).count += count;
     }
 
@@ -139,9 +139,9 @@ mod tests {
     fn a_bucket_with_a_key_for_each_object_takes_bounded_memory() {
         let mut bucket = BucketScan::default();
         for number in 0..1000 {
-            bucket.add_sound(&ObjectState::Encrypted(Some(number.to_string())), 1);
+            bucket.add_healthy(&ObjectState::Encrypted(Some(number.to_string())), 1);
         }
-        bucket.add_sound(&ObjectState::Empty, 1);
+        bucket.add_healthy(&ObjectState::Empty, 1);
 
         assert_eq!(
             (bucket.count(), bucket.groups.len()),

@@ -1,4 +1,4 @@
-//! Judges each part of the check. This file has the rules for the connection, the key server and
+//! Evaluates each part of the check. This file has the rules for the connection, the key server and
 //! the log; `key_findings` and `bucket_findings` have the others. They perform no I/O.
 
 use keswick_diagnosis::Severity::Critical;
@@ -13,20 +13,22 @@ use super::log::Logs;
 use super::report::StoreReport;
 use super::{bucket_findings, key_findings};
 
-/// The step that replaces the check of a log.
+/// Advice for a log that the command can't check.
 const SEARCH_LOG: &str = "search what that server has logged since its start for 'Unable to \
                           initialize' and 'SYSTEM.bootstrap', and then add '--skip-log'";
 
 /// Returns the results for a store that has responded.
 pub(super) fn checklist(report: &StoreReport) -> Checklist {
     Checklist::new(|part| match part {
-        Part::Connection => connection(report),
-        Part::KeyServer => key_server(report),
-        Part::Log => log(report),
-        Part::KeysInStore => key_findings::in_store(report),
-        Part::KeysInCluster => key_findings::in_cluster(report).and(report.former_keys.outcome()),
-        Part::Rules => bucket_findings::rules(report),
-        Part::Objects => bucket_findings::objects(report),
+        Part::Connection => check_connection(report),
+        Part::KeyServer => check_key_server(report),
+        Part::Log => check_log(report),
+        Part::KeysInStore => key_findings::check_store_can_use_keys(report),
+        Part::KeysInCluster => {
+            key_findings::check_cluster_has_keys(report).and(report.former_keys.outcome())
+        }
+        Part::Rules => bucket_findings::check_rules(report),
+        Part::Objects => bucket_findings::check_objects(report),
     })
 }
 
@@ -43,7 +45,7 @@ pub(super) fn unreachable(gap: &Gap) -> Checklist {
     })
 }
 
-fn connection(report: &StoreReport) -> Outcome {
+fn check_connection(report: &StoreReport) -> Outcome {
     if !report.is_unverified {
         return Outcome::passed();
     }
@@ -57,23 +59,24 @@ fn connection(report: &StoreReport) -> Outcome {
     )
 }
 
-fn key_server(report: &StoreReport) -> Outcome {
+fn check_key_server(report: &StoreReport) -> Outcome {
     match &report.settings.kms {
         Ok(KmsStatus::Configured(server)) => {
-            let all: Vec<_> = server.endpoints.keys().map(String::as_str).collect();
-            let mut message = format!("MinIO uses the key server at {}", all.join(", "));
+            let urls: Vec<_> = server.endpoints.keys().map(String::as_str).collect();
+            let mut message = format!("MinIO uses the key server at {}", urls.join(", "));
             if server.is_static {
                 message.push_str(", which is its own static key, and not this cluster");
             }
             let action =
                 "check that this is the cluster or its sidecar: equal key names do not prove it";
 
-            let mut note = Outcome::passed();
-            if server.is_static || !all.is_empty() {
-                note = note.with_note("store_kms", message, action);
+            let mut outcome = Outcome::passed();
+            if server.is_static || !urls.is_empty() {
+                outcome = outcome.with_note("store_kms", message, action);
             }
-            note.about_key(Some(&server.default_key))
-                .and(endpoints(report, server))
+            outcome
+                .with_key(Some(&server.default_key))
+                .and(check_endpoints(report, server))
         }
         Ok(KmsStatus::OtherStore) => Outcome::not_applicable().with_note(
             "store_not_minio",
@@ -88,22 +91,24 @@ fn key_server(report: &StoreReport) -> Outcome {
                           files, and restart MinIO; see deploy/minio.md";
             Outcome::failed(Finding::new(Critical, "store_without_kms", message, action))
         }
-        Ok(KmsStatus::Failing(cause)) => offline(Critical, format!("MinIO has failed to {cause}")),
+        Ok(KmsStatus::Failing(cause)) => {
+            unreachable_key_server(Critical, format!("MinIO has failed to {cause}"))
+        }
         Err(gap) => Outcome::not_checked("MinIO's key server, keys and log", gap),
     }
 }
 
-/// Judges whether MinIO reaches each address of its key server.
-fn endpoints(report: &StoreReport, server: &KeyServer) -> Outcome {
-    let down: Vec<_> = server
+/// Checks whether MinIO reaches each address of its key server.
+fn check_endpoints(report: &StoreReport, server: &KeyServer) -> Outcome {
+    let offline_urls: Vec<_> = server
         .endpoints
         .iter()
         .filter(|(_, is_online)| !**is_online)
         .map(|(url, _)| url.as_str())
         .collect();
-    let has_no_status = down.len() == server.endpoints.len();
+    let has_no_status = offline_urls.len() == server.endpoints.len();
 
-    if server.is_static || (down.is_empty() && !has_no_status) {
+    if server.is_static || (offline_urls.is_empty() && !has_no_status) {
         Outcome::passed()
     } else if has_no_status && !report.settings.is_kms_down() {
         Outcome::not_checked_because(
@@ -112,12 +117,15 @@ fn endpoints(report: &StoreReport, server: &KeyServer) -> Outcome {
             "if its keys work, its policy at the key server lacks /v1/status: allow that path",
         )
     } else {
-        let message = format!("MinIO cannot reach its key server at {}", down.join(", "));
-        offline(Severity::critical_if(has_no_status), message)
+        let message = format!(
+            "MinIO cannot reach its key server at {}",
+            offline_urls.join(", ")
+        );
+        unreachable_key_server(Severity::critical_if(has_no_status), message)
     }
 }
 
-fn offline(severity: Severity, message: String) -> Outcome {
+fn unreachable_key_server(severity: Severity, message: String) -> Outcome {
     let action = "check that the sidecar and the nodes run, and that MinIO's policy allows \
                   /v1/status; see 'When a node fails' in deploy/minio.md";
     Outcome::failed(Finding::new(
@@ -128,9 +136,9 @@ fn offline(severity: Severity, message: String) -> Outcome {
     ))
 }
 
-fn log(report: &StoreReport) -> Outcome {
+fn check_log(report: &StoreReport) -> Outcome {
     match (&report.settings.kms, &report.settings.logs) {
-        (_, Some(logs)) => start_failure(report, logs).and(missing_logs(logs)),
+        (_, Some(logs)) => check_start(report, logs).and(check_logs_are_complete(logs)),
         (Ok(KmsStatus::Configured(_)), None) => Outcome::not_applicable().with_note(
             "store_log_skipped",
             "skipped MinIO's log, which shows a start without users or settings".to_owned(),
@@ -141,12 +149,12 @@ fn log(report: &StoreReport) -> Outcome {
     }
 }
 
-fn start_failure(report: &StoreReport, logs: &Logs) -> Outcome {
-    let Some(logged) = logs.start_failure else {
+fn check_start(report: &StoreReport, logs: &Logs) -> Outcome {
+    let Some(log_message) = logs.start_failure else {
         return Outcome::passed();
     };
 
-    let (effect, usual_action) = if logged == TIERS_FAILURE {
+    let (effect, usual_action) = if log_message == TIERS_FAILURE {
         (
             "it may run without its remote tiers, whose objects are then unreadable",
             format!("do not rotate the default key; {MERGE}. {RESTART}"),
@@ -160,7 +168,7 @@ fn start_failure(report: &StoreReport, logs: &Logs) -> Outcome {
             ),
         )
     };
-    let message = format!("MinIO has logged '{logged}': {effect}");
+    let message = format!("MinIO has logged '{log_message}': {effect}");
     let action = report
         .repair_of_objects(report.settings.default_key())
         .unwrap_or(usual_action);
@@ -173,19 +181,19 @@ fn start_failure(report: &StoreReport, logs: &Logs) -> Outcome {
 }
 
 /// Reports the logs that may hide a failed start.
-fn missing_logs(logs: &Logs) -> Outcome {
+fn check_logs_are_complete(logs: &Logs) -> Outcome {
     if let Some(gap) = &logs.gap {
         return Outcome::not_checked("MinIO's log", gap);
     }
 
-    let full = logs.full_servers.iter().map(|url| {
+    let full_logs = logs.full_servers.iter().map(|url| {
         Outcome::not_checked_because(
             &format!("the start of the server {url}"),
             &format!("its log is full, and MinIO sends only the last {LOG_ENTRIES_MAX} entries"),
             format!("{SEARCH_LOG}. Or restart that server"),
         )
     });
-    let unread = logs.unread_servers.first().map(|(_, gap)| {
+    let unread_logs = logs.unread_servers.first().map(|(_, gap)| {
         let urls: Vec<_> = logs.unread_servers.iter().map(|(url, _)| &**url).collect();
         Outcome::not_checked_because(
             &format!("the log of {}", urls.join(", ")),
@@ -196,7 +204,7 @@ fn missing_logs(logs: &Logs) -> Outcome {
             ),
         )
     });
-    full.chain(unread).collect()
+    full_logs.chain(unread_logs).collect()
 }
 
 #[cfg(test)]
@@ -220,9 +228,9 @@ mod tests {
 
     #[test]
     fn a_store_that_is_no_minio_passes_with_a_note() {
-        let mut report = StoreReport::of_sound_minio();
+        let mut report = StoreReport::of_healthy_minio();
         report.settings.kms = Ok(KmsStatus::OtherStore);
-        report.settings.key_problems.clear();
+        report.settings.key_tests.clear();
         let rule = BucketRule::Key("minio-default".to_owned());
         report.settings.rules.insert("data".to_owned(), Ok(rule));
         let mut bucket = BucketScan {
@@ -230,7 +238,7 @@ mod tests {
             has_ended: true,
             ..BucketScan::default()
         };
-        bucket.add_sound(&ObjectState::Encrypted(None), 1);
+        bucket.add_healthy(&ObjectState::Encrypted(None), 1);
         report.buckets.push(bucket);
 
         let checklist = checklist(&report);
@@ -241,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_start_without_tiers_is_critical_and_needs_a_merge() {
-        let mut report = StoreReport::of_sound_minio();
+        let mut report = StoreReport::of_healthy_minio();
         report.settings.logs = Some(Logs {
             start_failure: Some(TIERS_FAILURE),
             ..Logs::default()

@@ -28,15 +28,15 @@ pub(super) struct FormerKeys {
 impl FormerKeys {
     /// Searches the keys that `settings` don't name. Finds none for a store without a default key.
     pub(super) async fn find(client: &Client, settings: &StoreSettings) -> Self {
-        let mut found = Self::default();
+        let mut keys = Self::default();
         if let Some(default_key) = settings.default_key() {
-            let search = found.search(client, settings, default_key);
-            found.gap = match timeout(SEARCH_TIMEOUT, search).await {
+            let search = keys.search(client, settings, default_key);
+            keys.gap = match timeout(SEARCH_TIMEOUT, search).await {
                 Ok(result) => result.err().map(|error| error.to_string()),
                 Err(_) => Some("timed out".to_owned()),
             };
         }
-        found
+        keys
     }
 
     async fn search(
@@ -45,9 +45,9 @@ impl FormerKeys {
         settings: &StoreSettings,
         default_key: &str,
     ) -> Result<(), ClientError> {
-        let known = settings.keys();
+        let current_keys = settings.keys();
         let mut names = client.list_keys("*").await?;
-        names.retain(|name| !known.contains_key(&**name));
+        names.retain(|name| !current_keys.contains_key(&**name));
         names.sort_unstable();
 
         let disabled = disabled_keys(client, &names).await?;
@@ -57,20 +57,23 @@ impl FormerKeys {
             .filter(|name| is_named_as_default(name, default_key) || stores.warn_if_needed(name))
             .collect();
 
-        // A removed key has lost its protection, so only its name is left as a sign.
+        // A removed key has lost its protection, so only its name can show that it was a default
+        // key.
         self.removed = client
             .deleted_keys("*")
             .await?
             .into_iter()
             .map(|key| key.name)
             .filter(|name| is_named_as_default(name, default_key))
-            .filter(|name| !known.contains_key(&**name) && names.binary_search(name).is_err())
+            .filter(|name| {
+                !current_keys.contains_key(&**name) && names.binary_search(name).is_err()
+            })
             .collect();
         self.removed.dedup();
         Ok(())
     }
 
-    /// Judges the keys that were found. They are warnings, because no server records former
+    /// Reports the keys that were found. They are only warnings, because no server records former
     /// default keys.
     pub(super) fn outcome(&self) -> Outcome {
         let disabled = self
@@ -126,7 +129,7 @@ fn warning(name: &str, state: &str, verb: &str) -> Outcome {
     );
     let action = format!("if MinIO has ever run with it, run 'kes key {verb} {name}'");
     let finding = Finding::new(Severity::Warning, "store_former_key", message, action);
-    Outcome::failed(finding).about_key(Some(name))
+    Outcome::failed(finding).with_key(Some(name))
 }
 
 /// Returns whether `kes access grant` derives the default key `name` from a pattern that also
@@ -143,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_former_default_key_fails_the_check_before_the_restart() {
-        let mut report = StoreReport::of_sound_minio();
+        let mut report = StoreReport::of_healthy_minio();
         report.former_keys.disabled.push("old".to_owned());
         report.former_keys.removed.push("older".to_owned());
 
@@ -156,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_name_of_this_stores_first_default_key_is_a_sign() {
+    fn only_a_default_name_with_the_prefix_of_this_store_matches() {
         assert!(is_named_as_default("minio-default", "minio-new"));
         assert!(!is_named_as_default("other-default", "minio-new"));
         assert!(!is_named_as_default("minio-data", "minio-new"));

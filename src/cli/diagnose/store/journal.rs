@@ -39,7 +39,7 @@ pub(super) struct PageRecord {
     pub(super) bucket: String,
     /// Start of the next page, or `None` on the last page.
     pub(super) next: Option<PageMarker>,
-    /// For each state, the number of objects without a problem.
+    /// Number of healthy objects in each state.
     pub(super) sound: Vec<(ObjectState, u64)>,
     pub(super) problems: Vec<Problem>,
 }
@@ -92,7 +92,7 @@ impl Journal {
         }
 
         let mut reader = BufReader::new(&self.file);
-        let (header, mut length) = next_line::<ScanHeader>(&mut reader)
+        let (header, mut valid_bytes) = next_line::<ScanHeader>(&mut reader)
             .map_err(failed("read", &self.path))?
             .ok_or_else(|| self.refusal("is not the progress of a scan: name a new file"))?;
         if let Some(difference) = header.difference(current) {
@@ -104,11 +104,11 @@ impl Journal {
             next_line(&mut reader).map_err(failed("read", &self.path))?
         {
             apply(page)?;
-            length += bytes;
+            valid_bytes += bytes;
         }
 
         self.file
-            .set_len(length)
+            .set_len(valid_bytes)
             .and_then(|()| self.file.seek(SeekFrom::End(0)))
             .map_err(failed("write", &self.path))?;
         Ok(Some(header.began_at))
@@ -145,8 +145,8 @@ impl ScanHeader {
 
         // A rotation only adds a version, and changes no result.
         let (name, _) = self.keys.iter().find(|(name, versions)| {
-            let now = current.keys.get(*name);
-            now.is_some_and(|now| !versions.is_subset(now))
+            let current_versions = current.keys.get(*name);
+            current_versions.is_some_and(|current_versions| !versions.is_subset(current_versions))
         })?;
         Some(format!(
             "has results from before a change of the key {name}"

@@ -1,4 +1,5 @@
-//! The rules for the default key of a store, and for the keys of its buckets.
+//! Checks a store's default key and the keys of its buckets: that the store can use them, and that
+//! the cluster has them.
 
 use keswick_client::ClientError;
 use keswick_diagnosis::Finding;
@@ -9,9 +10,10 @@ use keswick_wire::key::{KeyDescription, KeyState, KeyVersionDescription};
 use super::checklist::Outcome;
 use super::keys::{ClusterKey, addition_of_removed_key, repair_of_version};
 use super::report::StoreReport;
+use super::settings::KeyTest;
 
-/// Judges whether MinIO can use each key.
-pub(super) fn in_store(report: &StoreReport) -> Outcome {
+/// Checks whether MinIO can use each key.
+pub(super) fn check_store_can_use_keys(report: &StoreReport) -> Outcome {
     let settings = &report.settings;
     match settings.kms {
         Ok(KmsStatus::OtherStore | KmsStatus::NotConfigured) => return Outcome::not_applicable(),
@@ -19,34 +21,35 @@ pub(super) fn in_store(report: &StoreReport) -> Outcome {
         _ => return Outcome::blocked(),
     }
 
-    for_each_key(report, |name, purpose| {
-        match settings.key_problems.get(name) {
-            Some(Ok(None)) => Outcome::passed(),
-            Some(Ok(Some(problem))) => unusable(
-                report,
-                name,
-                format!("MinIO cannot use {purpose}: {problem}"),
-            ),
-            Some(Err(gap)) => Outcome::not_checked(&format!("that MinIO can use {purpose}"), gap),
-            None => Outcome::blocked(),
+    check_each_key(report, |name, purpose| match settings.key_tests.get(name) {
+        Some(KeyTest::Usable) => Outcome::passed(),
+        Some(KeyTest::Unusable(problem)) => unusable_key_failure(
+            report,
+            name,
+            format!("MinIO cannot use {purpose}: {problem}"),
+        ),
+        Some(KeyTest::NotChecked(gap)) => {
+            Outcome::not_checked(&format!("that MinIO can use {purpose}"), gap)
         }
+        None => Outcome::blocked(),
     })
 }
 
-/// Judges whether the cluster has each key.
-pub(super) fn in_cluster(report: &StoreReport) -> Outcome {
-    for_each_key(report, |name, purpose| {
-        let Some(in_cluster) = report.cluster_keys.get(name) else {
+/// Checks whether the cluster has each key.
+pub(super) fn check_cluster_has_keys(report: &StoreReport) -> Outcome {
+    check_each_key(report, |name, purpose| {
+        let Some(cluster_key) = report.cluster_keys.get(name) else {
             return Outcome::blocked();
         };
-        match &in_cluster.current {
-            Ok(Some(key)) if report.settings.default_key() == Some(name) => {
-                state(report, key, purpose)
-                    .and(replacement(name, in_cluster))
-                    .and(default_key(report, key))
+        let is_default_key = report.settings.default_key() == Some(name);
+        match &cluster_key.current {
+            Ok(Some(key)) if is_default_key => check_enabled(report, key, purpose)
+                .and(check_not_recreated(name, cluster_key))
+                .and(check_default_key(report, key)),
+            Ok(Some(key)) => {
+                check_enabled(report, key, purpose).and(note_retired_versions(key, purpose))
             }
-            Ok(Some(key)) => state(report, key, purpose).and(retired_versions(key, purpose)),
-            Ok(None) => missing(report, name, purpose, in_cluster),
+            Ok(None) => missing_key_failure(report, name, purpose, cluster_key),
             Err(error) => Outcome::not_checked_because(
                 &format!("that this cluster has {purpose}"),
                 &error.to_string(),
@@ -61,19 +64,19 @@ pub(super) fn in_cluster(report: &StoreReport) -> Outcome {
     })
 }
 
-/// Combines the outcomes of `judge`, which gets the name and the purpose of each key.
-fn for_each_key(report: &StoreReport, judge: impl Fn(&str, &str) -> Outcome) -> Outcome {
+/// Combines the outcomes of `check_key`, which gets the name and the purpose of each key.
+fn check_each_key(report: &StoreReport, check_key: impl Fn(&str, &str) -> Outcome) -> Outcome {
     let keys = report.settings.keys().into_iter();
-    let unknown = report
+    let unknown_keys = report
         .settings
         .may_have_unknown_keys()
         .then(Outcome::blocked);
-    keys.map(|(name, purpose)| judge(name, &purpose).about_key(Some(name)))
-        .chain(unknown)
+    keys.map(|(name, purpose)| check_key(name, &purpose).with_key(Some(name)))
+        .chain(unknown_keys)
         .collect()
 }
 
-fn unusable(report: &StoreReport, name: &str, message: String) -> Outcome {
+fn unusable_key_failure(report: &StoreReport, name: &str, message: String) -> Outcome {
     let repair = report
         .cluster_keys
         .get(name)
@@ -91,40 +94,48 @@ fn unusable(report: &StoreReport, name: &str, message: String) -> Outcome {
     ))
 }
 
-fn missing(report: &StoreReport, name: &str, purpose: &str, in_cluster: &ClusterKey) -> Outcome {
+fn missing_key_failure(
+    report: &StoreReport,
+    name: &str,
+    purpose: &str,
+    cluster_key: &ClusterKey,
+) -> Outcome {
     let is_static = report
         .settings
         .key_server()
         .is_some_and(|server| server.is_static);
-    let action = match report.settings.key_problems.get(name) {
-        Some(Ok(None)) if is_static => "this is MinIO's static key: import it before MinIO \
+    let action = match report.settings.key_tests.get(name) {
+        Some(KeyTest::Usable) if is_static => "this is MinIO's static key: import it before MinIO \
                                         connects to the cluster; see deploy/from-static-key.md"
             .to_owned(),
-        Some(Ok(None)) => {
+        Some(KeyTest::Usable) => {
             "the store uses another key server: check its address, and KES_SERVER".to_owned()
         }
-        _ => in_cluster.repair_of_key(name).unwrap_or_default(),
+        _ => cluster_key.repair_of_key(name).unwrap_or_default(),
     };
     let message = format!("this cluster lacks {purpose}");
     Outcome::failed(Finding::new(Critical, "store_key_missing", message, action))
 }
 
-/// Judges whether `key` is enabled.
-fn state(report: &StoreReport, key: &KeyDescription, purpose: &str) -> Outcome {
-    let in_store = report.settings.key_problems.get(&key.name);
-    let is_reported = matches!(in_store, Some(Ok(Some(_)))) && !report.settings.is_kms_down();
+/// Checks whether `key` is enabled.
+fn check_enabled(report: &StoreReport, key: &KeyDescription, purpose: &str) -> Outcome {
+    let test = report.settings.key_tests.get(&key.name);
+    // Whether `check_store_can_use_keys` has a finding for this key already.
+    let is_reported = matches!(test, Some(KeyTest::Unusable(_))) && !report.settings.is_kms_down();
 
     match key.state {
         KeyState::Disabled if is_reported => Outcome::failed_elsewhere(),
-        KeyState::Disabled => unusable(report, &key.name, format!("{purpose} is disabled")),
+        KeyState::Disabled => {
+            unusable_key_failure(report, &key.name, format!("{purpose} is disabled"))
+        }
         _ => Outcome::passed(),
     }
 }
 
-/// Judges whether the default key has taken the name of a removed key. MinIO creates a missing
+/// Checks whether the default key has taken the name of a removed key. MinIO creates a missing
 /// default key at its start.
-fn replacement(name: &str, in_cluster: &ClusterKey) -> Outcome {
-    if !in_cluster.is_recreated {
+fn check_not_recreated(name: &str, cluster_key: &ClusterKey) -> Outcome {
+    if !cluster_key.is_recreated {
         return Outcome::passed();
     }
     let message = "the default key has replaced a removed key of the same name, which MinIO may \
@@ -133,10 +144,10 @@ fn replacement(name: &str, in_cluster: &ClusterKey) -> Outcome {
     Outcome::failed(Finding::new(Warning, "store_key_replaced", message, action))
 }
 
-/// Judges the protection and the versions of MinIO's default key.
-fn default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
+/// Checks the protection and the versions of MinIO's default key.
+fn check_default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
     let name = &key.name;
-    let unprotected = (report.can_protect_keys && !key.deletion_protected).then(|| {
+    let protection_failure = (report.can_protect_keys && !key.deletion_protected).then(|| {
         let message = "the default key is not protected against removal";
         let action = format!("run 'kes key edit --deletion-allowed false {name}'");
         Outcome::failed(Finding::new(
@@ -147,7 +158,7 @@ fn default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
         ))
     });
 
-    let unusable = key
+    let version_failures = key
         .versions
         .iter()
         .filter(|version| is_retired(version))
@@ -167,23 +178,24 @@ fn default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
             ))
         });
 
-    let erased = numbers(key, |version| version.state == KeyState::Erased).map(|numbers| {
-        Outcome::passed().with_note(
-            "store_key_retired",
-            format!("the default key has erased versions: {numbers}"),
-            "check after MinIO's next restart that its users, tiers and replication work",
-        )
-    });
-    unprotected
+    let erasure_note =
+        version_numbers(key, |version| version.state == KeyState::Erased).map(|numbers| {
+            Outcome::passed().with_note(
+                "store_key_retired",
+                format!("the default key has erased versions: {numbers}"),
+                "check after MinIO's next restart that its users, tiers and replication work",
+            )
+        });
+    protection_failure
         .into_iter()
-        .chain(unusable)
-        .chain(erased)
+        .chain(version_failures)
+        .chain(erasure_note)
         .collect()
 }
 
 /// Notes the versions of a bucket's key that can still be brought back.
-fn retired_versions(key: &KeyDescription, purpose: &str) -> Outcome {
-    let Some(numbers) = numbers(key, is_retired) else {
+fn note_retired_versions(key: &KeyDescription, purpose: &str) -> Outcome {
+    let Some(numbers) = version_numbers(key, is_retired) else {
         return Outcome::passed();
     };
     Outcome::passed().with_note(
@@ -199,7 +211,10 @@ fn is_retired(version: &KeyVersionDescription) -> bool {
 }
 
 /// Lists the versions of `key` that `is_wanted` accepts. Returns `None` if there is none.
-fn numbers(key: &KeyDescription, is_wanted: fn(&KeyVersionDescription) -> bool) -> Option<String> {
+fn version_numbers(
+    key: &KeyDescription,
+    is_wanted: fn(&KeyVersionDescription) -> bool,
+) -> Option<String> {
     let numbers: Vec<_> = key
         .versions
         .iter()
@@ -215,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_replaced_default_key_is_reported_without_the_log() {
-        let mut report = StoreReport::of_sound_minio();
+        let mut report = StoreReport::of_healthy_minio();
         assert!(report.problems().is_empty());
 
         let key = report.cluster_keys.get_mut("minio-default").unwrap();

@@ -30,10 +30,10 @@ pub(super) struct ClusterKey {
     pub(super) current: Result<Option<KeyDescription>, ClientError>,
     /// Whether a removed key of this name is known to be restorable.
     pub(super) has_removed_key: bool,
-    /// Whether the current key was created after the removal of such a key. A migration also
-    /// leaves a removed key, which is a copy of the older, current one.
+    /// Whether the current key was created after the removal of a restorable key of this name. This
+    /// excludes the removed key that a migration leaves, which is a copy of the current one.
     pub(super) is_recreated: bool,
-    /// Versions that clients have recently asked for in vain, as far as the cluster reports them.
+    /// Versions for which the cluster has recently refused requests, as far as it reports them.
     refused_versions: BTreeSet<u32>,
 }
 
@@ -83,7 +83,8 @@ pub(super) async fn look_up(
     keys
 }
 
-/// Adds the versions that the cluster has refused to the `keys`. No object names its key's version.
+/// Records in `keys` the versions for which the cluster has refused requests. The objects
+/// themselves don't reveal which version they need.
 pub(super) async fn add_refused_versions(client: &Client, keys: &mut BTreeMap<String, ClusterKey>) {
     if !keys.values().any(|key| matches!(key.current, Ok(Some(_)))) {
         return;
@@ -163,13 +164,18 @@ impl ClusterKey {
 
         let text = |state: &KeyState| String::from(state.clone());
         // A key that was never rotated lists no version.
-        let first = key.versions.is_empty().then(|| "1 ".to_owned());
+        let implicit_first_version = key.versions.is_empty().then(|| "1 ".to_owned());
         let versions = key.versions.iter().map(|version| match version.version {
             1 => format!("1 {}", text(&version.state)),
             number => format!("{number} {} {}", version.created_at, text(&version.state)),
         });
-        let whole = format!("key {} {}", key.created_at, text(&key.state));
-        Some(versions.chain(first).chain([whole]).collect())
+        let key_state = format!("key {} {}", key.created_at, text(&key.state));
+        Some(
+            versions
+                .chain(implicit_first_version)
+                .chain([key_state])
+                .collect(),
+        )
     }
 
     /// Returns the steps that make old objects of the key `name` readable, or `None` if the cluster
@@ -180,14 +186,15 @@ impl ClusterKey {
         }
 
         let key = self.current.as_ref().ok()?.as_ref()?;
-        let for_version = key
+        let version_repair = key
             .versions
             .iter()
             .filter(|version| self.refused_versions.contains(&version.version))
             .find_map(|version| repair_of_version(name, version));
 
-        let for_removed_key = || format!("{MERGE}. Otherwise, {}", addition_of_removed_key(name));
-        for_version.or_else(|| self.has_removed_key.then(for_removed_key))
+        let removed_key_repair =
+            || format!("{MERGE}. Otherwise, {}", addition_of_removed_key(name));
+        version_repair.or_else(|| self.has_removed_key.then(removed_key_repair))
     }
 }
 

@@ -1,4 +1,5 @@
-//! Reads the log of each server of a MinIO, and finds the servers whose log proves nothing.
+//! Reads the log of each server of a MinIO, and finds the servers whose log is unreadable or too
+//! long to show their start.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -34,14 +35,14 @@ pub(super) async fn read(store: &InspectedStore) -> Logs {
     let others = stream::iter(others)
         .map(|url| async move { (url.clone(), read_server(store, url).await) })
         .buffered(PARALLEL_LOGS);
-    let (own, others) = tokio::join!(store.log(), others.collect::<Vec<_>>());
+    let (store_log, others) = tokio::join!(store.log(), others.collect::<Vec<_>>());
 
     let mut logs = Logs {
         gap: servers.err(),
         ..Logs::default()
     };
     let mut views = Vec::new();
-    match own {
+    match store_log {
         Ok(view) if is_single => views.push((store.url().to_owned(), view)),
         Ok(view) => logs.start_failure = view.start_failure,
         Err(gap) => logs.gap = Some(gap),
@@ -69,16 +70,23 @@ async fn read_server(store: &InspectedStore, url: &str) -> Result<LogView, Gap> 
 /// Returns the servers whose log is full. Such a server has sent as many entries as it was asked
 /// for, and no other server has them.
 fn full_servers(views: &[(String, LogView)]) -> Vec<String> {
-    let mut seen = HashSet::new();
-    let mut shared = HashSet::new();
+    let mut seen_entries = HashSet::new();
+    let mut shared_entries = HashSet::new();
     for (_, view) in views {
         let distinct: HashSet<u64> = view.entries.iter().copied().collect();
-        shared.extend(distinct.into_iter().filter(|entry| !seen.insert(*entry)));
+        shared_entries.extend(
+            distinct
+                .into_iter()
+                .filter(|entry| !seen_entries.insert(*entry)),
+        );
     }
 
     let is_full = |view: &LogView| {
-        let own = view.entries.iter().filter(|entry| !shared.contains(*entry));
-        own.count() >= LOG_ENTRIES_MAX
+        let own_entries = view
+            .entries
+            .iter()
+            .filter(|entry| !shared_entries.contains(*entry));
+        own_entries.count() >= LOG_ENTRIES_MAX
     };
     views
         .iter()

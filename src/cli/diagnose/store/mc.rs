@@ -181,13 +181,13 @@ fn from_file(alias: &str, file: &Path) -> Result<Option<Login>, Failure> {
     let secret = |text: Option<SecretText>| {
         text.map_or_else(|| SecretString::new(String::new()), |text| text.0)
     };
-    Ok(aliases.remove(alias).map(|found| {
+    Ok(aliases.remove(alias).map(|entry| {
         let credentials = StaticCredentials {
-            access_key: secret(found.access_key),
-            secret_key: secret(found.secret_key),
-            session_token: secret(found.session_token),
+            access_key: secret(entry.access_key),
+            secret_key: secret(entry.secret_key),
+            session_token: secret(entry.session_token),
         };
-        (found.url.unwrap_or_default(), credentials)
+        (entry.url.unwrap_or_default(), credentials)
     }))
 }
 

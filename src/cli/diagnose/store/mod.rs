@@ -1,7 +1,7 @@
 //! `kes diagnose --store`: asks an object store whether its objects are encrypted and readable.
 //!
 //! `target` finds the store. `settings` and `scan` query it, and `keys` and `former_keys`
-//! query the cluster. `findings` judges the resulting `report`, and gives each part of the
+//! query the cluster. `findings` checks the resulting `report`, and gives each part of the
 //! `checklist` its result. The requests are in `providers::aws::inspection`.
 
 mod bucket_findings;
@@ -46,7 +46,8 @@ use crate::failure::Failure;
 use crate::signals::stop_signal;
 use crate::terminal::progress::with_progress_details;
 
-/// Requests beside those for objects: a listing or the log, and the probes after a failure.
+/// Number of concurrent requests in addition to the reads of objects: one for a listing or the log,
+/// and the probes after a failure.
 const OTHER_REQUESTS: usize = 1 + outages::PARALLEL_PROBES;
 
 /// Examines the store that `text` names, and prints the findings.
@@ -96,7 +97,7 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
 
     // After an interruption, the next wait would end the command without its report.
     if coverage != Coverage::Interrupted {
-        drop_ended_replications(&store, &mut buckets).await;
+        drop_obsolete_replication_failures(&store, &mut buckets).await;
         let mut names = keys_of_unreadable_objects(&buckets);
         names.retain(|name| !cluster_keys.contains_key(*name));
         cluster_keys.extend(keys::look_up(&client, names).await);
@@ -205,7 +206,7 @@ async fn read_objects(
 
 /// Drops the failed replications of buckets that are no longer replicated. Their objects keep that
 /// status for good.
-async fn drop_ended_replications(store: &InspectedStore, buckets: &mut [BucketScan]) {
+async fn drop_obsolete_replication_failures(store: &InspectedStore, buckets: &mut [BucketScan]) {
     for bucket in buckets {
         if bucket.unreplicated.count > 0 && store.lacks_replication(&bucket.name).await {
             bucket.unreplicated = ObjectGroup::default();

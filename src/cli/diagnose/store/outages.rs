@@ -1,4 +1,5 @@
-//! Tells an outage of the store from the fault of one object, and waits for the outage to end.
+//! Distinguishes an outage of the store from the fault of one object, and waits for the outage to
+//! end.
 //!
 //! The errors of objects can't show that: MinIO reports a stopped sidecar like a disabled key. So
 //! after a failure, [`Outages`] repeats requests that have worked before.
@@ -56,8 +57,8 @@ pub(super) struct Outages<'a> {
 }
 
 impl<'a> Outages<'a> {
-    /// Prepares the probes. Nothing waits unless `may_wait`, or for a key server that is down from
-    /// the start.
+    /// Prepares the probes. The scan waits for an outage only with `may_wait`, and not if the key
+    /// server is down from the start.
     pub(super) fn new(store: &'a InspectedStore, settings: &StoreSettings, may_wait: bool) -> Self {
         let key_probe = match settings.working_key() {
             Some(name) => KeyProbe::Key(name.to_owned()),
@@ -74,7 +75,7 @@ impl<'a> Outages<'a> {
         }
     }
 
-    /// Records that a request has ended for good, so that a later outage has its own limit.
+    /// Records that a request has a final result, so that a later outage gets the full time limit.
     pub(super) fn record_progress(&self) {
         self.timer.reset();
     }
@@ -147,7 +148,7 @@ impl<'a> Outages<'a> {
     }
 
     async fn probe_bucket(&self, bucket: &str) -> Result<(), Gap> {
-        // A store may always fail this request, so it takes a failed listing too.
+        // Some stores always fail this request, so report an outage only if a listing fails too.
         match self.store.rule(bucket).await {
             Err(gap) if gap.is_temporary() => {}
             _ => return Ok(()),
@@ -159,7 +160,7 @@ impl<'a> Outages<'a> {
     }
 }
 
-/// Returns whether the store has not even tried the request that has ended with `gap`.
+/// Returns whether `gap` means that the request was turned away without an attempt to serve it.
 pub(super) fn is_rejection(gap: &Gap) -> bool {
     matches!(gap.obstacle, Obstacle::Overload | Obstacle::NotSent)
 }
@@ -210,10 +211,10 @@ mod tests {
         for limit in [Duration::ZERO, OUTAGE_MAX] {
             let timer = OutageTimer::new(limit);
             for _outage in 0..2 {
-                let began = Instant::now();
+                let start = Instant::now();
                 while timer.pause(&gap).await.is_ok() {}
 
-                assert_eq!(began.elapsed(), limit);
+                assert_eq!(start.elapsed(), limit);
                 timer.reset();
             }
         }

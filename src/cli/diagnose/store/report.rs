@@ -62,8 +62,10 @@ impl StoreReport {
 #[cfg(test)]
 impl StoreReport {
     /// Returns the report about a MinIO without faults or buckets, whose log was skipped.
-    pub(super) fn of_sound_minio() -> Self {
+    pub(super) fn of_healthy_minio() -> Self {
         use keswick_providers::aws::inspection::{KeyServer, KmsStatus};
+
+        use super::settings::KeyTest;
 
         let name = || "minio-default".to_owned();
         Self {
@@ -83,7 +85,7 @@ impl StoreReport {
                 logs: None,
                 bucket_gap: None,
                 rules: BTreeMap::new(),
-                key_problems: [(name(), Ok(None))].into(),
+                key_tests: [(name(), KeyTest::Usable)].into(),
             },
             buckets: Vec::new(),
             coverage: Coverage::Sample,

@@ -1,5 +1,5 @@
-//! Lists and reads the objects of buckets. A failure counts only if it is repeated while the store
-//! works.
+//! Lists and reads the objects of buckets. A failure is recorded only if it occurs twice while the
+//! store is otherwise working.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -33,8 +33,8 @@ const SAMPLE_ENTRIES_MAX: usize = 10_000;
 /// Maximum number of objects in the sample of a bucket.
 const SAMPLE_OBJECTS: usize = 10;
 
-/// How long further reads begin after a failure, before the store is probed. The objects that fail
-/// in this time share the probes.
+/// How long reading continues after a failure before the store is probed. All objects that fail in
+/// this time share one round of probes.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
 
 /// Why reading has stopped early.
@@ -113,7 +113,7 @@ impl<'a> Scanner<'a> {
         let mut bucket = self.buckets[index].borrow_mut();
 
         for (state, count) in &page.sound {
-            bucket.add_sound(state, *count);
+            bucket.add_healthy(state, *count);
             self.progress.set(self.progress.get() + count);
         }
         for problem in &page.problems {
@@ -147,19 +147,19 @@ impl<'a> Scanner<'a> {
     async fn read_sample(&self, bucket: &RefCell<BucketScan>) -> Result<Option<Gap>, Stop> {
         let name = bucket.borrow().name.clone();
         let mut start = None;
-        let mut listed = 0;
+        let mut listed_count = 0;
         let mut has_remote_content = false;
 
         loop {
-            let count = match listed {
+            let count = match listed_count {
                 0 => SAMPLE_ENTRIES,
-                _ => PAGE_ENTRIES.min(SAMPLE_ENTRIES_MAX - listed),
+                _ => PAGE_ENTRIES.min(SAMPLE_ENTRIES_MAX - listed_count),
             };
             let mut page = match self.list(&name, start.as_ref(), count).await? {
                 Ok(page) => page,
                 Err(gap) => return Ok(Some(gap)),
             };
-            listed += count;
+            listed_count += count;
 
             page.versions.retain(|version| !version.is_empty);
             has_remote_content |= page.versions.iter().any(|version| version.is_remote);
@@ -171,7 +171,7 @@ impl<'a> Scanner<'a> {
             }
 
             start = page.next;
-            if start.is_none() || listed >= SAMPLE_ENTRIES_MAX {
+            if start.is_none() || listed_count >= SAMPLE_ENTRIES_MAX {
                 break;
             }
         }
@@ -180,7 +180,7 @@ impl<'a> Scanner<'a> {
             let cause = "the sample has found only objects in a remote tier";
             Some(Gap::new(Obstacle::Tier, cause))
         } else {
-            let cause = format!("the first {listed} entries are empty or delete markers");
+            let cause = format!("the first {listed_count} entries are empty or delete markers");
             start.map(|_| Gap::new(Obstacle::NoSample, cause))
         })
     }
@@ -218,7 +218,7 @@ impl<'a> Scanner<'a> {
             // List the next page while the objects of the current one are read.
             let list_next =
                 async { Some(self.list(&name, Some(next.as_ref()?), PAGE_ENTRIES).await) };
-            let read = async {
+            let read_page = async {
                 let mut record = self.read(bucket, versions, self.parallel).await?;
                 if let Some(journal) = &mut journal {
                     record.next.clone_from(&next);
@@ -226,8 +226,8 @@ impl<'a> Scanner<'a> {
                 }
                 Ok::<_, Stop>(())
             };
-            let (next_listing, read) = tokio::join!(list_next, read);
-            read?;
+            let (next_listing, read_result) = tokio::join!(list_next, read_page);
+            read_result?;
 
             match next_listing {
                 Some(next_listing) => listing = next_listing?,
@@ -236,7 +236,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Lists one page. The inner error concerns only this bucket.
+    /// Lists one page, and retries once after a failure that is no outage. The inner error concerns
+    /// only this bucket.
     async fn list(
         &self,
         bucket: &str,
@@ -250,13 +251,13 @@ impl<'a> Scanner<'a> {
                 Err(gap) => gap,
             };
 
-            let rejection = Some(&gap).filter(|gap| is_rejection(gap));
+            let rejection = is_rejection(&gap).then_some(&gap);
             let was_outage = self.outages.wait(bucket, rejection).await?;
-            let counts = !was_outage && rejection.is_none();
-            if counts && has_failed {
+            let is_real_failure = !was_outage && rejection.is_none();
+            if is_real_failure && has_failed {
                 break Err(gap);
             }
-            has_failed = counts;
+            has_failed = is_real_failure;
         };
 
         self.outages.record_progress();
@@ -298,21 +299,18 @@ impl<'a> Scanner<'a> {
             }
             let was_outage = self.outages.wait(&page.bucket, rejection).await?;
 
-            for (
-                Pending {
+            for (item, reading) in failures {
+                let Pending {
                     version,
                     has_failed,
-                },
-                reading,
-            ) in failures
-            {
-                let counts = !was_outage && rejection_in(&reading).is_none();
-                if counts && has_failed {
+                } = item;
+                let is_real_failure = !was_outage && rejection_in(&reading).is_none();
+                if is_real_failure && has_failed {
                     self.record(bucket, version, reading, &mut page)?;
                 } else {
                     pending.push_front(Pending {
                         version,
-                        has_failed: !was_outage && (counts || has_failed),
+                        has_failed: !was_outage && (is_real_failure || has_failed),
                     });
                 }
             }
@@ -396,7 +394,7 @@ impl<'a> Scanner<'a> {
         }
 
         self.progress.set(self.progress.get() + 1);
-        bucket.add_sound(&reading.state, 1);
+        bucket.add_healthy(&reading.state, 1);
         match page
             .sound
             .iter_mut()
@@ -418,7 +416,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Returns whether another attempt may give another state.
+/// Returns whether `state` is a failure that another attempt may not repeat.
 fn is_failure(state: &ObjectState) -> bool {
     match state {
         ObjectState::NotChecked(gap) => !matches!(gap.obstacle, Obstacle::Tier | Obstacle::Name),
@@ -441,9 +439,9 @@ fn sample_of(mut versions: Vec<ObjectVersion>) -> Vec<ObjectVersion> {
         return versions;
     }
 
-    let place = |number| number * (versions.len() - 1) / (SAMPLE_OBJECTS - 1);
+    let index_of = |number| number * (versions.len() - 1) / (SAMPLE_OBJECTS - 1);
     (0..SAMPLE_OBJECTS)
-        .map(|number| versions[place(number)].clone())
+        .map(|number| versions[index_of(number)].clone())
         .collect()
 }
 

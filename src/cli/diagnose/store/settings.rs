@@ -9,6 +9,25 @@ use super::log::{self, Logs};
 use super::target::Scope;
 use crate::diagnose::args::DiagnoseArgs;
 
+/// The result of letting MinIO try one of its keys.
+pub(super) enum KeyTest {
+    Usable,
+    /// MinIO can't use the key, for this reason.
+    Unusable(String),
+    /// The request for the test has failed.
+    NotChecked(Gap),
+}
+
+impl KeyTest {
+    async fn run(store: &InspectedStore, name: &str) -> Self {
+        match store.key_problem(name).await {
+            Ok(None) => Self::Usable,
+            Ok(Some(problem)) => Self::Unusable(problem),
+            Err(gap) => Self::NotChecked(gap),
+        }
+    }
+}
+
 /// The settings of a store.
 pub(super) struct StoreSettings {
     pub(super) kms: Result<KmsStatus, Gap>,
@@ -17,8 +36,8 @@ pub(super) struct StoreSettings {
     /// Why the buckets are unknown, if they are.
     pub(super) bucket_gap: Option<Gap>,
     pub(super) rules: BTreeMap<String, Result<BucketRule, Gap>>,
-    /// For MinIO's default key and the keys of its rules, why it can't use them.
-    pub(super) key_problems: BTreeMap<String, Result<Option<String>, Gap>>,
+    /// Test result for MinIO's default key, and for each key of a rule.
+    pub(super) key_tests: BTreeMap<String, KeyTest>,
 }
 
 impl StoreSettings {
@@ -53,11 +72,11 @@ impl StoreSettings {
             logs,
             bucket_gap: buckets.err(),
             rules,
-            key_problems: BTreeMap::new(),
+            key_tests: BTreeMap::new(),
         };
         if has_kms {
-            settings.key_problems = stream::iter(settings.keys().into_keys())
-                .map(|name| async move { (name.to_owned(), store.key_problem(name).await) })
+            settings.key_tests = stream::iter(settings.keys().into_keys())
+                .map(|name| async move { (name.to_owned(), KeyTest::run(store, name).await) })
                 .buffer_unordered(parallel)
                 .collect()
                 .await;
@@ -79,11 +98,11 @@ impl StoreSettings {
 
     /// Returns a key that MinIO has used successfully, preferably its default key.
     pub(super) fn working_key(&self) -> Option<&str> {
-        let others = self.key_problems.keys().map(String::as_str);
+        let others = self.key_tests.keys().map(String::as_str);
         self.default_key()
             .into_iter()
             .chain(others)
-            .find(|name| matches!(self.key_problems.get(*name), Some(Ok(None))))
+            .find(|name| matches!(self.key_tests.get(*name), Some(KeyTest::Usable)))
     }
 
     /// Returns whether MinIO reaches no key server, so that its errors say nothing about its keys.
@@ -100,18 +119,18 @@ impl StoreSettings {
 
     /// Returns the default key and the keys of the rules, each with a description of its purpose.
     pub(super) fn keys(&self) -> BTreeMap<&str, String> {
-        let of_rules = self.rules.iter().filter_map(|(bucket, rule)| match rule {
+        let rule_keys = self.rules.iter().filter_map(|(bucket, rule)| match rule {
             Ok(BucketRule::Key(name)) => Some((&**name, format!("the key of the bucket {bucket}"))),
             _ => None,
         });
-        let default = self
+        let default_key = self
             .default_key()
             .map(|name| (name, "the default key".to_owned()));
-        of_rules.chain(default).collect()
+        rule_keys.chain(default_key).collect()
     }
 }
 
-/// Returns whether MinIO reports that it gets the status of its key server at no address.
+/// Returns whether MinIO reports that no address of its key server responds to a status request.
 pub(super) fn is_offline(kms: &Result<KmsStatus, Gap>) -> bool {
     match kms {
         Ok(KmsStatus::Configured(KeyServer { endpoints, .. })) => {

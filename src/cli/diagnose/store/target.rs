@@ -35,7 +35,7 @@ pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess
                 .or_else(|| variable("AWS_ENDPOINT_URL"))
                 .ok_or_else(|| refused("an s3:// URL needs AWS_ENDPOINT_URL"))?;
             (
-                of_aws_variables(endpoint, &variable)?,
+                access_from_aws_variables(endpoint, &variable)?,
                 None,
                 path.to_owned(),
             )
@@ -43,14 +43,14 @@ pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess
         Some((scheme @ ("http" | "https"), rest)) => {
             let (host, path) = split(rest);
             (
-                of_aws_variables(format!("{scheme}://{host}"), &variable)?,
+                access_from_aws_variables(format!("{scheme}://{host}"), &variable)?,
                 None,
                 path,
             )
         }
         _ => {
             let (alias, path) = split(text);
-            (of_alias(&alias, &variable)?, Some(alias), path)
+            (access_from_alias(&alias, &variable)?, Some(alias), path)
         }
     };
 
@@ -61,13 +61,16 @@ pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess
 
     let scope = Scope {
         alias: alias.unwrap_or_else(|| "ALIAS".to_owned()),
-        bucket: Some(bucket).filter(|name| !name.is_empty()),
+        bucket: (!bucket.is_empty()).then_some(bucket),
         prefix,
     };
     Ok((access, scope))
 }
 
-fn of_aws_variables(endpoint: String, variable: Variables<'_>) -> Result<StoreAccess, Failure> {
+fn access_from_aws_variables(
+    endpoint: String,
+    variable: Variables<'_>,
+) -> Result<StoreAccess, Failure> {
     let secret = |name| SecretString::new(variable(name).unwrap_or_default());
     let credentials = StaticCredentials {
         access_key: secret("AWS_ACCESS_KEY_ID"),
@@ -89,7 +92,7 @@ fn of_aws_variables(endpoint: String, variable: Variables<'_>) -> Result<StoreAc
     })
 }
 
-fn of_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, Failure> {
+fn access_from_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, Failure> {
     let is_name = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
     if alias.is_empty() || !alias.chars().all(is_name) {
         return Err(refused(

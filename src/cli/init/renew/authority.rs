@@ -18,7 +18,7 @@ use keswick_deployment::directory::comparison::Comparison;
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
 use super::Directory;
-use super::clocks::check_has_begun;
+use super::clocks::check_is_valid_for_nodes;
 use crate::failure::{Failure, refused};
 
 impl Directory<'_> {
@@ -60,8 +60,8 @@ impl Directory<'_> {
         ))
     }
 
-    /// Returns whether nothing is left of a time before `authority`.
-    pub(super) fn has_only(&self, authority: &Authority) -> bool {
+    /// Returns whether the file for clients has no certificate that `authority` has superseded.
+    pub(super) fn trusts_nothing_outdated(&self, authority: &Authority) -> bool {
         !self
             .trusted
             .iter()
@@ -79,18 +79,19 @@ impl Directory<'_> {
 
     /// Makes the next authority the current one, and renews the certificates with it.
     pub(super) fn switch_authority(&self, comparison: &Comparison) -> Result<String, Failure> {
-        let from = self.path.join(NEXT_AUTHORITY_FILE);
-        let to = self.path.join(AUTHORITY_FILE);
-        let next = read_authority(&from)?.ok_or_else(|| refused("there is no new authority"))?;
+        let next_path = self.path.join(NEXT_AUTHORITY_FILE);
+        let current_path = self.path.join(AUTHORITY_FILE);
+        let next =
+            read_authority(&next_path)?.ok_or_else(|| refused("there is no new authority"))?;
         self.check_trusted(&next)?;
-        check_has_begun(&next, comparison)?;
+        check_is_valid_for_nodes(&next, comparison)?;
 
-        fs::rename(&from, &to).map_err(files::failed("rename", &from))?;
-        files::sync_parent(&to)?;
+        fs::rename(&next_path, &current_path).map_err(files::failed("rename", &next_path))?;
+        files::sync_parent(&current_path)?;
 
-        let renewed = self.renew(&next, true)?;
+        let renewal_text = self.renew(&next, true)?;
         Ok(format!(
-            "{renewed}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe \
+            "{renewal_text}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe \
              place.\n"
         ))
     }
@@ -100,7 +101,7 @@ impl Directory<'_> {
             return Err(refused(&format!(
                 "{} lacks the authority, so clients would reject its certificates; begin with \
                  '--new-authority'",
-                self.shown(SERVER_CERTIFICATES)
+                self.quoted_path(SERVER_CERTIFICATES)
             )));
         }
         Ok(())
@@ -122,7 +123,7 @@ impl Directory<'_> {
         for node in &self.nodes {
             let problem = match &node.presented {
                 _ if !is_signed_by(authority, &node.certificate) => {
-                    if self.has_only(authority) {
+                    if self.trusts_nothing_outdated(authority) {
                         "has no certificate of the current authority; run 'kes cert renew' first"
                     } else {
                         "has no certificate of the current authority; renew it first with \
@@ -171,8 +172,8 @@ impl Directory<'_> {
              'kes access grant APPLICATION' updates the copy in an application's directory. MinIO \
              needs a restart.\n   \
              A named admin is a client too: load {} after your own 'env'.\n",
-            self.shown(SERVER_CERTIFICATES),
-            self.shown(ADMIN_ENVIRONMENT)
+            self.quoted_path(SERVER_CERTIFICATES),
+            self.quoted_path(ADMIN_ENVIRONMENT)
         )
     }
 }

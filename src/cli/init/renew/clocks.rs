@@ -25,7 +25,10 @@ pub(super) fn clock_warning(comparison: &Comparison) -> Option<String> {
 
 /// Fails if the `next` authority is not valid yet for a node, which would serve its certificate
 /// after a restart.
-pub(super) fn check_has_begun(next: &Authority, comparison: &Comparison) -> Result<(), Failure> {
+pub(super) fn check_is_valid_for_nodes(
+    next: &Authority,
+    comparison: &Comparison,
+) -> Result<(), Failure> {
     let start = validity(next.certificate()).map_or(i64::MIN, |period| *period.start());
     match node_clocks(comparison).find(|(_, time)| *time < start) {
         None => Ok(()),

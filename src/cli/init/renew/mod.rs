@@ -38,17 +38,17 @@ use crate::terminal::output::{
 pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     let path = &args.directory;
     loaded_directory::list_returned(path).await;
-    let all = NodeConfig::read_all(path)?;
+    let all_configs = NodeConfig::read_all(path)?;
     let cluster = RunningCluster::of_directory(
         path,
-        &all,
+        &all_configs,
         credentials_without_prompt,
         Verification::Skipped,
     )
     .await;
-    let comparison = Comparison::new(path, &all, cluster);
+    let comparison = Comparison::new(path, &all_configs, cluster);
 
-    let configs = select(args, all, &comparison)?;
+    let configs = select(args, all_configs, &comparison)?;
     check_differences(args, &configs, &comparison)?;
     print_warnings(clock_warning(&comparison));
 
@@ -84,11 +84,11 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
         Some(authority) if (args.switch || args.drop_old) && directory.has_successor(authority) => {
             return Err(refused(&format!(
                 "{} is missing; put it back, or begin again with '--new-authority'",
-                directory.shown(NEXT_AUTHORITY_FILE)
+                directory.quoted_path(NEXT_AUTHORITY_FILE)
             )));
         }
         Some(authority) if args.drop_old => directory.drop_old(authority, args.force)?,
-        Some(authority) if args.switch && directory.has_only(authority) => {
+        Some(authority) if args.switch && directory.trusts_nothing_outdated(authority) => {
             return Err(refused(
                 "there is no new authority to switch to; begin with '--new-authority'",
             ));
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
         None if !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der)) => {
             return Err(refused(&format!(
                 "{} is missing; put it back, or replace the authority with '--new-authority'",
-                directory.shown(AUTHORITY_FILE)
+                directory.quoted_path(AUTHORITY_FILE)
             )));
         }
         None if args.switch || args.drop_old || !args.add_name.is_empty() => {
@@ -110,10 +110,11 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     Output::detect().print(&text)
 }
 
-/// Returns the nodes that `args` names, or else `all` but those on hosts that were removed.
+/// Returns the nodes that `args` names. Without names, returns all `configs` except those of remote
+/// nodes that are no longer members.
 fn select(
     args: &RenewArgs,
-    mut all: Vec<NodeConfig>,
+    mut configs: Vec<NodeConfig>,
     comparison: &Comparison,
 ) -> Result<Vec<NodeConfig>, Failure> {
     let path = &args.directory;
@@ -130,7 +131,7 @@ fn select(
     }
 
     let mut deployed = Deployed::read(path)?;
-    all.retain(|node| {
+    configs.retain(|node| {
         let name = node.name();
         let is_left_out = comparison.has(Subject::NotMember, &name)
             && !node.is_local()
@@ -143,7 +144,7 @@ fn select(
         }
         !is_left_out
     });
-    Ok(all)
+    Ok(configs)
 }
 
 /// Fails if the step that `args` asks for would spread the state of an outdated directory.
@@ -153,13 +154,13 @@ fn check_differences(
     comparison: &Comparison,
 ) -> Result<(), Failure> {
     let loses_name = |node: &NodeConfig| {
-        let kept = read_certificates(&node.directory.join(CERTIFICATE_FILE))
+        let names_in_directory = read_certificates(&node.directory.join(CERTIFICATE_FILE))
             .map(|chain| names_of(&chain[0]))
             .unwrap_or_default();
         let chain = comparison.presented.get(&node.name()).into_iter().flatten();
         chain
             .flat_map(|chain| names_of(&chain[0]))
-            .any(|name| !kept.contains(&name) && !args.add_name.contains(&name))
+            .any(|name| !names_in_directory.contains(&name) && !args.add_name.contains(&name))
     };
 
     comparison.refuse(|subject, name| match subject {
@@ -240,7 +241,7 @@ impl Directory<'_> {
         if place.home.is_some() && !is_local {
             return Err(refused(&format!(
                 "'tls.key' and 'tls.cert' of {name} do not name the files in {}",
-                self.shown(name)
+                self.quoted_path(name)
             )));
         }
 
@@ -250,7 +251,7 @@ impl Directory<'_> {
             return Err(refused(&format!(
                 "{} does not verify {}, so it is unknown what clients trust. If you use your own \
                  CA, renew the certificate there",
-                self.shown(SERVER_CERTIFICATES),
+                self.quoted_path(SERVER_CERTIFICATES),
                 file.display()
             )));
         }
@@ -340,7 +341,7 @@ impl Directory<'_> {
                 "{} does not use the current authority yet. Once all clients have {}, use \
                  '--switch'",
                 node.place.name,
-                self.shown(SERVER_CERTIFICATES)
+                self.quoted_path(SERVER_CERTIFICATES)
             )));
         }
 
@@ -369,7 +370,7 @@ impl Directory<'_> {
                 "The former authority has signed. Once clients trust the new one, run:\n\n    {}\n",
                 self.command("--switch")
             )
-        } else if !self.has_only(authority) {
+        } else if !self.trusts_nothing_outdated(authority) {
             format!(
                 "Clients still accept the former certificates. To end that, run this when all \
                  nodes have new ones:\n\n    {}\n",
@@ -398,7 +399,7 @@ impl Directory<'_> {
             "{with_ansible}\nA running node uses new files within seconds. The former ones are in \
              {}.\n\
              {next_step}",
-            self.shown(FORMER_PAIRS)
+            self.quoted_path(FORMER_PAIRS)
         ))
     }
 
@@ -422,7 +423,7 @@ impl Directory<'_> {
                 .unwrap_or_else(|| format!("/etc/kes/{file}"));
             format!(
                 "    sudo install --backup=numbered -o kes -g kes -m 0600 {}/{file} {}\n",
-                self.shown(name),
+                self.quoted_path(name),
                 shell_word(&target)
             )
         };
@@ -447,7 +448,7 @@ impl Directory<'_> {
     }
 
     /// Returns the path of the entry `name`, quoted for a shell.
-    fn shown(&self, name: &str) -> String {
+    fn quoted_path(&self, name: &str) -> String {
         shell_word(&self.path.join(name).to_string_lossy())
     }
 }

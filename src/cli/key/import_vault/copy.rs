@@ -75,20 +75,20 @@ impl Copier<'_> {
         name: &str,
         info: TransitKeyInfo,
     ) -> Result<&'static str, CopyError> {
-        let signs = SigningKeyType::parse(&info.kind).is_some();
+        let is_signing_key = SigningKeyType::parse(&info.kind).is_some();
         let is_copied = async |request: &BackupRequest| match self
             .cluster
-            .compare_backup(name, request, signs)
+            .compare_backup(name, request, is_signing_key)
             .await
         {
             // Such a server may still import the encryption keys.
-            Err(error) if signs && matches!(error.status(), Some(406 | 501)) => {
+            Err(error) if is_signing_key && matches!(error.status(), Some(406 | 501)) => {
                 Err(CopyError::Single(match error.status() {
                     Some(406) => "the server is too old to import signing keys".to_owned(),
                     _ => format!("cluster: {error}"),
                 }))
             }
-            compared => Ok(compared?),
+            result => Ok(result?),
         };
 
         if !info.allows_backup() {
@@ -144,11 +144,11 @@ impl Copier<'_> {
                 // A retry of this request, or an interrupted run, may have created the key in the
                 // meantime.
                 Err(error) if error.is_api(400, KEY_EXISTS) && is_copied(&request).await? => {}
-                imported => imported?,
+                import_result => import_result?,
             }
         }
 
-        if signs && !is_copied(&request).await? {
+        if is_signing_key && !is_copied(&request).await? {
             return Err(CopyError::Single(
                 "the key was removed from the cluster during the copy".to_owned(),
             ));
@@ -175,11 +175,11 @@ impl Copier<'_> {
 
     /// Checks that no version is only a public key, before the key becomes exportable for good.
     async fn check_private_keys(&self, name: &str, info: &TransitKeyInfo) -> Result<(), CopyError> {
-        let found = self
+        let has_private_keys = self
             .source
             .has_private_keys(name, info, TEST_MESSAGE)
             .await?;
-        if found.is_none() {
+        if has_private_keys.is_none() {
             print_note(&format!(
                 "{} cannot be copied if a version has no private key; to check that in advance, \
                  let the token sign with it",
@@ -187,7 +187,7 @@ impl Copier<'_> {
             ));
         }
 
-        match found {
+        match has_private_keys {
             Some(false) => {
                 Err(BackupError::Unsupported("with a version that has no private key").into())
             }

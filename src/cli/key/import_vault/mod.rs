@@ -89,65 +89,70 @@ async fn note_keys_deleted_at_source(
     source_names: &[(String, &str)],
     patterns: &[(&str, Glob)],
 ) {
-    let not_checked = |reason: &dyn Display| {
+    let note_not_checked = |reason: &dyn Display| {
         print_note(&format!(
             "not checked whether the source has deleted keys that were copied earlier: {reason}"
         ));
     };
 
-    let mut others = match cluster.list_keys("").await {
+    let mut other_names = match cluster.list_keys("").await {
         Ok(names) => names,
-        Err(error) => return not_checked(&error),
+        Err(error) => return note_not_checked(&error),
     };
-    others.retain(|name| {
-        let found = source_names.binary_search_by(|(known, _)| known.cmp(name));
-        found.is_err() && is_selected(patterns, name)
+    other_names.retain(|name| {
+        let position = source_names.binary_search_by(|(source_name, _)| source_name.cmp(name));
+        position.is_err() && is_selected(patterns, name)
     });
-    if others.len() > DESCRIBED_KEYS_MAX {
-        return not_checked(&"the cluster has too many other keys; select fewer with a pattern");
+    if other_names.len() > DESCRIBED_KEYS_MAX {
+        return note_not_checked(
+            &"the cluster has too many other keys; select fewer with a pattern",
+        );
     }
 
-    let mut imported = Vec::new();
+    let mut imported_names = Vec::new();
     let receive = async |name: &str, key: Result<KeyDescription, ClientError>| {
         match key {
             Ok(key) if key.imported.is_some() && key.state.is_enabled() => {
-                imported.push(name.to_owned());
+                imported_names.push(name.to_owned());
             }
             Err(error) if error.status() != Some(404) => return Err(error),
             Ok(_) | Err(_) => {}
         }
         Ok(())
     };
-    if let Err(error) = describe_each(cluster, &others, KEYSTORE_RATE, receive).await {
-        not_checked(&error);
+    if let Err(error) = describe_each(cluster, &other_names, KEYSTORE_RATE, receive).await {
+        note_not_checked(&error);
     }
 
-    note_only_in_cluster("keys from Vault", &imported, "see 'kes key disable'");
+    note_only_in_cluster("keys from Vault", &imported_names, "see 'kes key disable'");
 }
 
 /// Warns of mounts that only the command or only the cluster names.
-async fn compare_mounts(cluster: &Client, copied: &BTreeSet<&str>) {
-    let served = match cluster.transit_mounts().await {
+async fn compare_mounts(cluster: &Client, copied_mounts: &BTreeSet<&str>) {
+    let served_mounts = match cluster.transit_mounts().await {
         // The transit API is disabled, or has another address.
         Err(error) if matches!(error.status(), Some(404 | 421)) => {
             return print_note(
                 "could not check the cluster's mounts: it serves no transit API here",
             );
         }
-        served => served.or_report("the cluster's mounts"),
+        served_mounts => served_mounts.or_report("the cluster's mounts"),
     };
-    let Some(served) = served else {
+    let Some(served_mounts) = served_mounts else {
         return;
     };
 
-    let served = served.iter().map(String::as_str).collect::<BTreeSet<_>>();
-    for mount in served.difference(copied) {
+    let served_mounts = served_mounts
+        .iter()
+        .map(String::as_str)
+        .collect::<BTreeSet<_>>();
+    for mount in served_mounts.difference(copied_mounts) {
         print_note(&format!(
             "the cluster also serves the mount {}; if the source has it, add it with --mount",
             quote(mount)
         ));
     }
-    for mount in copied.difference(&served) {
+    for mount in copied_mounts.difference(&served_mounts) {
         print_note(&format!(
             "the cluster does not serve the mount {}; add it to 'transit.mount' if clients use it",
             quote(mount)
@@ -163,7 +168,7 @@ async fn select_names<'a>(
 ) -> Result<Vec<(String, &'a str)>, Failure> {
     let mut names = Vec::new();
     for (mount, copier) in copiers {
-        let listed = copier
+        let mount_names = copier
             .source
             .names()
             .await
@@ -174,7 +179,7 @@ async fn select_names<'a>(
                     quote(mount)
                 ))
             })?;
-        names.extend(listed.into_iter().map(|name| (name, *mount)));
+        names.extend(mount_names.into_iter().map(|name| (name, *mount)));
     }
 
     for (text, pattern) in patterns {
@@ -189,8 +194,8 @@ async fn select_names<'a>(
     names.retain(|(name, _)| is_selected(patterns, name));
     names.sort();
 
-    let repeated = names.windows(2).filter(|pair| pair[0].0 == pair[1].0);
-    let conflicts = repeated
+    let duplicates = names.windows(2).filter(|pair| pair[0].0 == pair[1].0);
+    let conflicts = duplicates
         .map(|pair| {
             format!(
                 "\n  {} at {} and {}",

@@ -45,12 +45,12 @@ pub(super) async fn sign(
     let (key_type, _) = describe(&client, name, &context).await?;
 
     let request = build_request(args, key_type, input, None)?;
-    let signed = client.sign(name, &request).await.or_failure(&context)?;
+    let response = client.sign(name, &request).await.or_failure(&context)?;
 
     match out {
-        Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(&signed.signature),
-        Some(path) => Ok(files::write_public(path, &signed.signature, *force)?),
-        None => Output::detect().print_json(&signed, false),
+        Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(&response.signature),
+        Some(path) => Ok(files::write_public(path, &response.signature, *force)?),
+        None => Output::detect().print_json(&response, false),
     }
 }
 
@@ -97,7 +97,7 @@ pub(super) async fn verify(
         ..build_request(args, key_type, input, signature.default_hash)?
     };
 
-    let (versions, tried) = match args.key_version.or(signature.version) {
+    let (versions, versions_text) = match args.key_version.or(signature.version) {
         Some(version) => (vec![version], format!("version {version}")),
         None => (
             public_keys.iter().rev().map(|key| key.version).collect(),
@@ -132,7 +132,7 @@ pub(super) async fn verify(
         options += &format!(" --padding {}", args.padding.as_deref().unwrap_or("pss"));
     }
     Err(Failure::Refused(format!(
-        "the signature is not valid for {tried} of {}{options}",
+        "the signature is not valid for {versions_text} of {}{options}",
         quote(name)
     )))
 }
@@ -262,36 +262,38 @@ fn build_request(
     input: impl Read,
     default_hash: Option<HashAlgorithm>,
 ) -> Result<SignatureRequest, Failure> {
-    let unfit = |problem: &str| {
+    let refuse = |problem: &str| {
         Err(Failure::Refused(format!(
             "keys of the type {} {problem}",
             key_type.as_str()
         )))
     };
     if args.padding.is_some() && !key_type.is_rsa() {
-        return unfit("take no --padding");
+        return refuse("take no --padding");
     }
 
-    let unreadable = files::failed("read", args.input.file.as_deref().unwrap_or(Path::new("-")));
+    let read_error = files::failed("read", args.input.file.as_deref().unwrap_or(Path::new("-")));
     let hash = key_type
         .default_hash()
-        .map(|own| args.hash.or(default_hash).unwrap_or(own));
+        .map(|key_hash| args.hash.or(default_hash).unwrap_or(key_hash));
     let mut message = Vec::new();
     if let Some(hash) = hash {
         message = hash
             .digest_stream(BufReader::with_capacity(1 << 16, input))
-            .map_err(unreadable)?;
+            .map_err(read_error)?;
     } else if args.hash.is_some() {
-        return unfit("take no --hash");
-    } else if input
-        .take(MESSAGE_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut message)
-        .map_err(unreadable)?
-        > MESSAGE_BYTES_MAX
-    {
-        return unfit(
-            "sign at most 700 KiB; sign a file with checksums instead, or use an ECDSA or RSA key",
-        );
+        return refuse("take no --hash");
+    } else {
+        input
+            .take(MESSAGE_BYTES_MAX as u64 + 1)
+            .read_to_end(&mut message)
+            .map_err(read_error)?;
+        if message.len() > MESSAGE_BYTES_MAX {
+            return refuse(
+                "sign at most 700 KiB; sign a file with checksums instead, or use an ECDSA or RSA \
+                 key",
+            );
+        }
     }
 
     Ok(SignatureRequest {
@@ -314,12 +316,13 @@ struct SignatureFile {
 }
 
 impl SignatureFile {
+    /// Accepts the JSON of `kes key sign`, a signature of the transit API, base64, or raw bytes.
     fn parse(content: &[u8]) -> Self {
         let text = decoding::utf8(content);
         let text = text.trim_ascii();
         let (bytes, version, default_hash) =
             match (parse_sign_response(text), parse_signature(text)) {
-                (Ok(signed), _) => (signed.signature, Some(signed.version), None),
+                (Ok(response), _) => (response.signature, Some(response.version), None),
                 (_, Ok(Some((version, bytes)))) => {
                     (bytes, Some(version), Some(HashAlgorithm::Sha256))
                 }

@@ -132,16 +132,16 @@ async fn keystore_with_keys(count: usize) -> Arc<dyn KeyStore> {
 
 /// Migrates `count` keys to `service` and back. Returns the number of requests in each direction.
 async fn round_trip(service: &Service, method: Method, count: usize) -> [usize; 2] {
-    let (first, last) = (keystore_with_keys(count).await, keystore_with_keys(0).await);
+    let (source, destination) = (keystore_with_keys(count).await, keystore_with_keys(0).await);
     let remote = service.open().await;
     let mut requests = [0; 2];
-    for (direction, (from, to)) in [(&first, &remote), (&remote, &last)]
+    for (direction, (from, to)) in [(&source, &remote), (&remote, &destination)]
         .into_iter()
         .enumerate()
     {
-        let (before, listings) = (service.server().count(""), service.listings());
+        let (requests_before, listings) = (service.server().count(""), service.listings());
         method.migrate(from, to).await;
-        requests[direction] = service.server().count("") - before;
+        requests[direction] = service.server().count("") - requests_before;
         let listings = service.listings() - listings;
         assert!((1..=6).contains(&listings), "{listings} listings");
         // Wait until the quotas are renewed, and the listings show all keys.
@@ -149,7 +149,7 @@ async fn round_trip(service: &Service, method: Method, count: usize) -> [usize; 
         check_in_use(&**to).await.expect("complete");
     }
     for key in key_names(count) {
-        let copy = last.get(name(&key)).await.expect("a copy");
+        let copy = destination.get(name(&key)).await.expect("a copy");
         assert!(copy == encoded_test_key(&key), "{key}");
     }
     let kind = remote.describe().kind;
@@ -197,13 +197,16 @@ async fn merging_writes_only_the_missing_keys() {
     scale_time();
     let service = Service::gcp();
     let to = service.open().await;
-    let (some, all) = (keystore_with_keys(20).await, keystore_with_keys(21).await);
+    let (first_keys, all_keys) = (keystore_with_keys(20).await, keystore_with_keys(21).await);
     assert_eq!(
-        migrate(&*some, &*to, "key-*", OnConflict::Fail).await,
+        migrate(&*first_keys, &*to, "key-*", OnConflict::Fail).await,
         Ok(20)
     );
     let before = service.server().count("POST /v1/");
-    assert_eq!(migrate(&*all, &*to, "key-*", OnConflict::Skip).await, Ok(1));
+    assert_eq!(
+        migrate(&*all_keys, &*to, "key-*", OnConflict::Skip).await,
+        Ok(1)
+    );
     let writes = service.server().count("POST /v1/") - before;
     assert_eq!(writes, 2, "a secret and its version");
 }
