@@ -41,8 +41,9 @@ pub struct ClusterAdmin {
     runtime: Handle,
     /// Allows one root key rotation at a time.
     rotation: Arc<Semaphore>,
-    kept: Arc<RootKeyAvailability>,
+    availability: Arc<RootKeyAvailability>,
     backups: SnapshotSaver,
+    /// State of the scheduled snapshots, or `None` if this node has no schedule.
     scheduled: Published<Option<ScheduledSnapshots>>,
     pub(crate) former_data: Published<FormerData>,
     restores: RestoreCoordinator,
@@ -73,13 +74,13 @@ impl ClusterAdmin {
 
     /// Creates an admin handle for the cluster. Long-running operations are spawned on `runtime`.
     ///
-    /// `migration` tracks the key copying task, and `kept` tracks whether the root keys are still
-    /// available. `external` is the external keystore, which either holds the keys or is a possible
-    /// migration target.
+    /// `migration` tracks the key copying task, and `availability` tracks whether the root keys are
+    /// still available. `external` is the external keystore, which either holds the keys or is a
+    /// possible migration target.
     pub fn new(
         raft: RaftHandle,
         seals: Arc<RecordSealer>,
-        kept: Arc<RootKeyAvailability>,
+        availability: Arc<RootKeyAvailability>,
         migration: Arc<MigrationProgress>,
         external: Published<Option<Arc<SharedKeyStore>>>,
         runtime: Handle,
@@ -87,7 +88,7 @@ impl ClusterAdmin {
         let backups = SnapshotSaver::new(
             raft.clone(),
             Arc::clone(&seals),
-            Arc::clone(&kept),
+            Arc::clone(&availability),
             runtime.clone(),
         );
 
@@ -102,7 +103,7 @@ impl ClusterAdmin {
             backups,
             scheduled: Published::new(None),
             former_data: Published::new(FormerData::default()),
-            kept,
+            availability,
             restores: RestoreCoordinator::new(raft.clone(), Arc::clone(&seals), runtime.clone()),
             raft,
             seals,
@@ -141,12 +142,12 @@ impl ClusterAdmin {
     /// Returns the cluster metrics of this node. Never blocks.
     pub fn metrics(&self) -> ClusterStats {
         ClusterStats {
-            has_root_keys: self.kept.problem().is_none()
-                && self.kept.join_secret_problem().is_none(),
-            backups: self.scheduled_snapshots().map(|known| SnapshotStats {
-                age: known.age(Timestamp::now().seconds),
-                interval: known.interval,
-                is_failing: known.error.is_some(),
+            has_root_keys: self.availability.problem().is_none()
+                && self.availability.join_secret_problem().is_none(),
+            backups: self.scheduled_snapshots().map(|snapshots| SnapshotStats {
+                age: snapshots.age(Timestamp::now().seconds),
+                interval: snapshots.interval,
+                is_failing: snapshots.error.is_some(),
             }),
             ..self.raft.metrics()
         }
@@ -167,7 +168,7 @@ impl ClusterAdmin {
     }
 
     pub(crate) fn root_key_availability(&self) -> &RootKeyAvailability {
-        &self.kept
+        &self.availability
     }
 
     pub(crate) fn seals(&self) -> &RecordSealer {
@@ -193,8 +194,10 @@ impl ClusterAdmin {
     /// that its unseal services need.
     pub fn required_root_keys(&self) -> Vec<RootKeyId> {
         let keyring = self.seals.keyring();
-        let own = keyring.keys().iter().map(RootKey::id);
-        own.chain(self.kept.required_by_services()).collect()
+        let own_ids = keyring.keys().iter().map(RootKey::id);
+        own_ids
+            .chain(self.availability.required_by_services())
+            .collect()
     }
 
     /// Returns what to do about a lost data directory, or `None` if this node has its directory.
@@ -345,10 +348,10 @@ impl ClusterAdmin {
         );
 
         match rotation.await {
-            Ok(rotated) => rotated,
-            Err(aborted) => {
-                let failed = ClusterError::task_failed(aborted);
-                Err(RotationError::Propose(failed.into()))
+            Ok(result) => result,
+            Err(join_error) => {
+                let error = ClusterError::task_failed(join_error);
+                Err(RotationError::Propose(error.into()))
             }
         }
     }

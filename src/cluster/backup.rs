@@ -1,5 +1,5 @@
-//! What a backup job gets from the cluster: the scheduled snapshot files of all members, and the
-//! names of what these files leave out.
+//! Provides the data for a backup job: the scheduled snapshot files of all members, and the names
+//! of what these files leave out.
 
 use bytes::Bytes;
 use keswick_raft::SnapshotReadError;
@@ -9,8 +9,8 @@ use keswick_wire::backup::{BackupListing, UnsavedNames};
 use crate::admin::ClusterAdmin;
 
 impl ClusterAdmin {
-    /// Lists the files of all members. Without a quorum, the listing confirms nothing. `newer_than`
-    /// requests a file whose name has a later Unix time.
+    /// Lists the snapshot files of all members. Without a quorum, the listing reports that problem
+    /// and omits the unsaved names. `newer_than` requests a file whose name has a later Unix time.
     pub async fn backup_listing(&self, newer_than: Option<i64>) -> BackupListing {
         let raft = self.raft();
         let (confirmed, members) = tokio::join!(
@@ -52,6 +52,7 @@ impl ClusterAdmin {
             .await
     }
 
+    /// Returns the admins, essential keys and node IDs, which snapshot files leave out.
     fn unsaved_names(&self, state: &State) -> UnsavedNames {
         let mut admins = state
             .admins()

@@ -20,7 +20,7 @@ impl ClusterAdmin {
     /// Returns the facts about this node as a member of its cluster. `kv_mounts` is its setting
     /// `transit.kv_mount`.
     pub fn facts(&self, kv_mounts: &[String]) -> MemberFacts {
-        let secrets = self.root_key_availability();
+        let availability = self.root_key_availability();
         let state = self.raft().local().state();
         let essential = state
             .essential_keys()
@@ -29,8 +29,10 @@ impl ClusterAdmin {
         let site = self.raft().local().settings().site.clone();
 
         MemberFacts {
-            restart_problem: secrets.problem().or_else(|| secrets.join_secret_problem()),
-            unseal_errors: secrets.service_errors(),
+            restart_problem: availability
+                .problem()
+                .or_else(|| availability.join_secret_problem()),
+            unseal_errors: availability.service_errors(),
             secrets: self.secret_facts(&state),
             versions: Usage {
                 used: state.counts().versions as u64,
@@ -103,8 +105,8 @@ impl ClusterAdmin {
         self.raft().members().collect_reports(scope, timeout).await
     }
 
-    /// Describes when this node will stop serving keys for lack of a quorum. Returns `None` if that
-    /// is not ahead.
+    /// Describes when this node will stop serving keys for lack of a quorum. Returns `None` if no
+    /// such stop is imminent.
     pub fn read_deadline_warning(&self) -> Option<String> {
         self.raft().reads().read_deadline_warning()
     }
@@ -193,16 +195,16 @@ pub(crate) fn keys_near_version_limit(state: &State) -> Vec<String> {
     state
         .all_settings()
         .filter_map(|(name, settings)| {
-            // Skip the usual, longer schedules. They need decades, and a lookup for every key would
-            // take too long.
-            let every = settings
-                .schedule
-                .filter(|schedule| schedule.every < 7 * 24)?
-                .every;
+            // Skip the usual schedules of a week or more. They need decades to reach the limit, and
+            // a lookup for every key would take too long.
+            let interval_hours = settings.schedule?.every;
+            if interval_hours >= 7 * 24 {
+                return None;
+            }
 
             let (newest, _) = state.versions_of(name).next_back()?;
-            (state.key(name)?.versions_max().saturating_sub(newest) * every < 30 * 24)
-                .then(|| name.to_owned())
+            let versions_left = state.key(name)?.versions_max().saturating_sub(newest);
+            (versions_left * interval_hours < 30 * 24).then(|| name.to_owned())
         })
         .take(10)
         .collect()

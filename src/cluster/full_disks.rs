@@ -104,7 +104,8 @@ impl<'a> MemberDisks<'a> {
 mod tests {
     use super::*;
 
-    /// Returns the problem of three voters, of which the listed ones respond.
+    /// Returns the message about stopped reads in a cluster of three voters. `responding` has the
+    /// name, whether the disk is full, and the phase of each voter that responds.
     fn problem(responding: &[(&'static str, bool, Phase)]) -> Option<String> {
         let members = responding
             .iter()

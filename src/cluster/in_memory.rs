@@ -79,14 +79,14 @@ impl InMemoryKeyStore {
         &self,
         uses: Arc<UnreportedKeyUses>,
         recorder: OwnChangeRecorder,
-        forget: F,
+        drop_from_cache: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
         run_key_maintenance(
             self.0.clone(),
             ClusterHourDuration::default(),
             uses,
             recorder,
-            forget,
+            drop_from_cache,
         )
     }
 }

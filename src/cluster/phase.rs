@@ -74,7 +74,7 @@ impl ClusterAdmin {
     /// check.
     fn phase_without_quorum_check(&self) -> Option<Phase> {
         let raft = self.raft();
-        let (is_bootstrapped, is_restoring, is_open) = raft.local().with_state(|state| {
+        let (is_bootstrapped, is_restoring, has_root_keys) = raft.local().with_state(|state| {
             (
                 state.cluster_id().is_some(),
                 state.restore_in_progress().is_some(),
@@ -82,21 +82,29 @@ impl ClusterAdmin {
             )
         });
 
-        match () {
-            () if raft.recovery().is_excluded() => Some(Phase::Excluded),
-            () if raft.recovery().is_removed() => Some(Phase::Removed),
-            () if !is_bootstrapped || !raft.local().view().is_member() => Some(Phase::Starting),
-            () if is_restoring => Some(Phase::Restoring),
-            () if raft.local().is_outdated() => Some(Phase::Outdated),
-            () if !is_open => Some(Phase::Sealed),
-
-            () if raft.recovery().refuses_leader() => Some(Phase::Stale),
-            () if raft.without_quorum().state().is_some() => Some(Phase::DecryptOnly),
-            () => None,
+        if raft.recovery().is_excluded() {
+            Some(Phase::Excluded)
+        } else if raft.recovery().is_removed() {
+            Some(Phase::Removed)
+        } else if !is_bootstrapped || !raft.local().view().is_member() {
+            Some(Phase::Starting)
+        } else if is_restoring {
+            Some(Phase::Restoring)
+        } else if raft.local().is_outdated() {
+            Some(Phase::Outdated)
+        } else if !has_root_keys {
+            Some(Phase::Sealed)
+        } else if raft.recovery().refuses_leader() {
+            Some(Phase::Stale)
+        } else if raft.without_quorum().state().is_some() {
+            Some(Phase::DecryptOnly)
+        } else {
+            None
         }
     }
 }
 
+/// Returns the phase of a node that can't confirm a quorum, which names the most likely cause.
 fn no_quorum_phase(raft: &RaftHandle) -> Phase {
     match raft.local().contact_age() {
         None => Phase::Starting,

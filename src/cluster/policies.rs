@@ -30,17 +30,17 @@ pub use self::updates::{replicated_policies, replicated_update};
 pub struct PolicyAdmin {
     raft: RaftHandle,
     authorizer: Authorizer,
-    in_force: EnforcedRevisionTracker,
+    enforced_revision: EnforcedRevisionTracker,
 }
 
 impl PolicyAdmin {
     /// Creates a policy admin handle. `authorizer` holds the policies that this node currently
     /// enforces.
-    pub fn new(authorizer: Authorizer, in_force: EnforcedRevisionTracker) -> Self {
+    pub fn new(authorizer: Authorizer, enforced_revision: EnforcedRevisionTracker) -> Self {
         Self {
-            raft: in_force.raft.clone(),
+            raft: enforced_revision.raft.clone(),
             authorizer,
-            in_force,
+            enforced_revision,
         }
     }
 
@@ -55,20 +55,20 @@ impl PolicyAdmin {
         name: &str,
         allow: Vec<String>,
         deny: Vec<String>,
-        by: &Identity,
+        client: &Identity,
     ) -> Result<(), PolicyChangeError> {
-        self.check_policy(name)?;
+        self.check_policy_not_configured(name)?;
 
         let mut policy = PolicyRecord {
             allow,
             deny,
             created_at: Timestamp::now(),
-            created_by: by.to_string(),
+            created_by: client.to_string(),
         };
 
         if rules_of(&policy).has_secret_rules() {
             let level = self.current_level().await?;
-            if !self.authorizer.policies().is_any_admin(by) {
+            if !self.authorizer.policies().is_any_admin(client) {
                 return Err(PolicyChangeError::GrantSecrets);
             }
 
@@ -100,7 +100,7 @@ impl PolicyAdmin {
         name: &str,
         only_unused: bool,
     ) -> Result<AssignedIdentities, PolicyChangeError> {
-        self.check_policy(name)?;
+        self.check_policy_not_configured(name)?;
 
         // Catch up first, because another node may just have assigned the policy.
         self.catch_up().await?;
@@ -138,28 +138,28 @@ impl PolicyAdmin {
         &self,
         policy: &str,
         identity: &Identity,
-        by: &Identity,
+        client: &Identity,
     ) -> Result<(), PolicyChangeError> {
         if identity.is_unknown() {
             return Err(PolicyChangeError::UnknownIdentity);
         }
-        if identity == by {
+        if identity == client {
             return Err(PolicyChangeError::SelfAssignment);
         }
         if self.authorizer.policies().is_any_admin(identity) {
             return Err(PolicyChangeError::AssignAdmin);
         }
-        self.check_policy(policy)?;
-        self.check_identity(identity)?;
+        self.check_policy_not_configured(policy)?;
+        self.check_identity_not_configured(identity)?;
 
-        if !self.authorizer.policies().is_any_admin(by) {
+        if !self.authorizer.policies().is_any_admin(client) {
             self.check_no_secret_rules(policy).await?;
         }
 
         let assignment = AssignmentRecord {
             policy: policy.to_owned(),
             created_at: Timestamp::now(),
-            created_by: by.to_string(),
+            created_by: client.to_string(),
         };
 
         let identity = identity.to_string();
@@ -170,7 +170,7 @@ impl PolicyAdmin {
         self.change(op).await
     }
 
-    /// Makes `identity` the named admin `name`. The caller checks that `by` is the configured
+    /// Makes `identity` the named admin `name`. The caller checks that `client` is the configured
     /// admin.
     ///
     /// # Errors
@@ -181,13 +181,13 @@ impl PolicyAdmin {
         &self,
         name: &str,
         identity: &Identity,
-        by: &Identity,
+        client: &Identity,
     ) -> Result<(), PolicyChangeError> {
-        if identity == by {
+        if identity == client {
             return Err(PolicyChangeError::AdminConflict);
         }
-        self.check_policy(name)?;
-        self.check_identity(identity)?;
+        self.check_policy_not_configured(name)?;
+        self.check_identity_not_configured(identity)?;
 
         if self.current_level().await? < NAMED_ADMINS_LEVEL {
             return Err(PolicyChangeError::LevelTooLow);
@@ -196,14 +196,14 @@ impl PolicyAdmin {
         let admin = AdminRecord {
             name: name.to_owned(),
             created_at: Timestamp::now(),
-            created_by: by.to_string(),
+            created_by: client.to_string(),
         };
         let identity = identity.to_string();
         self.change(Op::AddAdmin { identity, admin }).await
     }
 
-    /// Removes an identity's policy assignment, or revokes a named admin if `by` is an admin. The
-    /// identity doesn't need to be normalized.
+    /// Removes an identity's policy assignment, or revokes a named admin if `client` is an admin.
+    /// The identity doesn't need to be normalized.
     ///
     /// # Errors
     ///
@@ -212,35 +212,37 @@ impl PolicyAdmin {
     pub async fn delete_identity(
         &self,
         identity: &Identity,
-        by: &Identity,
+        client: &Identity,
     ) -> Result<(), PolicyChangeError> {
-        let meant = Identity::from_user_input(identity.as_str());
+        let normalized = Identity::from_user_input(identity.as_str());
         // Try the exact spelling first, because older releases stored identities as they were
         // typed.
-        match self.delete_exactly(identity, by).await {
-            Err(PolicyChangeError::IdentityNotFound) if meant != *identity => {
-                self.delete_exactly(&meant, by).await
+        match self.delete_exactly(identity, client).await {
+            Err(PolicyChangeError::IdentityNotFound) if normalized != *identity => {
+                self.delete_exactly(&normalized, client).await
             }
-            deleted => deleted,
+            result => result,
         }
     }
 
     async fn delete_exactly(
         &self,
         identity: &Identity,
-        by: &Identity,
+        client: &Identity,
     ) -> Result<(), PolicyChangeError> {
         if self.authorizer.policies().is_admin(identity) {
             return Err(PolicyChangeError::DeleteAdmin);
         }
-        self.check_identity(identity)?;
+        self.check_identity_not_configured(identity)?;
 
         // Catch up first, because another node may just have added the admin.
         self.catch_up().await?;
         let identity = identity.to_string();
         let op = match self.raft.local().state().admin(&identity) {
             None => Op::DeleteIdentity { identity },
-            Some(_) if self.authorizer.policies().is_any_admin(by) => Op::RemoveAdmin { identity },
+            Some(_) if self.authorizer.policies().is_any_admin(client) => {
+                Op::RemoveAdmin { identity }
+            }
             Some(_) => return Err(PolicyChangeError::RevokeAdmin),
         };
 
@@ -256,7 +258,10 @@ impl PolicyAdmin {
     ///
     /// [`PolicyChangeError::Propose`] if this node cannot catch up.
     pub async fn catch_up(&self) -> Result<(), PolicyChangeError> {
-        self.in_force.catch_up().await.map_err(ProposeError::from)?;
+        self.enforced_revision
+            .catch_up()
+            .await
+            .map_err(ProposeError::from)?;
         Ok(())
     }
 
@@ -294,7 +299,7 @@ impl PolicyAdmin {
     }
 
     /// Rejects a policy that is defined in the configuration file.
-    fn check_policy(&self, name: &str) -> Result<(), PolicyChangeError> {
+    fn check_policy_not_configured(&self, name: &str) -> Result<(), PolicyChangeError> {
         match self.authorizer.policies().policy(name) {
             Some(PolicyDefinition { origin, .. }) if !origin.is_replicated => {
                 let is_stored = self.raft.local().state().policy(name).is_some();
@@ -305,7 +310,7 @@ impl PolicyAdmin {
     }
 
     /// Rejects an identity that is assigned in the configuration file.
-    fn check_identity(&self, identity: &Identity) -> Result<(), PolicyChangeError> {
+    fn check_identity_not_configured(&self, identity: &Identity) -> Result<(), PolicyChangeError> {
         match self.authorizer.policies().assigned_policy(identity) {
             Some(AssignedPolicy { origin, .. }) if !origin.is_replicated => {
                 let state = self.raft.local().state();
@@ -321,7 +326,7 @@ impl PolicyAdmin {
     /// request sees it.
     async fn change(&self, op: Op) -> Result<(), PolicyChangeError> {
         self.raft.writes().propose(op).await?;
-        self.in_force
+        self.enforced_revision
             .until_applied()
             .await
             .map_err(ProposeError::from)?;

@@ -305,11 +305,12 @@ impl Replica for RaftHandle {
                 (root, state.purge_count())
             });
             let view = self.local().view();
-            let own = self.old_records().clean_epoch();
-            let left = members_with_old_records(&view, &reachable, own, epoch, purges);
+            let own_clean_epoch = self.old_records().clean_epoch();
+            let unwiped =
+                members_with_old_records(&view, &reachable, own_clean_epoch, epoch, purges);
 
-            if left.is_empty() || Instant::now() >= deadline {
-                return left;
+            if unwiped.is_empty() || Instant::now() >= deadline {
+                return unwiped;
             }
             tokio::time::sleep(WIPE_POLL_INTERVAL).await;
         }

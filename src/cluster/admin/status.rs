@@ -109,7 +109,8 @@ impl ClusterAdmin {
     /// Returns the status of the cluster as this node sees it. Contacts the other members to check
     /// for a quorum.
     pub async fn overview(&self) -> ClusterStatusView {
-        // Read the index at once, because a silent member delays the other results.
+        // Read the index directly after the barrier, because an unresponsive member delays the
+        // other two results.
         let read_index = async {
             self.raft
                 .reads()
@@ -126,12 +127,12 @@ impl ClusterAdmin {
 
         let view = self.raft.local().view();
         let is_disk_full = self.raft.local().is_disk_full();
-        let is_anybody_gone = reachable.len() + 1 < view.members.len();
+        let is_any_unreachable = reachable.len() + 1 < view.members.len();
 
         let phase = self.raft.phase();
         let own_phase = phase.map_or("", Phase::as_str);
         let mut phases = reachable.iter().map(|member| member.phase.as_str());
-        let can_anybody_not = !can_serve(own_phase) || !phases.all(can_serve);
+        let is_any_not_serving = !can_serve(own_phase) || !phases.all(can_serve);
 
         let disks = MemberDisks::new(&view, &reachable, own_phase, is_disk_full);
         let stopped_reads = disks.stopped_reads();
@@ -143,16 +144,22 @@ impl ClusterAdmin {
         });
         let is_restoring = state.restore_in_progress().is_some();
 
-        let root_problem = self.kept.problem();
+        let root_problem = self.availability.problem();
         let problem = self
             .directory_problem()
             .or_else(|| self.problem())
-            .or_else(|| self.kept.join_secret_problem());
+            .or_else(|| self.availability.join_secret_problem());
 
         let old_records = match state.current_root() {
             Some(root) => {
-                let own = self.raft.old_records().clean_epoch();
-                members_with_old_records(&view, &reachable, own, root.epoch, state.purge_count())
+                let own_clean_epoch = self.raft.old_records().clean_epoch();
+                members_with_old_records(
+                    &view,
+                    &reachable,
+                    own_clean_epoch,
+                    root.epoch,
+                    state.purge_count(),
+                )
             }
             None => Vec::new(),
         };
@@ -167,13 +174,13 @@ impl ClusterAdmin {
             Err(_) => Health::NoQuorum,
             Ok(_) if disks.is_any_full() => Health::DiskFull,
             Ok(_) if is_restoring => Health::Restoring,
-            Ok(_) if is_anybody_gone || can_anybody_not => Health::Degraded,
+            Ok(_) if is_any_unreachable || is_any_not_serving => Health::Degraded,
             Ok(_) if root_problem.is_some() || problem.is_some() => Health::Degraded,
             Ok(_) if is_any_member_lagging(&view) => Health::Degraded,
             Ok(_) => Health::Healthy,
         };
 
-        let former = self.raft.local().serving_former_members();
+        let former_members = self.raft.local().serving_former_members();
         ClusterStatusView {
             cluster_id: state.cluster_id(),
             node: self.raft.local().settings().name.clone(),
@@ -188,7 +195,10 @@ impl ClusterAdmin {
             old_records,
             erasure_in_hours: state.hours_until_erasure(),
             read_index: quorum.ok(),
-            former_members: former.into_iter().map(|record| record.name).collect(),
+            former_members: former_members
+                .into_iter()
+                .map(|record| record.name)
+                .collect(),
             reachable,
             unreachable,
             is_disk_full,
@@ -221,12 +231,12 @@ impl ClusterAdmin {
 /// Returns the names of members whose disks may still hold purged keys, or data encrypted with a
 /// root key older than `epoch`.
 ///
-/// Each member reports the root key epoch up to which it has wiped its disk. `own` is this node's
-/// value. Members that are unreachable or report no epoch are included in the result.
+/// Each member reports the root key epoch up to which it has wiped its disk. `own_clean_epoch` is
+/// this node's value. Members that are unreachable or report no epoch are included in the result.
 pub(crate) fn members_with_old_records(
     view: &ClusterView,
     reachable: &[ReportedMemberStatus],
-    own: Epoch,
+    own_clean_epoch: Epoch,
     epoch: Epoch,
     purges: u64,
 ) -> Vec<String> {
@@ -235,11 +245,11 @@ pub(crate) fn members_with_old_records(
     }
 
     let is_clean = |id: NodeId| {
-        let others = reachable.iter().find(|member| member.id == id);
+        let report = reachable.iter().find(|member| member.id == id);
         if id == view.node_id {
-            own == epoch
+            own_clean_epoch == epoch
         } else {
-            others.and_then(|member| member.clean_epoch) == Some(epoch)
+            report.and_then(|member| member.clean_epoch) == Some(epoch)
         }
     };
     view.members
@@ -297,7 +307,7 @@ mod tests {
             failure: None,
         };
 
-        let answer = |id, clean_epoch| ReportedMemberStatus {
+        let report = |id, clean_epoch| ReportedMemberStatus {
             id,
             is_disk_full: false,
             applied: None,
@@ -310,10 +320,12 @@ mod tests {
         };
 
         // Node 5 doesn't respond, and node 4 runs an older release.
-        let reachable = [answer(2, Some(3)), answer(3, Some(2)), answer(4, None)];
-        let named = |own, epoch| members_with_old_records(&view, &reachable, own, epoch, 0);
-        assert_eq!(named(3, 3), ["node3", "node4", "node5"]);
-        assert_eq!(named(0, 3), ["node1", "node3", "node4", "node5"]);
-        assert_eq!(named(0, FIRST_EPOCH), Vec::<String>::new());
+        let reachable = [report(2, Some(3)), report(3, Some(2)), report(4, None)];
+        let with_old_records = |own_clean_epoch, epoch| {
+            members_with_old_records(&view, &reachable, own_clean_epoch, epoch, 0)
+        };
+        assert_eq!(with_old_records(3, 3), ["node3", "node4", "node5"]);
+        assert_eq!(with_old_records(0, 3), ["node1", "node3", "node4", "node5"]);
+        assert_eq!(with_old_records(0, FIRST_EPOCH), Vec::<String>::new());
     }
 }

@@ -23,6 +23,7 @@ use crate::replica::{Replica, check_name_level};
 pub(crate) struct HeldClaim {
     name: String,
     holder: RequestId,
+    /// End of the lease, after which the holder must not call the keystore.
     until: Instant,
 }
 
@@ -52,10 +53,10 @@ impl HeldClaim {
             return Err(timeout_error());
         }
 
-        let answer = tokio::time::timeout_at(self.until, call).await;
+        let result = tokio::time::timeout_at(self.until, call).await;
         // A keystore that asks for pauses between retries can outlast the lease, so a migration
         // waits and tries again.
-        answer.unwrap_or_else(|_elapsed| Err(cluster_unavailable(RetryLater(TIMED_OUT.to_owned()))))
+        result.unwrap_or_else(|_elapsed| Err(cluster_unavailable(RetryLater(TIMED_OUT.to_owned()))))
     }
 }
 
@@ -121,7 +122,7 @@ impl<R: Replica> Claims<R> {
                 Ok(Outcome::Claimed { own }) => return Ok(own.then_some(claim)),
                 Ok(other) => return Err(ProposeError::unexpected(&other)),
                 Err(ProposeError::Rejected(Rejection::Paused)) => {
-                    self.until_not_paused(index).await?;
+                    self.wait_until_not_paused(index).await?;
                 }
                 Err(error) => return Err(error),
             }
@@ -130,7 +131,7 @@ impl<R: Replica> Claims<R> {
 
     /// Waits until the cluster grants key name locks again. `index` is the applied log index from
     /// before the lock was refused.
-    async fn until_not_paused(&self, mut index: u64) -> Result<(), ProposeError> {
+    async fn wait_until_not_paused(&self, mut index: u64) -> Result<(), ProposeError> {
         let is_paused = |state: &State| match state.key_location() {
             KeyLocation::Migrating(migration) => migration.step.is_draining(),
             KeyLocation::InCluster | KeyLocation::Elsewhere => false,
@@ -185,8 +186,8 @@ impl<R: Replica> Claims<R> {
     /// Re-reads a lock that this node holds, or returns `None` if another node has taken it over.
     /// The key value stored with the lock may have been re-encrypted.
     pub(crate) fn held_record(&self, claim: &HeldClaim) -> Option<ClaimRecord> {
-        let found = self.find(&claim.name);
-        found.filter(|found| found.holder == claim.holder)
+        let record = self.find(&claim.name);
+        record.filter(|record| record.holder == claim.holder)
     }
 
     /// Returns when the lock on a key name may be taken over from `holder`. The first call for each

@@ -62,8 +62,8 @@ use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
 
 /// How long a request waits for the claim (lock) on a key name. This leaves time to take over
-/// another node's claim and finish its operation. This plus `CLAIM_LEASE` must fit into
-/// `STORE_CALL_TIMEOUT`.
+/// another node's claim and finish its operation. The sum of this time and `CLAIM_LEASE` must fit
+/// into `STORE_CALL_TIMEOUT`.
 const CLAIM_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Timeout for releasing a key name lock after a completed change. After a timeout, another node
@@ -77,7 +77,7 @@ pub(crate) const CLAIM_KIND: &str = "claim";
 pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
     store: Arc<dyn KeyStore>,
     /// The `store` field as its concrete type. `None` if key migration is not configured.
-    placed: Option<Arc<KeyStoreSelector<R>>>,
+    selector: Option<Arc<KeyStoreSelector<R>>>,
     shared: Option<Arc<SharedKeyStore>>,
     /// The removed keys that the cluster has kept from the time when it stored the keys itself.
     removed: RaftKeyStore<R>,
@@ -102,19 +102,19 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
         progress: Arc<MigrationProgress>,
         runtime: &Handle,
     ) -> Arc<Self> {
-        let placed = Arc::new(KeyStoreSelector::new(records.clone(), store));
-        let store = Arc::clone(&placed) as Arc<dyn KeyStore>;
-        let fronted = Self::start(records, store, Some(placed), shared, runtime);
+        let selector = Arc::new(KeyStoreSelector::new(records.clone(), store));
+        let store = Arc::clone(&selector) as Arc<dyn KeyStore>;
+        let coordinated = Self::start(records, store, Some(selector), shared, runtime);
 
         drop(task::spawn_on(
             runtime,
-            roll_back_on_request(Arc::downgrade(&fronted), Arc::clone(&progress)),
+            roll_back_on_request(Arc::downgrade(&coordinated), Arc::clone(&progress)),
         ));
         drop(task::spawn_on(
             runtime,
-            copy_keys(Arc::downgrade(&fronted), progress),
+            copy_keys(Arc::downgrade(&coordinated), progress),
         ));
-        fronted
+        coordinated
     }
 
     /// Opens the external keystore `store`, with writes coordinated by the cluster of `records`.
@@ -128,15 +128,15 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
     fn start(
         records: RaftKeyStore<R>,
         store: Arc<dyn KeyStore>,
-        placed: Option<Arc<KeyStoreSelector<R>>>,
+        selector: Option<Arc<KeyStoreSelector<R>>>,
         shared: Option<Arc<SharedKeyStore>>,
         runtime: &Handle,
     ) -> Arc<Self> {
         let claims = Arc::new(Claims::new(records.raft.clone()));
         let deletions = Arc::new(claims.replica().with_state(Deletions::starting_after));
-        let fronted = Arc::new(Self {
+        let coordinated = Arc::new(Self {
             store,
-            placed,
+            selector,
             shared,
             claims: Arc::clone(&claims),
             deletions: Arc::clone(&deletions),
@@ -148,12 +148,14 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
 
         drop(task::spawn_on(
             runtime,
-            finish_abandoned_claims(Arc::downgrade(&fronted)),
+            finish_abandoned_claims(Arc::downgrade(&coordinated)),
         ));
-        let followed = track_deletions(claims, deletions, Arc::downgrade(&fronted));
-        drop(task::spawn_on(runtime, followed));
+        drop(task::spawn_on(
+            runtime,
+            track_deletions(claims, deletions, Arc::downgrade(&coordinated)),
+        ));
 
-        fronted
+        coordinated
     }
 }
 
@@ -176,10 +178,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
         self.claims.replica().check_leader().map_err(unavailable)?;
 
-        let place = |state: &State| state.cluster_id().map(|_| state.key_location());
-        match self.claims.replica().with_state(place) {
+        let location = |state: &State| state.cluster_id().map(|_| state.key_location());
+        match self.claims.replica().with_state(location) {
             Some(KeyLocation::Elsewhere) => Ok(()),
-            Some(KeyLocation::Migrating(_)) if self.placed.is_some() => Ok(()),
+            Some(KeyLocation::Migrating(_)) if self.selector.is_some() => Ok(()),
             Some(KeyLocation::Migrating(_)) => {
                 Err(cluster_unavailable(KeyLocationMismatch::Migrating))
             }
@@ -193,8 +195,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// Returns the keystore in use, or both keystores during a migration. The result can't change
     /// while a key name is locked.
     fn active_keystores(&self) -> Result<ActiveKeyStores<'_, R>, StoreError> {
-        match &self.placed {
-            Some(placed) => placed.active_keystores(),
+        match &self.selector {
+            Some(selector) => selector.active_keystores(),
             None => Ok(ActiveKeyStores::One(MigrationSide::External(&*self.store))),
         }
     }
@@ -221,6 +223,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.shared.as_deref()
     }
 
+    /// Tries to lock a key name for `change`. Returns `None` if another request holds the lock.
     async fn claim(
         &self,
         name: KeyName<'_>,
@@ -298,8 +301,8 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         match &command.change {
-            Change::Restore(Deleted::Key(id), how) => {
-                return Box::pin(self.restore(command.name(), *id, how));
+            Change::Restore(Deleted::Key(id), mode) => {
+                return Box::pin(self.restore(command.name(), *id, mode));
             }
             Change::Purge(Deleted::Key(_), _) => {
                 return Box::pin(async { self.removed_keys().await?.change(command).await });
@@ -370,7 +373,7 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
             let is_claimed = |state: &State| {
                 state
                     .claims()
-                    .any(|(claimed, _)| claimed.eq_ignore_ascii_case(name.as_str()))
+                    .any(|(claimed_name, _)| claimed_name.eq_ignore_ascii_case(name.as_str()))
             };
             Ok(replica.with_state(is_claimed) || !replica.until_key_cache_is_current().await)
         })

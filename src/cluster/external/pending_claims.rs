@@ -73,15 +73,15 @@ async fn finish_all<R: Replica>(
     store: &CoordinatedKeyStore<R>,
     overdue: Vec<(String, u128)>,
 ) -> Result<(), StoreError> {
-    let finished = stream::iter(overdue).map(|(name, holder)| async move {
+    let takeovers = stream::iter(overdue).map(|(name, holder)| async move {
         match KeyName::parse(&name) {
             Some(name) => store.take_over_and_finish(name, holder).await.map(drop),
             None => Ok(()),
         }
     });
 
-    let mut finished = finished.buffer_unordered(CLAIMS_CONCURRENCY);
-    while let Some(result) = finished.next().await {
+    let mut results = takeovers.buffer_unordered(CLAIMS_CONCURRENCY);
+    while let Some(result) = results.next().await {
         result?;
     }
     Ok(())

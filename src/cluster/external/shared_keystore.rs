@@ -7,9 +7,9 @@
 //! ([`SharedKeystoreChallenge`]).
 //!
 //! Until a majority confirms the keystore, the node refuses to change keys or report them as
-//! missing, and `reads` decides which keys it serves. If other nodes see a different keystore, it
-//! serves no keys at all. Once confirmed, only a majority can overturn the result, so one
-//! misconfigured node doesn't stop the others.
+//! missing, and the module `reads` decides which keys it serves. If other nodes see a different
+//! keystore, it serves no keys at all. Once confirmed, only a majority can overturn the result, so
+//! one misconfigured node doesn't stop the others.
 
 mod proof;
 mod reads;
@@ -82,19 +82,20 @@ pub struct SharedKeyStore<M: MemberProber = RaftHandle> {
     this: Weak<Self>,
     state: Mutex<State>,
     /// Allows one verification at a time.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    verification_lock: Arc<tokio::sync::Mutex<()>>,
     /// Whether a new verification is scheduled because another node's probe didn't match this
     /// keystore.
     is_reverification_scheduled: AtomicBool,
 }
 
 struct State {
-    standing: VerificationStatus,
-    asked_at: Option<Instant>,
+    status: VerificationStatus,
+    /// When the last verification ended, or `None` before the first one.
+    probed_at: Option<Instant>,
     /// Names of keys that probably exist. Probes use them to avoid listing the keystore.
     names: Vec<String>,
-    /// When the last probe with a temporary entry failed, if other nodes have missed such an entry
-    /// and not seen one since.
+    /// When other nodes last failed to find a temporary entry that this node had created. `None` if
+    /// that never happened, or if they have found a later entry.
     entry_missed_at: Option<Instant>,
     /// Whether a keystore with the same settings was verified before a reload.
     was_proven_before_reload: bool,
@@ -139,8 +140,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
     pub fn new(store: Arc<dyn KeyStore>, members: M, mut names: Vec<String>) -> Arc<Self> {
         names.truncate(KEYS_COMPARED_MAX);
         let state = State {
-            standing: VerificationStatus::Unproven,
-            asked_at: None,
+            status: VerificationStatus::Unproven,
+            probed_at: None,
             names,
             entry_missed_at: None,
             was_proven_before_reload: false,
@@ -151,7 +152,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             members,
             this: Weak::clone(this),
             state: Mutex::new(state),
-            turn: Arc::default(),
+            verification_lock: Arc::default(),
             is_reverification_scheduled: AtomicBool::new(false),
         })
     }

@@ -57,8 +57,12 @@ fn expect_ready<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("done at once")
 }
 
-fn change(store: &dyn KeyStore, of: &str, change: Change) -> Result<ChangeOutcome, StoreError> {
-    expect_ready(store.change(&KeyCommand::new(name(of), change)))
+fn change(
+    store: &dyn KeyStore,
+    key_name: &str,
+    change: Change,
+) -> Result<ChangeOutcome, StoreError> {
+    expect_ready(store.change(&KeyCommand::new(name(key_name), change)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -70,9 +74,9 @@ async fn keeps_the_contract() {
 #[test]
 fn each_deleted_key_is_listed_once() {
     let store = InMemoryKeyStore::new(RULES).expect("random bytes");
-    for of in ["a", "a-1", "a-2"] {
-        expect_ready(store.create(name(of), value())).expect("created");
-        expect_ready(store.delete(name(of))).expect("deleted");
+    for key_name in ["a", "a-1", "a-2"] {
+        expect_ready(store.create(name(key_name), value())).expect("created");
+        expect_ready(store.delete(name(key_name))).expect("deleted");
     }
     let (mut found, mut start) = (Vec::new(), None::<String>);
     for _ in 0..3 {
@@ -102,8 +106,8 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
     ] {
         let seals = test_samples::seals(&[1]);
         let replica = SingleReplica::default();
-        let found = seals.bootstrap_op(false).expect("random bytes");
-        replica.apply(1, found).expect("founded");
+        let bootstrap_op = seals.bootstrap_op(false).expect("random bytes");
+        replica.apply(1, bootstrap_op).expect("founded");
         if level > 0 {
             replica.apply(2, Op::RaiseLevel { level }).expect("raised");
         }
@@ -118,14 +122,14 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
 
         expect_ready(store.create(name("a"), value())).expect("created");
         let deleted = change(&store, "a", Change::DeleteRestorably);
-        let is_left = expect_ready(store.get(name("a"))).is_ok();
+        let still_exists = expect_ready(store.get(name("a"))).is_ok();
 
         match (deleted, expected) {
             (Ok(changed), Ok(expected)) => {
-                assert_eq!((changed.kept_hours, is_left), (expected, false));
+                assert_eq!((changed.kept_hours, still_exists), (expected, false));
             }
             (Err(StoreError::Refused(reason)), Err(expected)) => {
-                assert!(is_left && reason.contains(expected), "{reason}");
+                assert!(still_exists && reason.contains(expected), "{reason}");
             }
             (deleted, expected) => panic!("{deleted:?}, expected {expected:?}"),
         }
@@ -173,8 +177,8 @@ impl ModelHarness {
     fn new() -> Self {
         let seals = test_samples::seals(&[1]);
         let replica = SingleReplica::default();
-        let found = seals.bootstrap_op(false).expect("random bytes");
-        replica.apply(1, found).expect("founded");
+        let bootstrap_op = seals.bootstrap_op(false).expect("random bytes");
+        replica.apply(1, bootstrap_op).expect("founded");
         Self {
             store: RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES),
             model: Model::default(),
@@ -190,8 +194,8 @@ impl ModelHarness {
         self.store.raft.apply(request_id()?, op)
     }
 
-    fn key(&self, of: &str) -> Option<VersionedKey> {
-        match expect_ready(self.store.get_all(name(of), 1)) {
+    fn key(&self, key_name: &str) -> Option<VersionedKey> {
+        match expect_ready(self.store.get_all(name(key_name), 1)) {
             Ok(stored) => Some(stored.decode().expect("a key")),
             Err(StoreError::NotFound) => None,
             Err(error) => panic!("{error}"),
@@ -201,27 +205,29 @@ impl ModelHarness {
     fn run(&mut self, step: &Step) {
         // Look up the ID before the model drops the removed key.
         let id = match step {
-            Step::Restore(of, place, _) | Step::Purge(of, place) => {
-                self.id_of(of, self.model.deleted_uid(of, *place))
+            Step::Restore(key_name, index, _) | Step::Purge(key_name, index) => {
+                self.id_of(key_name, self.model.deleted_uid(key_name, *index))
             }
-            Step::AddAgain(of, place) => self.id_of(of, self.model.added_uid(of, *place)),
+            Step::AddAgain(key_name, index) => {
+                self.id_of(key_name, self.model.added_uid(key_name, *index))
+            }
             _ => None,
         };
         let expected = self.model.expect(step, RETENTION_HOURS);
-        let found = self.perform(step, id);
-        assert_eq!(found, expected, "{step:?}");
+        let actual = self.perform(step, id);
+        assert_eq!(actual, expected, "{step:?}");
         self.check();
     }
 
     fn perform(&mut self, step: &Step, id: Option<u128>) -> StepResult {
         let store = &self.store;
         match step {
-            Step::Encrypt(of) => {
-                if let Some(key) = self.key(of) {
+            Step::Encrypt(key_name) => {
+                if let Some(key) = self.key(key_name) {
                     let random = random::array().expect("random bytes");
                     let ciphertext = key.seal(&random, b"text", b"").expect("sealed");
-                    let origin = self.model.active_version(of);
-                    assert_eq!(key.active_version() as usize, origin.version, "{of}");
+                    let origin = self.model.active_version(key_name);
+                    assert_eq!(key.active_version() as usize, origin.version, "{key_name}");
                     self.ciphertexts.push((origin, ciphertext));
                 }
             }
@@ -230,7 +236,7 @@ impl ModelHarness {
                 if store.raft.with_state(State::level) > 0 {
                     self.propose(Op::PassHour { hour }).expect("an hour");
                     expect_ready(store.run_due_tasks(&OwnChangeRecorder::default(), &|_: &str| {}))
-                        .expect("upkeep");
+                        .expect("the due tasks ran");
                 }
             }
             Step::Raise => {
@@ -242,9 +248,9 @@ impl ModelHarness {
                 store
                     .raft
                     .with_state(|state| image::write(state, &mut bytes).expect("written"));
-                let read = image::read(&mut bytes.as_slice()).expect("a state");
-                assert!(store.raft.with_state(|state| *state == read));
-                *store.raft.state() = read;
+                let restored = image::read(&mut bytes.as_slice()).expect("a state");
+                assert!(store.raft.with_state(|state| *state == restored));
+                *store.raft.state() = restored;
             }
             Step::Backup => {
                 let opened = self.replace_with_empty_cluster();
@@ -263,8 +269,8 @@ impl ModelHarness {
             Step::MergeSaved => self.saved.iter().for_each(|saved| self.merge(saved)),
             Step::RotateRoot => self.rotate_root(),
             _ => {
-                let of = step.changed_name().expect("a change of a key");
-                return match change(store, of, change_of(*step, id)) {
+                let key_name = step.changed_name().expect("a change of a key");
+                return match change(store, key_name, change_of(*step, id)) {
                     Ok(_) => StepResult::Done,
                     Err(StoreError::NotFound) => StepResult::NotFound,
                     Err(StoreError::Exists) => StepResult::Exists,
@@ -277,24 +283,24 @@ impl ModelHarness {
         StepResult::Done
     }
 
-    /// Returns the ID of the removed key named `of` that has this `uid` in the model.
-    fn id_of(&self, of: &str, uid: Option<usize>) -> Option<u128> {
+    /// Returns the ID of the removed key named `key_name` that has this `uid` in the model.
+    fn id_of(&self, key_name: &str, uid: Option<usize>) -> Option<u128> {
         let uid = uid?;
         let ids = self.store.raft.with_state(|state| {
             state
-                .removed_keys_of(of)
+                .removed_keys_of(key_name)
                 .map(|(id, _)| id)
                 .collect::<Vec<_>>()
         });
         // IDs are random, so identify the key by its HMAC.
         ids.into_iter().find(|id| {
             self.store.raft.with_state(|state| {
-                let deleted = state.removed_record(of, *id).expect("a deleted key");
+                let deleted = state.removed_record(key_name, *id).expect("a deleted key");
                 let sealed = &deleted.key.versions[0].sealed;
                 let value = self
                     .store
                     .seals
-                    .open(state, "key", of, sealed)
+                    .open(state, "key", key_name, sealed)
                     .expect("opened");
                 let version = KeyVersion::decode(value.expose()).expect("a key");
                 let sum = version.hmac.expect("an HMAC key").sum(b"text");
@@ -312,8 +318,8 @@ impl ModelHarness {
         let opened =
             OpenedSnapshot::open(content.as_slice(), &State::default(), &seals).expect("a backup");
         let replica = SingleReplica::default();
-        let found = seals.bootstrap_op(false).expect("random bytes");
-        replica.apply(1, found).expect("founded");
+        let bootstrap_op = seals.bootstrap_op(false).expect("random bytes");
+        replica.apply(1, bootstrap_op).expect("founded");
         if self.store.raft.with_state(State::level) > 0 {
             let level = supported();
             replica.apply(2, Op::RaiseLevel { level }).expect("raised");
@@ -332,6 +338,7 @@ impl ModelHarness {
                     .expect("a plan")
                     .steps
             };
+            // A key may need several rounds of planning.
             for step in (0..3).flat_map(|_| plan()) {
                 let id = step.request_id.map_or_else(request_id, Ok);
                 raft.apply(id.expect("an ID"), step.op).expect("merged");
@@ -366,32 +373,38 @@ impl ModelHarness {
         }
         let epoch = raft.with_state(|state| state.current_root().expect("a root key").epoch);
         self.propose(Op::EndRootRotation { epoch })
-            .expect("nothing is left");
+            .expect("all records are re-encrypted");
         seals.replace(&test_samples::seals(&[self.root]));
     }
 
     /// Checks that exactly the expected ciphertexts can be decrypted, and that HMACs don't change.
     fn check(&mut self) {
-        for &of in self.names {
-            let key = self.key(of);
-            assert_eq!(key.is_some(), self.model.has(of), "{of}");
+        for &key_name in self.names {
+            let key = self.key(key_name);
+            assert_eq!(key.is_some(), self.model.has(key_name), "{key_name}");
             let Some(key) = key else { continue };
-            assert_eq!(key.is_disabled(), self.model.is_disabled(of), "{of}");
+            assert_eq!(
+                key.is_disabled(),
+                self.model.is_disabled(key_name),
+                "{key_name}"
+            );
             let sum = key.hmac().expect("an HMAC key").sum(b"text");
-            let known = self.hmacs.entry(self.model.hmac_of(of)).or_insert(sum);
-            assert_eq!(*known, sum, "{of}");
+            let first_sum = self
+                .hmacs
+                .entry(self.model.hmac_of(key_name))
+                .or_insert(sum);
+            assert_eq!(*first_sum, sum, "{key_name}");
             for (origin, ciphertext) in &self.ciphertexts {
                 let is_opened = key.open(ciphertext, b"").is_ok();
-                let expected = self.model.can_decrypt(of, *origin);
-                assert_eq!(is_opened, expected, "{of} {origin:?}");
+                let expected = self.model.can_decrypt(key_name, *origin);
+                assert_eq!(is_opened, expected, "{key_name} {origin:?}");
             }
         }
     }
 
-    /// Returns whether the key `of` decrypts the ciphertext that was made as the `number`th,
-    /// counted from 0.
-    fn decrypts(&self, of: &str, number: usize) -> bool {
-        let key = self.key(of).expect("a key");
+    /// Returns whether the key `key_name` decrypts the ciphertext at index `number`.
+    fn decrypts(&self, key_name: &str, number: usize) -> bool {
+        let key = self.key(key_name).expect("a key");
         key.open(&self.ciphertexts[number].1, b"").is_ok()
     }
 }
@@ -450,9 +463,9 @@ proptest! {
     /// rotations and raising the feature level.
     #[test]
     fn random_key_operations_match_the_model(steps in prop::collection::vec(model::step(), 1..60)) {
-        let mut bench = ModelHarness::new();
+        let mut harness = ModelHarness::new();
         for step in &steps {
-            bench.run(step);
+            harness.run(step);
         }
     }
 }

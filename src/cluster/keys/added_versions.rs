@@ -25,7 +25,7 @@ impl<R: Replica> RaftKeyStore<R> {
             );
             let has_version = |id: &RequestId| {
                 let versions = restorable_versions(state, name, *id);
-                is_usable && versions.iter().any(|(known, _)| *known == number)
+                is_usable && versions.iter().any(|(restorable, _)| *restorable == number)
             };
             state
                 .added_keys(name, key)

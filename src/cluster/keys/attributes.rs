@@ -96,10 +96,10 @@ impl<R: Replica> RaftKeyStore<R> {
         {
             // The client must repeat the request, because its permissions were checked for other
             // keys.
-            Err(ProposeError::Rejected(changed @ Rejection::Changed)) => {
-                return Err(cluster_unavailable(changed));
+            Err(ProposeError::Rejected(rejection @ Rejection::Changed)) => {
+                return Err(cluster_unavailable(rejection));
             }
-            proposed => proposed.map_err(propose_error)?,
+            result => result.map_err(propose_error)?,
         };
 
         // Wait for the other members, because they resolve aliases in their own state.

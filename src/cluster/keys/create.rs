@@ -32,16 +32,15 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(propose_error)?;
 
         let request_id = request_id().map_err(propose_error)?;
-        let rotate_every = match self.rules.rotate_every {
-            // A rotation changes the public key of a signing key, so it must be requested for that
-            // key.
-            1.. if is_aws_secret_record(name, value)
-                || SigningKeyVersion::decode(value.expose()).is_ok() =>
-            {
-                0
-            }
-            hours => hours,
-        };
+        let mut rotate_every = self.rules.rotate_every;
+        // The record of an AWS secret encrypts nothing. A rotation changes the public key of a
+        // signing key, so it must be requested for that key.
+        if rotate_every > 0
+            && (is_aws_secret_record(name, value)
+                || SigningKeyVersion::decode(value.expose()).is_ok())
+        {
+            rotate_every = 0;
+        }
 
         for _ in 0..SEAL_ATTEMPTS_MAX {
             self.until_bootstrapped().await?;
@@ -77,27 +76,28 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::TimedOut))
     }
 
-    /// Proposes the creation of a key. The same log entry schedules a rotation `every` so many
-    /// hours, unless that is 0, and applies `edit`.
+    /// Proposes the creation of a key. The same log entry schedules a rotation at an interval of
+    /// `interval_hours`, unless that is 0, and applies `edit`.
     async fn create_with_settings(
         &self,
         request_id: RequestId,
         op: Op,
-        every: u32,
+        interval_hours: u32,
         edit: Option<&KeyEdit>,
     ) -> Result<Outcome, ProposeError> {
-        let has_schedule = every > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL;
-        let (Some(name), true) = (
-            op.key_created_by(request_id),
-            has_schedule || edit.is_some(),
-        ) else {
+        let has_schedule =
+            interval_hours > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL;
+        if !has_schedule && edit.is_none() {
+            return self.raft.propose(request_id, op).await;
+        }
+        let Some(name) = op.key_created_by(request_id) else {
             return self.raft.propose(request_id, op).await;
         };
 
         let schedule = has_schedule.then(|| Op::ChangeSetting {
             name: name.to_owned(),
             key: request_id,
-            change: SettingChange::RotateEvery(every),
+            change: SettingChange::RotateEvery(interval_hours),
         });
         let edit = edit.map(|edit| Op::EditKey {
             name: name.to_owned(),

@@ -16,6 +16,7 @@ use crate::keys::versions::refusal;
 use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
+    /// Decrypts the key `name` from the state of a node that has no quorum.
     pub(crate) fn open_unconfirmed(
         &self,
         state: &UnconfirmedState,
@@ -30,8 +31,8 @@ impl<R: Replica> RaftKeyStore<R> {
         let key = self.open_all_versions(state.applied(), name).ok().flatten();
         Ok(UnconfirmedKey {
             key: key.ok_or_else(|| no_quorum_for("it cannot read the key"))?,
-            // After a removal, only the record of a member keeps the cluster from destroying the
-            // key.
+            // If this node is removed from the cluster, only its member record keeps the cluster
+            // from destroying the key.
             is_essential: state.is_essential(name) && self.raft.has_member_record(),
         })
     }
@@ -62,8 +63,9 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Makes the essential key `name` an ordinary key. Unless `check` is skipped, every current and
-    /// former member must confirm that it no longer encrypts with the key without a quorum. There
-    /// is no timeout, because such a member has none.
+    /// former member must confirm that it no longer encrypts with the key without a quorum. No
+    /// timeout replaces a confirmation, because a member without a quorum uses an essential key
+    /// indefinitely.
     ///
     /// # Errors
     ///
@@ -81,13 +83,13 @@ impl<R: Replica> RaftKeyStore<R> {
         let Some(ended_by) = self.raft.with_state(mark).map(|mark| mark.ended_by) else {
             return Ok(());
         };
-        let ended_by = ended_by.ok_or_else(marked_again)?;
+        let ended_by = ended_by.ok_or_else(marked_again_error)?;
 
         if check == PurgePrecondition::Required {
             // Catch up with the leader first, because this node may not know of a member that has
             // just joined.
             self.raft.read_barrier().await.map_err(unavailable)?;
-            let (objection, mut silent) =
+            let (objection, mut unconfirmed) =
                 tokio::join!(self.raft.check_objections(), self.raft.members_behind());
             objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
 
@@ -96,22 +98,22 @@ impl<R: Replica> RaftKeyStore<R> {
                 .with_state(mark)
                 .unwrap_or_default()
                 .former_members;
-            silent.extend(
+            unconfirmed.extend(
                 former
                     .iter()
                     .map(|name| format!("{name} (a former member)")),
             );
-            silent.sort();
-            silent.dedup();
+            unconfirmed.sort();
+            unconfirmed.dedup();
 
-            if !silent.is_empty() {
+            if !unconfirmed.is_empty() {
                 return Err(StoreError::Refused(format!(
                     "no confirmation from {}. Such a member may still encrypt with the key, so the \
                      key cannot be removed yet. Start each current member in this list, and repeat \
                      this command. A former member cannot confirm, even if its host has joined \
                      again. If the listed ones will never run with their data again, use \
                      --skip-member-check",
-                    silent.join(", ")
+                    unconfirmed.join(", ")
                 )));
             }
         }
@@ -120,6 +122,7 @@ impl<R: Replica> RaftKeyStore<R> {
             .await
     }
 
+    /// Checks that the cluster supports essential keys, and returns the ID of the key `name`.
     async fn key_to_mark(&self, name: &str) -> Result<RequestId, StoreError> {
         self.catch_up_to_level(ESSENTIAL_KEYS_LEVEL).await?;
         if self.raft.with_state(State::keys_elsewhere) {
@@ -145,7 +148,7 @@ impl<R: Replica> RaftKeyStore<R> {
             .await
         {
             Ok(_) => Ok(()),
-            Err(ProposeError::Rejected(Rejection::Essential)) => Err(marked_again()),
+            Err(ProposeError::Rejected(Rejection::Essential)) => Err(marked_again_error()),
             Err(ProposeError::Rejected(Rejection::TooMany)) => Err(StoreError::Refused(format!(
                 "a cluster can have at most {ESSENTIAL_KEYS_MAX} essential keys"
             ))),
@@ -154,6 +157,6 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-fn marked_again() -> StoreError {
+fn marked_again_error() -> StoreError {
     StoreError::Refused("another request has made the key essential again".to_owned())
 }

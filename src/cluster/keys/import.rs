@@ -55,8 +55,12 @@ impl<R: Replica> RaftKeyStore<R> {
             .ok()
             .map(|first| first.public_key.key_type);
 
-        self.catch_up_to_level(signing_type.map_or(IMPORTED_KEYS_LEVEL, |_| SIGNING_KEYS_LEVEL))
-            .await?;
+        let level = if signing_type.is_some() {
+            SIGNING_KEYS_LEVEL
+        } else {
+            IMPORTED_KEYS_LEVEL
+        };
+        self.catch_up_to_level(level).await?;
         self.check_new_attributes(name, edit)?;
 
         let create = |name: String, record: KeyRecord| {
@@ -90,16 +94,13 @@ impl<R: Replica> RaftKeyStore<R> {
         name: &str,
         version: &StoredVersion,
     ) -> Result<VersionRecord, StoreError> {
-        let sealed = match version
-            .value
-            .as_ref()
-            .filter(|_| version.number != FIRST_VERSION)
-        {
-            Some(value) => self
+        // The value of the first version is in the key's own record.
+        let sealed = match &version.value {
+            Some(value) if version.number != FIRST_VERSION => self
                 .raft
                 .with_state(|state| seal_version(&self.seals, state, name, version.number, value))
                 .map_err(failed)?,
-            None => Sealed::default(),
+            _ => Sealed::default(),
         };
 
         Ok(VersionRecord {

@@ -53,7 +53,8 @@ pub struct RaftKeyStore<R: Replica = RaftHandle> {
     pub(crate) seals: Arc<RecordSealer>,
     role: Role,
     pub(crate) rules: KeyLifecycleSettings,
-    /// Lets this node's rotations of a key, and its competing writes of a secret, take turns.
+    /// Locks by name that serialize this node's rotations of a key, and its competing writes of a
+    /// secret.
     pub(crate) rotations: Arc<NameLocks>,
 }
 
@@ -143,14 +144,14 @@ impl<R: Replica> RaftKeyStore<R> {
         check_memory_for_new_key(&self.raft, self, command).await?;
 
         let name = command.name().as_str();
-        let setting = |change| {
+        let change_setting = |change| {
             self.change_key(name, move |name, key| Op::ChangeSetting {
                 name,
                 key,
                 change,
             })
         };
-        let version = |number, change| {
+        let change_version = |number, change| {
             self.change_key(name, move |name, key| Op::ChangeVersion {
                 name,
                 key,
@@ -159,7 +160,7 @@ impl<R: Replica> RaftKeyStore<R> {
             })
         };
 
-        let mut changed = ChangeOutcome::default();
+        let mut outcome = ChangeOutcome::default();
         match command.change {
             Change::Create(ref value, _) => {
                 let create = |name, record| Ok(Op::CreateKey { name, record });
@@ -177,43 +178,43 @@ impl<R: Replica> RaftKeyStore<R> {
             Change::Edit(ref edit) => self.edit(name, edit).await?,
             Change::Alias(ref alias, ref change) => self.change_alias(name, alias, change).await?,
             Change::Rotate(ref value) => {
-                changed.version = self.add_and_activate_version(name, value).await?;
+                outcome.version = self.add_and_activate_version(name, value).await?;
             }
             Change::Delete => self.delete_key(name).await?,
-            Change::DeleteRestorably => changed.kept_hours = self.delete_restorably(name).await?,
-            Change::Schedule(every) => setting(SettingChange::RotateEvery(every)).await?,
-            Change::Disable(None) => setting(SettingChange::Disable).await?,
-            Change::Enable(None) => setting(SettingChange::Enable).await?,
-            Change::Disable(Some(number)) => version(number, VersionChange::Disable).await?,
-            Change::Enable(Some(number)) => version(number, VersionChange::Enable).await?,
+            Change::DeleteRestorably => outcome.kept_hours = self.delete_restorably(name).await?,
+            Change::Schedule(every) => change_setting(SettingChange::RotateEvery(every)).await?,
+            Change::Disable(None) => change_setting(SettingChange::Disable).await?,
+            Change::Enable(None) => change_setting(SettingChange::Enable).await?,
+            Change::Disable(Some(number)) => change_version(number, VersionChange::Disable).await?,
+            Change::Enable(Some(number)) => change_version(number, VersionChange::Enable).await?,
             Change::Remove(number) => {
-                version(number, VersionChange::Remove(self.configured_retention())).await?;
+                change_version(number, VersionChange::Remove(self.configured_retention())).await?;
             }
             Change::Restore(Deleted::Version(number), _) => {
                 match self.added_key_with(name, number).await? {
                     Some(id) => self.restore_added_version(name, id, number).await?,
-                    None => version(number, VersionChange::Restore).await?,
+                    None => change_version(number, VersionChange::Restore).await?,
                 }
             }
             Change::Restore(Deleted::AddedVersion(id, number), _) => {
                 self.restore_added_version(name, id, number).await?;
             }
-            Change::Restore(Deleted::Key(id), ref how) => {
-                self.restore_removed_key(name, id, how).await?;
+            Change::Restore(Deleted::Key(id), ref mode) => {
+                self.restore_removed_key(name, id, mode).await?;
             }
             Change::Purge(Deleted::Version(number), check) => {
                 let added = self.added_key_with(name, number).await?;
-                changed.unwiped_nodes = self.purge_version(name, added, number, check).await?;
+                outcome.unwiped_nodes = self.purge_version(name, added, number, check).await?;
             }
             Change::Purge(Deleted::AddedVersion(id, number), check) => {
-                changed.unwiped_nodes = self.purge_version(name, Some(id), number, check).await?;
+                outcome.unwiped_nodes = self.purge_version(name, Some(id), number, check).await?;
             }
             Change::Purge(Deleted::Key(id), check) => {
-                changed.unwiped_nodes = self.purge_key(name, id, check).await?;
+                outcome.unwiped_nodes = self.purge_key(name, id, check).await?;
             }
         }
 
-        Ok(changed)
+        Ok(outcome)
     }
 
     /// Creates a key during a migration. `holder` must hold the lock on the key name.
@@ -328,9 +329,9 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
 
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async {
-            let asked = Instant::now();
+            let started_at = Instant::now();
             self.raft.read_barrier().await.map_err(unavailable)?;
-            Ok(asked.elapsed())
+            Ok(started_at.elapsed())
         })
     }
 

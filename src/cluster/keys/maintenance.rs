@@ -42,8 +42,8 @@ const FIRST_USES_PAUSE: Duration = Duration::from_secs(1);
 /// Seconds within which a node normally reports a use.
 const USE_REPORT_SECONDS_MAX: i64 = 5 * 60;
 
-/// Number of hours after its last recorded use from which the next use of a key version is reported
-/// immediately.
+/// Number of hours without a recorded use after which a key version counts as idle. Its next use is
+/// reported immediately.
 const IDLE_HOURS: u32 = 24;
 
 /// Real-time length of one hour on the cluster clock, which counts the cluster's running time.
@@ -86,9 +86,9 @@ impl DueTasks {
     fn of(state: &State, delay: u64) -> Self {
         let now = state.hours();
         let is_over = |until: u64| until.saturating_add(delay) <= now;
-        let is_here = state.key_location() == KeyLocation::InCluster;
+        let keys_are_in_cluster = state.key_location() == KeyLocation::InCluster;
 
-        let settings = state.all_settings().filter(|_| is_here);
+        let settings = state.all_settings().filter(|_| keys_are_in_cluster);
         let rotations = settings.filter(|(_, settings)| settings.is_rotation_due(now));
         let deleted = state.removed_keys_from("").filter(|(_, _, deleted)| {
             matches!(
@@ -100,24 +100,24 @@ impl DueTasks {
         let versions = state
             .versions_from("")
             .filter(|(_, _, version)| {
-                is_here
+                keys_are_in_cluster
                     && matches!(version.stage, VersionStage::Removed { until } if is_over(until))
             })
             .filter_map(|(name, number, _)| {
                 Some((name.to_owned(), state.key(name)?.request_id, number))
             });
 
-        let of_added_keys =
+        let added_key_versions =
             state
                 .removed_versions_from("")
                 .filter(|(name, key, number, version)| {
                     matches!(version.stage, VersionStage::Removed { until } if is_over(until))
-                        && is_here
+                        && keys_are_in_cluster
                         && state.level() >= REMOVED_KEY_RULES_LEVEL
                         && state.added_version(name, *key, *number).is_some()
                 });
         let versions = versions
-            .chain(of_added_keys.map(|(name, key, number, _)| (name.to_owned(), key, number)));
+            .chain(added_key_versions.map(|(name, key, number, _)| (name.to_owned(), key, number)));
 
         Self {
             rotations: rotations.map(|(name, _)| name.to_owned()).collect(),
@@ -130,14 +130,14 @@ impl DueTasks {
 /// Runs key maintenance forever. Every node records when keys were last used. The leader also
 /// advances the cluster clock, and rotates and purges keys when due.
 ///
-/// Calls `forget` with the name of each rotated key, so that it can be dropped from the cache.
-/// Rotations and purges wait while `recorder` can't write their required audit records.
+/// Calls `drop_from_cache` with the name of each rotated key, so that it can be dropped from the
+/// cache. Rotations and purges wait while `recorder` can't write their required audit records.
 pub async fn run_key_maintenance<R: Replica>(
     store: RaftKeyStore<R>,
     hour: ClusterHourDuration,
     uses: Arc<UnreportedKeyUses>,
     recorder: OwnChangeRecorder,
-    forget: impl Fn(&str) + Send + Sync,
+    drop_from_cache: impl Fn(&str) + Send + Sync,
 ) {
     let record_uses = async {
         loop {
@@ -160,46 +160,53 @@ pub async fn run_key_maintenance<R: Replica>(
         start_recording,
         store.record_first_uses(&uses),
         record_uses,
-        run_clock(&store, hour.0, &recorder, &forget)
+        run_clock(&store, hour.0, &recorder, &drop_from_cache)
     );
 }
 
+/// Times each hour of the cluster clock. On the leader, also advances the clock, and runs the
+/// rotations and purges that are due. Never returns.
 async fn run_clock<R: Replica>(
     store: &RaftKeyStore<R>,
-    hour: Duration,
+    hour_length: Duration,
     recorder: &OwnChangeRecorder,
-    forget: &(impl Fn(&str) + Sync),
+    drop_from_cache: &(impl Fn(&str) + Sync),
 ) {
     let now = || store.raft.with_state(State::hours);
-    let mut began = (now(), Instant::now());
-    let mut done = None;
+    let mut current_hour = now();
+    let mut hour_began_at = Instant::now();
+    let mut last_completed_hour = None;
 
     loop {
         // Wake up exactly at the end of the hour, because every delay would add up.
-        let rest = hour
-            .checked_sub(began.1.elapsed())
-            .filter(|rest| !rest.is_zero());
-        tokio::time::sleep(rest.unwrap_or(hour).min(hour / 60)).await;
-        if now() != began.0 {
-            began = (now(), Instant::now());
+        let remaining = hour_length
+            .checked_sub(hour_began_at.elapsed())
+            .filter(|remaining| !remaining.is_zero());
+        tokio::time::sleep(remaining.unwrap_or(hour_length).min(hour_length / 60)).await;
+        if now() != current_hour {
+            current_hour = now();
+            hour_began_at = Instant::now();
         }
 
         if !store.raft.is_leader() || !store.raft.with_state(needs_clock) {
             continue;
         }
 
-        if began.1.elapsed() >= hour {
+        if hour_began_at.elapsed() >= hour_length {
             // Ignore the error: the next iteration tries again.
-            let _ = store.propose_change(Op::PassHour { hour: began.0 }).await;
-            if now() != began.0 {
-                began = (now(), Instant::now());
+            let _ = store
+                .propose_change(Op::PassHour { hour: current_hour })
+                .await;
+            if now() != current_hour {
+                current_hour = now();
+                hour_began_at = Instant::now();
             }
         }
 
-        if done != Some(now()) && !recorder.must_wait() {
+        if last_completed_hour != Some(now()) && !recorder.must_wait() {
             let hours = now();
-            match store.run_due_tasks(recorder, forget).await {
-                Ok(()) => done = Some(hours),
+            match store.run_due_tasks(recorder, drop_from_cache).await {
+                Ok(()) => last_completed_hour = Some(hours),
                 Err(error) => {
                     tracing::warn!(%error, "failed to rotate or to purge keys that are due; will \
                                             retry");
@@ -219,35 +226,38 @@ fn needs_clock(state: &State) -> bool {
 impl<R: Replica> RaftKeyStore<R> {
     /// Commits the last-use times of recently used keys. Updates that can't be committed are kept
     /// for the next call.
-    pub async fn record_key_uses(&self, recent: &UnreportedKeyUses) {
-        self.commit_uses(recent.take(), recent).await;
+    pub async fn record_key_uses(&self, unreported: &UnreportedKeyUses) {
+        self.commit_uses(unreported.take(), unreported).await;
     }
 
     /// Commits the uses of key versions that were idle as soon as they occur, so that `kes key rm`
-    /// doesn't take a key for unused. Never returns.
-    async fn record_first_uses(&self, recent: &UnreportedKeyUses) {
+    /// doesn't mistake a key for unused. Never returns.
+    async fn record_first_uses(&self, unreported: &UnreportedKeyUses) {
         loop {
-            recent.until_recorded().await;
+            unreported.until_recorded().await;
 
-            let (first, others): (Vec<_>, _) = self.raft.with_state(|state| {
-                recent.take().into_iter().partition(|used| {
-                    let known = state.last_use(&used.name, used.number);
-                    known
-                        .is_none_or(|known| used.last.hour.saturating_sub(known.hour) >= IDLE_HOURS)
+            let (first_uses, other_uses): (Vec<_>, _) = self.raft.with_state(|state| {
+                unreported.take().into_iter().partition(|key_use| {
+                    let recorded = state.last_use(&key_use.name, key_use.number);
+                    recorded.is_none_or(|recorded| {
+                        key_use.last.hour.saturating_sub(recorded.hour) >= IDLE_HOURS
+                    })
                 })
             });
-            recent.put_back(others);
+            unreported.put_back(other_uses);
 
-            self.commit_uses(first, recent).await;
+            self.commit_uses(first_uses, unreported).await;
             tokio::time::sleep(FIRST_USES_PAUSE).await;
         }
     }
 
-    /// On the leader, notes the current hour for each key for which it is unknown since when its
-    /// uses are recorded.
+    /// On the leader, stores the current hour as the start of use recording, for each key that has
+    /// no such start yet.
     async fn start_use_recording(&self) {
         let mut next = Some(String::new());
-        while let Some(from) = next.take().filter(|_| self.raft.is_leader()) {
+        while let Some(from) = next.take()
+            && self.raft.is_leader()
+        {
             let last = LastUse {
                 hour: u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default(),
                 operations: 0,
@@ -256,10 +266,10 @@ impl<R: Replica> RaftKeyStore<R> {
             let starts = self.raft.with_state(|state| {
                 let names = || state.keys_from(&from).map(|(name, _)| name);
                 next = names().nth(USES_BATCH).map(str::to_owned);
-                let lacking = names()
+                let names_without_start = names()
                     .take(USES_BATCH)
                     .filter(|name| state.needs_recording_start(name));
-                lacking
+                names_without_start
                     .map(|name| KeyUse {
                         name: name.to_owned(),
                         number: RECORDING_START,
@@ -275,8 +285,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// Commits `uses`, and puts those back into `recent` that can't be committed.
-    async fn commit_uses(&self, mut uses: Vec<KeyUse>, recent: &UnreportedKeyUses) {
+    /// Commits `uses`, and puts those back into `unreported` that can't be committed.
+    async fn commit_uses(&self, mut uses: Vec<KeyUse>, unreported: &UnreportedKeyUses) {
         let is_stored = |state: &State| {
             state.level() >= KEY_VERSIONS_LEVEL && state.key_location() != KeyLocation::Elsewhere
         };
@@ -284,15 +294,16 @@ impl<R: Replica> RaftKeyStore<R> {
             return;
         }
 
-        // A proposal waits for a leader, so it could succeed although no member has responded about
-        // its clock. Wait for the leader first.
+        // Wait for a leader before querying the members' clocks. Otherwise the query could fail
+        // during an outage, and the proposal, which waits for a leader, could still commit
+        // uncorrected times.
         if self.raft.read_barrier().await.is_err() {
-            return recent.put_back(uses);
+            return unreported.put_back(uses);
         }
 
         if let Some(time) = self.raft.time_of_members().await {
-            for used in &mut uses {
-                used.last.hour = corrected_hour(used.last.hour, time);
+            for key_use in &mut uses {
+                key_use.last.hour = corrected_hour(key_use.last.hour, time);
             }
         }
 
@@ -301,7 +312,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 uses: uses.to_vec(),
             };
             if let Err(_unavailable) = self.propose_change(op).await {
-                recent.put_back(uses.to_vec());
+                unreported.put_back(uses.to_vec());
             }
         }
     }
@@ -309,7 +320,7 @@ impl<R: Replica> RaftKeyStore<R> {
     pub(crate) async fn run_due_tasks(
         &self,
         recorder: &OwnChangeRecorder,
-        forget: &(impl Fn(&str) + Sync),
+        drop_from_cache: &(impl Fn(&str) + Sync),
     ) -> Result<(), StoreError> {
         let due = self.due_tasks().await;
 
@@ -347,10 +358,10 @@ impl<R: Replica> RaftKeyStore<R> {
         // for clients.
         for names in others.chunks(RESEAL_BATCH).chain(signing.chunks(1)) {
             // Rotate concurrently, so that the waits for lagging members overlap.
-            let rotated = names
+            let rotations = names
                 .iter()
-                .map(|name| self.rotate_if_due(name, recorder, forget));
-            join_all(rotated)
+                .map(|name| self.rotate_if_due(name, recorder, drop_from_cache));
+            join_all(rotations)
                 .await
                 .into_iter()
                 .collect::<Result<(), StoreError>>()?;
@@ -381,7 +392,7 @@ impl<R: Replica> RaftKeyStore<R> {
         &self,
         name: &str,
         recorder: &OwnChangeRecorder,
-        forget: &(impl Fn(&str) + Sync),
+        drop_from_cache: &(impl Fn(&str) + Sync),
     ) -> Result<(), StoreError> {
         let is_due = |state: &State| state.settings(name).is_rotation_due(state.hours());
         if !self.raft.is_leader() || !self.raft.with_state(is_due) {
@@ -391,7 +402,7 @@ impl<R: Replica> RaftKeyStore<R> {
         let value = KeyVersion::generate_encoded("").map_err(failed)?;
         match self.add_and_activate_version(name, &value).await {
             Ok(version) => {
-                forget(name);
+                drop_from_cache(name);
                 tracing::info!(key = %name, version, "key rotated as scheduled");
                 let change = OwnChange {
                     route: routes::KEY_ROTATE,
@@ -418,7 +429,7 @@ impl<R: Replica> RaftKeyStore<R> {
     async fn propose_unless_obsolete(&self, op: Op) -> Result<bool, StoreError> {
         match self.propose_change(op).await {
             Err(StoreError::NotFound | StoreError::Refused(_)) => Ok(false),
-            settled => settled.map(|()| true),
+            result => result.map(|()| true),
         }
     }
 }

@@ -29,9 +29,12 @@ pub(crate) fn memory_shortage(replica: &impl Replica) -> Option<String> {
     })
 }
 
-/// Checks that the state may grow, by this node's copy of it.
+/// Checks that the state may grow, judging by this node's copy of the state.
 pub(crate) fn check_local_memory(replica: &impl Replica) -> Result<(), StoreError> {
-    memory_shortage(replica).map_or(Ok(()), |reason| Err(StoreError::LimitReached(reason)))
+    match memory_shortage(replica) {
+        Some(reason) => Err(StoreError::LimitReached(reason)),
+        None => Ok(()),
+    }
 }
 
 /// Checks that the state may grow. Catches up with the leader before a refusal, because a purge

@@ -13,7 +13,8 @@ use crate::keys::keystore::{KEY_KIND, RaftKeyStore};
 use crate::replica::Replica;
 use crate::root_key::seals::SealError;
 
-/// Largest listing that is cheaper than a change of threads. The server's own lookups are smaller.
+/// Largest listing that runs in the calling task, because moving it to a blocking thread would cost
+/// more. The server's own lookups stay below this size.
 const INLINE_LISTING_MAX: usize = 32;
 
 impl<R: Replica> RaftKeyStore<R> {

@@ -69,8 +69,8 @@ impl<R: Replica> RaftKeyStore<R> {
     /// period in hours.
     pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
-        let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_removed(name)));
-        let fits = self.load(fits, |_| true).await?;
+        let check_space = |state: &State| Ok(state.key(name).map(|_| state.can_keep_removed(name)));
+        let has_space = self.load(check_space, |_| true).await?;
 
         let hours = self.configured_retention();
         let level = self.raft.with_state(State::level);
@@ -87,7 +87,7 @@ impl<R: Replica> RaftKeyStore<R> {
             return Err(not_restorable(&reason));
         }
 
-        let no_space = || {
+        let no_space_error = || {
             not_restorable(&format!(
                 "the name has {KEY_REMOVED_MAX} removed keys, or the cluster has no space for \
                  more; keep a snapshot, and purge some, or shorten `cluster.keep_deleted`"
@@ -97,26 +97,26 @@ impl<R: Replica> RaftKeyStore<R> {
         let name = name.to_owned();
         let deleted_at = Timestamp::now();
         // The state machine rejects both operations while the keys are not in the cluster.
-        let op = match (level >= REMOVED_KEY_RULES_LEVEL, fits) {
+        let op = match (level >= REMOVED_KEY_RULES_LEVEL, has_space) {
             (true, _) => Op::RemoveKeyRestorably {
                 name,
                 deleted_at,
                 hours,
             },
-            // Older members know no operation with the condition. `fits` leaves a reserve for
+            // Older members know no operation with the condition. `has_space` leaves a reserve for
             // concurrent removals.
             (false, true) => Op::RemoveKey {
                 name,
                 deleted_at,
                 hours,
             },
-            (false, false) => return Err(no_space()),
+            (false, false) => return Err(no_space_error()),
         };
 
         let request_id = request_id().map_err(propose_error)?;
         match self.raft.propose(request_id, op).await {
             Ok(_) => Ok(hours),
-            Err(ProposeError::Rejected(Rejection::TooMany)) => Err(no_space()),
+            Err(ProposeError::Rejected(Rejection::TooMany)) => Err(no_space_error()),
             Err(error) => Err(propose_error(error)),
         }
     }
@@ -137,24 +137,24 @@ impl<R: Replica> RaftKeyStore<R> {
             // listing keeps this order, so `my-key.…` precedes `my.…`, because a hyphen sorts
             // before a dot. Keys whose name equals the prefix are listed first, because a
             // continuation token can't point to them.
-            let mut found = match start {
+            let mut summaries = match start {
                 Some(_) => Vec::new(),
                 None => removed_keys_newest_first(state, prefix),
             };
 
-            let mut last = prefix;
+            let mut last_name = prefix;
             for name in state.deleted_names(prefix, start) {
-                if name == prefix || name == last {
+                if name == prefix || name == last_name {
                     continue;
                 }
-                if found.len() >= limit {
-                    return (found, Some(name.to_owned()));
+                if summaries.len() >= limit {
+                    return (summaries, Some(name.to_owned()));
                 }
-                found.extend(removed_keys_newest_first(state, name));
-                last = name;
+                summaries.extend(removed_keys_newest_first(state, name));
+                last_name = name;
             }
 
-            (found, None)
+            (summaries, None)
         })
         .await
     }
@@ -163,12 +163,12 @@ impl<R: Replica> RaftKeyStore<R> {
         &self,
         name: &str,
         id: RequestId,
-        how: &RestoreMode,
+        mode: &RestoreMode,
     ) -> Result<(), StoreError> {
         self.check_removed_key_exists(name, id).await?;
 
         let name = name.to_owned();
-        match *how {
+        match *mode {
             RestoreMode::Disabled
                 if self.raft.with_state(State::level) >= REMOVED_KEY_RULES_LEVEL =>
             {
@@ -200,7 +200,7 @@ impl<R: Replica> RaftKeyStore<R> {
                              with --as"
                         )));
                     }
-                    added => added.map_err(crate::keys::versions::refusal)?,
+                    result => result.map_err(crate::keys::versions::refusal)?,
                 };
             }
         }
@@ -219,13 +219,17 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<SecretBytes, StoreError> {
         self.check_removed_key_exists(name, id).await?;
         self.raft.with_state(|state| {
-            let all = state.named_keys(name).removed;
-            let found = all
+            let removed_keys = state.named_keys(name).removed;
+            let found = removed_keys
                 .iter()
                 .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
             let key = &found.ok_or(StoreError::NotFound)?.key;
 
-            match key.record.latest().filter(|_| key.fits_one_value(&all)) {
+            match key
+                .record
+                .latest()
+                .filter(|_| key.fits_one_value(&removed_keys))
+            {
                 Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed)
                     .map_err(failed),
                 None => Err(StoreError::Refused(
@@ -260,8 +264,8 @@ impl<R: Replica> RaftKeyStore<R> {
     /// date.
     async fn check_removed_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
-        let known = |state: &State| Ok(state.removed_record(name, id).map(drop));
-        self.load(known, |()| true).await
+        let find_record = |state: &State| Ok(state.removed_record(name, id).map(drop));
+        self.load(find_record, |()| true).await
     }
 
     /// Restores a removed key under a new name. The key is re-encrypted, because its ciphertexts
@@ -376,14 +380,14 @@ fn move_op(
     key: RequestId,
     to: &str,
 ) -> Result<Op, SealError> {
-    let parts = state.added_keys(name, key).map(|(id, _)| id);
+    let added_ids = state.added_keys(name, key).map(|(id, _)| id);
     let reseal = |id| Ok::<_, SealError>((id, reseal_for_name(state, seals, name, id, to)?));
-    let mut all = parts.map(reseal).collect::<Result<Vec<_>, _>>()?;
+    let mut sealed_keys = added_ids.map(reseal).collect::<Result<Vec<_>, _>>()?;
     let (_, sealed) = reseal(key)?;
 
     let name = name.to_owned();
     let to = to.to_owned();
-    if all.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
+    if sealed_keys.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
         return Ok(Op::RestoreKeyAs {
             name,
             key,
@@ -392,12 +396,12 @@ fn move_op(
         });
     }
 
-    all.push((key, sealed));
+    sealed_keys.push((key, sealed));
     Ok(Op::RestoreKeyGroupAs {
         name,
         key,
         to,
-        sealed: all,
+        sealed: sealed_keys,
     })
 }
 

@@ -39,7 +39,7 @@ impl<R: Replica> RaftKeyStore<R> {
             })
         };
 
-        let edit = Some(edit).filter(|edit| **edit != KeyEdit::default());
+        let edit = (*edit != KeyEdit::default()).then_some(edit);
         self.create_sealed(name, &value, create, edit).await
     }
 }

@@ -1,4 +1,5 @@
-//! Rotates keys in the cluster, and encrypts and decrypts their stored versions.
+//! Rotates keys in the cluster, and encrypts, decrypts and purges their stored versions. Also has
+//! the checks of the feature level and the helpers with which other modules propose a change.
 //!
 //! A rotation has two steps. The new version is first added for decryption only. Once all reachable
 //! members have it, it is used for encryption. Only a node that was unreachable can therefore
@@ -180,11 +181,21 @@ impl<R: Replica> RaftKeyStore<R> {
                 continue;
             }
 
-            let sealed = Some(&version.sealed).filter(|sealed| !sealed.is_empty());
-            let value = sealed.map(|sealed| open_version(&self.seals, state, name, number, sealed));
+            // An erased version has no ciphertext.
+            let value = if version.sealed.is_empty() {
+                None
+            } else {
+                Some(open_version(
+                    &self.seals,
+                    state,
+                    name,
+                    number,
+                    &version.sealed,
+                )?)
+            };
             opened.later.push(StoredVersion {
                 number,
-                value: value.transpose()?,
+                value,
                 state: stage,
                 created_at: version.created_at,
                 last_use: last_use_of(number),
@@ -220,27 +231,29 @@ impl<R: Replica> RaftKeyStore<R> {
         name: &str,
         value: &SecretBytes,
     ) -> Result<NextVersion, StoreError> {
-        let turn = self
+        let lock = self
             .rotations
             .lock(KeyName::parse(name).ok_or(StoreError::NotFound)?);
         let deadline = Instant::now() + ROTATION_WAIT_MAX;
-        // After the deadline, continue without the turn, so that an outage is reported as such.
-        let mut turn = pin!(turn);
-        let _turn = match turn.as_mut().now_or_never() {
-            None => timeout_at(deadline, turn).await.ok(),
-            free => free,
+        // After the deadline, continue without the lock, so that an outage is reported as such.
+        let mut lock = pin!(lock);
+        let _guard = match lock.as_mut().now_or_never() {
+            None => timeout_at(deadline, lock).await.ok(),
+            guard => guard,
         };
 
         let request_id = request_id().map_err(propose_error)?;
         let mut new_value = value.clone();
-        let mut generated_for = None;
+        let mut value_type = None;
         for attempt in 0..ROTATION_ATTEMPTS_MAX {
             if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
                 break;
             }
 
             self.until_bootstrapped().await?;
-            let next = self.load(|state| Ok(next(state, name)), |_| true).await?;
+            let next = self
+                .load(|state| Ok(next_version(state, name)), |_| true)
+                .await?;
             let number = next.number;
             if number > next.number_max {
                 return Err(too_many_versions(CLUSTER_STORE, next.number_max));
@@ -248,9 +261,9 @@ impl<R: Replica> RaftKeyStore<R> {
             check_memory(&self.raft).await?;
 
             // Check the type in every attempt, because another key may have taken the name.
-            if next.signing_type != generated_for {
+            if next.signing_type != value_type {
                 new_value = new_version(next.signing_type, value).await?;
-                generated_for = next.signing_type;
+                value_type = next.signing_type;
             }
 
             let sealed = self.raft.with_state(|state| {
@@ -298,7 +311,7 @@ pub(crate) fn decode_first_version(
     Ok(KeyVersion::decode(value.expose()).ok())
 }
 
-fn next(state: &State, name: &str) -> Option<NextVersion> {
+fn next_version(state: &State, name: &str) -> Option<NextVersion> {
     let key = state.key(name)?;
     let number = state.next_version(name)?;
     Some(NextVersion {
@@ -350,8 +363,8 @@ impl<R: Replica> RaftKeyStore<R> {
     /// they can't affect a later key with the same name.
     pub(crate) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
         self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
-        let id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
-        self.load(id, |_| true).await
+        let find_id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
+        self.load(find_id, |_| true).await
     }
 
     /// Looks up the current key's ID, builds an operation for it with `op`, and proposes that
@@ -397,12 +410,12 @@ impl<R: Replica> RaftKeyStore<R> {
         // Catch up with the leader first, because this node may not know of a member that has just
         // joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
-        let (objection, behind) = tokio::join!(
+        let (objection, unconfirmed) = tokio::join!(
             self.raft.check_objections(),
             self.raft.members_that_may_use(name)
         );
         objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
-        if behind.is_empty() {
+        if unconfirmed.is_empty() {
             return Ok(());
         }
 
@@ -410,7 +423,7 @@ impl<R: Replica> RaftKeyStore<R> {
             "no confirmation of the removal from {}. Clients of such a member may still encrypt \
              with the key, and a purge would lose their data. Wait for its `stale_reads`, or start \
              it if it is still a member. If it has certainly stopped, use --skip-member-check",
-            behind.join(", ")
+            unconfirmed.join(", ")
         )))
     }
 
@@ -424,10 +437,10 @@ impl<R: Replica> RaftKeyStore<R> {
         check: PurgePrecondition,
     ) -> Result<Vec<String>, StoreError> {
         let key = match added {
-            Some(id) => self
-                .catch_up_to_level(REMOVED_KEY_RULES_LEVEL)
-                .await
-                .map(|()| id)?,
+            Some(id) => {
+                self.catch_up_to_level(REMOVED_KEY_RULES_LEVEL).await?;
+                id
+            }
             None => self.current_key_id(name).await?,
         };
         self.check_members(name, check).await?;

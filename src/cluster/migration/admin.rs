@@ -138,15 +138,15 @@ impl ClusterAdmin {
             KeyLocation::InCluster | KeyLocation::Elsewhere => {}
         }
 
-        let rotated = raft.local().with_state(|state| {
+        let multi_value_keys = raft.local().with_state(|state| {
             state
                 .multi_value_key_names()
                 .into_iter()
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         });
-        if !into_cluster && !rotated.is_empty() {
-            return Err(MigrationError::Rotated(rotated));
+        if !into_cluster && !multi_value_keys.is_empty() {
+            return Err(MigrationError::Rotated(multi_value_keys));
         }
 
         let essential = raft.local().with_state(|state| {
@@ -227,8 +227,8 @@ impl ClusterAdmin {
         progress.request_cut_over(migration.id, force);
         tokio::select! {
             reason = progress.cut_over.wait_for_rejection(migration.id) => Err(reason.into()),
-            ended = until_ended_or_timeout(raft, migration) => match ended {
-                Ok(()) if raft.local().with_state(State::key_location) == target(migration) => {
+            result = until_ended_or_timeout(raft, migration) => match result {
+                Ok(()) if raft.local().with_state(State::key_location) == target_of(migration) => {
                     let skipped = progress.cut_over.skipped();
                     Ok(MigrationReport { skipped, ..MigrationReport::default() })
                 }
@@ -263,9 +263,8 @@ impl ClusterAdmin {
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
 
         let report = if migration.into_cluster && migration.step != MigrationStep::RollingBack {
-            let proposed = self.migration_progress().roll_back(migration.id, force);
-            let proposed = tokio::time::timeout(MIGRATION_STEP_TIMEOUT, proposed).await;
-            match proposed {
+            let roll_back = self.migration_progress().roll_back(migration.id, force);
+            match tokio::time::timeout(MIGRATION_STEP_TIMEOUT, roll_back).await {
                 Ok(Ok(report)) => report,
                 // Another request has ended the migration in the meantime.
                 _ if migration_in_progress(raft).is_none() => return Err(MigrationError::None),
@@ -281,7 +280,7 @@ impl ClusterAdmin {
             Err(MigrationError::Waiting(claims)) if !report.is_empty() => {
                 Err(MigrationError::WaitingToRollBack(claims, Box::new(report)))
             }
-            ended => ended.map(|()| report),
+            result => result.map(|()| report),
         }
     }
 }
@@ -310,7 +309,7 @@ impl From<CutOverError> for MigrationError {
 }
 
 /// Returns where the keys will be stored once the migration has finished.
-fn target(migration: Migration) -> KeyLocation {
+fn target_of(migration: Migration) -> KeyLocation {
     if migration.into_cluster {
         KeyLocation::InCluster
     } else {
@@ -342,7 +341,7 @@ async fn until_ended(raft: &RaftHandle, migration: Migration) -> Result<(), Migr
     loop {
         // Read the applied index before the state, so that no wakeup is missed.
         let index = raft.local().applied_index();
-        if migration_in_progress(raft).is_none_or(|known| known.id != migration.id) {
+        if migration_in_progress(raft).is_none_or(|current| current.id != migration.id) {
             return Ok(());
         }
 

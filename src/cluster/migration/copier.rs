@@ -34,7 +34,7 @@ pub(crate) async fn copy_keys<R: Replica>(
     let mut attempts = RetrySchedule::new(Instant::now(), COPY_PAUSE_MAX);
     // The migration ID, and when this node started copying. Keys created since then are written to
     // both keystores.
-    let mut since: Option<(RequestId, Instant)> = None;
+    let mut copy_start: Option<(RequestId, Instant)> = None;
 
     loop {
         tokio::time::sleep(CLAIMS_INTERVAL).await;
@@ -48,21 +48,21 @@ pub(crate) async fn copy_keys<R: Replica>(
         let Some(migration) = migration_to_copy(&*store) else {
             progress.end_copying(store.claims().replica().with_state(State::key_location));
             attempts.record_success();
-            since = None;
+            copy_start = None;
             continue;
         };
 
         let now = Instant::now();
-        let began = match since {
-            Some((id, began)) if id == migration.id => began,
+        let began_at = match copy_start {
+            Some((id, began_at)) if id == migration.id => began_at,
             _ => now,
         };
-        since = Some((migration.id, began));
+        copy_start = Some((migration.id, began_at));
 
         if !attempts.is_due() {
             continue;
         }
-        match copy_all(&store, &progress.copying, migration, began).await {
+        match copy_all(&store, &progress.copying, migration, began_at).await {
             Ok(pause) => attempts.postpone(pause),
             Err(error) => {
                 tracing::warn!(%error, "key migration failed; will retry");
@@ -119,8 +119,8 @@ impl<R: Replica> KeyCopier for ClusterKeyCopier<'_, R> {
         let replica = self.store.claims().replica();
         let is_current =
             replica.with_state(State::key_location) == KeyLocation::Migrating(self.migration);
-        let copies = replica.is_leader() || self.migration.step == MigrationStep::Complete;
-        if !is_current || !copies || self.store.is_closed() {
+        let is_responsible = replica.is_leader() || self.migration.step == MigrationStep::Complete;
+        if !is_current || !is_responsible || self.store.is_closed() {
             return Err(cluster_unavailable(
                 "migration finished, or this node is no longer the leader",
             ));
@@ -130,7 +130,7 @@ impl<R: Replica> KeyCopier for ClusterKeyCopier<'_, R> {
 }
 
 /// Runs one copy pass, and marks the migration complete if all keys match. One pass is enough,
-/// because all changes since `began` go to both keystores.
+/// because all changes since `began_at` go to both keystores.
 ///
 /// Returns the delay before the next pass. Another pass is needed if the source's listing may still
 /// omit older keys.
@@ -138,14 +138,14 @@ async fn copy_all<R: Replica>(
     store: &CoordinatedKeyStore<R>,
     progress: &CopyProgress,
     migration: Migration,
-    began: Instant,
+    began_at: Instant,
 ) -> Result<Duration, StoreError> {
     let Some(pair) = store.migration_pair()? else {
         return Ok(Duration::ZERO);
     };
 
-    let listed_at = began + pair.from.store().properties().listing_lag;
-    let is_certain = Instant::now() >= listed_at;
+    let all_listed_at = began_at + pair.from.store().properties().listing_lag;
+    let is_listing_complete = Instant::now() >= all_listed_at;
 
     tracing::info!(
         into_cluster = migration.into_cluster,
@@ -153,16 +153,16 @@ async fn copy_all<R: Replica>(
     );
     progress.begin(migration.id);
 
-    let copy = ClusterKeyCopier {
+    let copier = ClusterKeyCopier {
         store,
         pair,
         migration,
     };
-    let state = compare_all(&copy, progress).await?;
+    let state = compare_all(&copier, progress).await?;
 
-    if !is_certain {
-        progress.record_problem(report_listing_lag(copy.source()));
-        return Ok(listed_at.saturating_duration_since(Instant::now()));
+    if !is_listing_complete {
+        progress.record_problem(report_listing_lag(copier.source()));
+        return Ok(all_listed_at.saturating_duration_since(Instant::now()));
     }
 
     let op = Op::CompleteMigration { id: migration.id };

@@ -119,15 +119,15 @@ impl CutOverRequests {
 
     /// Waits until the migration's cut-over is rejected, and returns the reason.
     pub(crate) async fn wait_for_rejection(&self, migration: RequestId) -> CutOverError {
-        let mut cut_over = self.state.subscribe();
+        let mut states = self.state.subscribe();
         loop {
-            if let CutOverState::Rejected(id, reason) = &*cut_over.borrow_and_update()
+            if let CutOverState::Rejected(id, reason) = &*states.borrow_and_update()
                 && *id == migration
             {
                 return reason.clone();
             }
 
-            if cut_over.changed().await.is_err() {
+            if states.changed().await.is_err() {
                 return std::future::pending().await;
             }
         }
@@ -157,7 +157,7 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
         return false;
     }
 
-    let compared = compare(store, progress, migration).await;
+    let comparison = compare(store, progress, migration).await;
     // The operator may have rolled back, or repeated the request with `--force`, in the meantime.
     let Some(request) = progress.cut_over.pending() else {
         return true;
@@ -167,16 +167,16 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
     log_skipped(&skipped);
     progress.cut_over.skipped.send_replace(skipped);
 
-    let ended = match compared {
+    let result = match comparison {
         Err(problem @ CutOverError::SourceUnreachable(_)) if request.force => {
             tracing::warn!(%problem, "cutting over without a comparison, as requested");
-            end(replica, migration).await
+            propose_cut_over(replica, migration).await
         }
-        Ok(()) => end(replica, migration).await,
+        Ok(()) => propose_cut_over(replica, migration).await,
         Err(problem) => Err(problem),
     };
 
-    match ended {
+    match result {
         Ok(()) => tracing::info!("the key migration is being cut over"),
         // A reload has replaced this keystore object, and the new one takes over the request.
         Err(_) if store.is_closed() => {}
@@ -190,7 +190,10 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
     true
 }
 
-async fn end(replica: &impl Replica, migration: Migration) -> Result<(), CutOverError> {
+async fn propose_cut_over(
+    replica: &impl Replica,
+    migration: Migration,
+) -> Result<(), CutOverError> {
     let id = migration.id;
     let cut_over = true;
     let op = if replica.with_state(State::can_keep_keys_after_migration) {
@@ -202,8 +205,8 @@ async fn end(replica: &impl Replica, migration: Migration) -> Result<(), CutOver
         Op::EndMigration { id, cut_over }
     };
 
-    let ended = async { replica.propose(request_id()?, op).await };
-    match ended.await {
+    let proposal = async { replica.propose(request_id()?, op).await };
+    match proposal.await {
         Ok(_) => Ok(()),
         Err(error) => Err(CutOverError::NotCompared(propose_error(error).to_string())),
     }
@@ -216,14 +219,16 @@ async fn compare<R: Replica>(
     progress: &MigrationProgress,
     migration: Migration,
 ) -> Result<(), CutOverError> {
-    let failed = |error: StoreError| match Conflicts::of(&error) {
+    let to_cut_over_error = |error: StoreError| match Conflicts::of(&error) {
         Some(Conflicts(names)) => CutOverError::Differs(names.clone()),
         None => CutOverError::NotCompared(error.to_string()),
     };
 
     progress.copying.begin(migration.id);
-    let Some(pair) = store.migration_pair().map_err(failed)? else {
-        return Err(failed(cluster_unavailable("the migration has ended")));
+    let Some(pair) = store.migration_pair().map_err(to_cut_over_error)? else {
+        return Err(to_cut_over_error(cluster_unavailable(
+            "the migration has ended",
+        )));
     };
     check_source(&pair, migration).await?;
     check_nodes(store).await?;
@@ -232,15 +237,15 @@ async fn compare<R: Replica>(
     let before = replica.with_state(State::clone);
 
     tracing::info!("comparing all keys before the cut-over");
-    let copy = ClusterKeyCopier {
+    let copier = ClusterKeyCopier {
         store,
         pair,
         migration,
     };
-    let compared = compare_all(&copy, &progress.copying).await;
-    if let Err(error) = compared {
-        check_source(&copy.pair, migration).await?;
-        return Err(failed(error));
+    let comparison = compare_all(&copier, &progress.copying).await;
+    if let Err(error) = comparison {
+        check_source(&copier.pair, migration).await?;
+        return Err(to_cut_over_error(error));
     }
 
     // A node may have been writing to a different external keystore during the comparison. Check
@@ -252,15 +257,15 @@ async fn compare<R: Replica>(
         .map_err(|error| CutOverError::NotCompared(error.to_string()))?;
 
     let after = replica.with_state(State::clone);
-    let changed = task::spawn_blocking(move || changed_keys(&before, &after))
+    let changed_names = task::spawn_blocking(move || changed_keys(&before, &after))
         .await
         .map_err(|error| CutOverError::NotCompared(error.to_string()))?;
-    let compared = compare_some(&copy, &progress.copying, changed).await;
+    let comparison = compare_some(&copier, &progress.copying, changed_names).await;
 
     // A reload may have replaced the keystore that was compared.
-    compared
-        .and_then(|()| copy.ensure_in_progress())
-        .map_err(failed)
+    comparison
+        .and_then(|()| copier.ensure_in_progress())
+        .map_err(to_cut_over_error)
 }
 
 /// Fails if the source is the external keystore and it does not respond.
@@ -293,7 +298,7 @@ async fn check_nodes<R: Replica>(store: &CoordinatedKeyStore<R>) -> Result<(), C
 
 /// Returns the names of keys that were created, deleted or replaced between two cluster states.
 fn changed_keys(before: &State, after: &State) -> Vec<String> {
-    let missing = |from: &State, other: &State| {
+    let keys_only_in = |from: &State, other: &State| {
         let keys = from.keys_from("").filter(|(name, key)| {
             let found = other.key(name);
             found.is_none_or(|found| found.request_id != key.request_id)
@@ -301,8 +306,8 @@ fn changed_keys(before: &State, after: &State) -> Vec<String> {
         keys.map(|(name, _)| name.to_owned()).collect::<Vec<_>>()
     };
 
-    let mut names = missing(before, after);
-    names.extend(missing(after, before));
+    let mut names = keys_only_in(before, after);
+    names.extend(keys_only_in(after, before));
     names.sort_unstable();
     names.dedup();
     names
@@ -318,9 +323,9 @@ mod tests {
         let seals = test_samples::seals(&[1]);
         let before = test_samples::cluster(&seals, 3, 1);
         let mut after = test_samples::cluster(&seals, 4, 1);
-        for (at, number) in [(900, 0), (901, 1)] {
+        for (request_id, number) in [(900, 0), (901, 1)] {
             let name = format!("key-{number}");
-            test_samples::apply(&mut after, at, Op::DeleteKey { name });
+            test_samples::apply(&mut after, request_id, Op::DeleteKey { name });
         }
         let record = before.key("key-1").expect("a key").clone();
         let name = "key-1".to_owned();

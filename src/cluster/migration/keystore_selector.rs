@@ -118,8 +118,8 @@ impl<R: Replica> KeyStoreSelector<R> {
         };
 
         let error = match get(pair.from.store()).await {
-            answer @ (Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
-                return answer;
+            result @ (Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
+                return result;
             }
             Err(error) => error,
         };

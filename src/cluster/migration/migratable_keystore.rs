@@ -37,28 +37,32 @@ const LOCATION_ATTEMPTS_MAX: usize = 8;
 pub struct MigratableKeyStore<R: Replica = RaftHandle> {
     replica: R,
     records: RaftKeyStore<R>,
-    fronted: Arc<CoordinatedKeyStore<R>>,
+    coordinated: Arc<CoordinatedKeyStore<R>>,
 }
 
 impl<R: Replica> MigratableKeyStore<R> {
     /// Creates the keystore. It uses `records` while the keys are stored in the cluster, and
-    /// `fronted` otherwise. All arguments must belong to the same cluster.
-    pub fn new(replica: R, records: RaftKeyStore<R>, fronted: Arc<CoordinatedKeyStore<R>>) -> Self {
+    /// `coordinated` otherwise. All arguments must belong to the same cluster.
+    pub fn new(
+        replica: R,
+        records: RaftKeyStore<R>,
+        coordinated: Arc<CoordinatedKeyStore<R>>,
+    ) -> Self {
         Self {
             replica,
             records,
-            fronted,
+            coordinated,
         }
     }
 
-    fn place(&self) -> KeyLocation {
+    fn location(&self) -> KeyLocation {
         self.replica.with_state(State::key_location)
     }
 
-    fn store(&self, place: KeyLocation) -> &dyn VersionedStore {
-        match place {
+    fn store(&self, location: KeyLocation) -> &dyn VersionedStore {
+        match location {
             KeyLocation::InCluster => &self.records,
-            KeyLocation::Elsewhere | KeyLocation::Migrating(_) => &*self.fronted,
+            KeyLocation::Elsewhere | KeyLocation::Migrating(_) => &*self.coordinated,
         }
     }
 
@@ -69,24 +73,24 @@ impl<R: Replica> MigratableKeyStore<R> {
         command: &KeyCommand,
     ) -> Result<ChangeOutcome, StoreError> {
         for _ in 0..LOCATION_ATTEMPTS_MAX {
-            let place = self.place();
+            let location = self.location();
             // Check before the first write, because the second one must not be refused.
-            if matches!(place, KeyLocation::Migrating(_)) {
+            if matches!(location, KeyLocation::Migrating(_)) {
                 check_memory_for_new_key(&self.replica, self, command).await?;
             }
 
-            match self.store(place).change(command).await {
+            match self.store(location).change(command).await {
                 // Retry: this node has already applied the log entry that moved the keys.
                 Err(error) if is_wrong_key_location(&error) => {}
                 // This node may be lagging, and have found the key in a keystore that is no longer
                 // in use.
                 Err(StoreError::Exists) => {
                     self.replica.read_barrier().await.map_err(unavailable)?;
-                    if self.place() == place {
+                    if self.location() == location {
                         return Err(StoreError::Exists);
                     }
                 }
-                answer => return answer,
+                result => return result,
             }
         }
 
@@ -108,18 +112,18 @@ impl<R: Replica> MigratableKeyStore<R> {
                 self.replica.read_barrier().await.map_err(unavailable)?;
             }
 
-            let place = self.place();
-            let answer = read(self.store(place)).await;
-            match &answer {
-                Ok(found) if !is_absence(found) => return answer,
+            let location = self.location();
+            let result = read(self.store(location)).await;
+            match &result {
+                Ok(value) if !is_absence(value) => return result,
                 Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
                     self.replica.read_barrier().await.map_err(unavailable)?;
                 }
                 Err(_) => {}
             }
 
-            if self.place() == place {
-                return answer;
+            if self.location() == location {
+                return result;
             }
         }
 
@@ -129,11 +133,11 @@ impl<R: Replica> MigratableKeyStore<R> {
 
 impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     fn describe(&self) -> StoreDescription {
-        self.store(self.place()).describe()
+        self.store(self.location()).describe()
     }
 
     fn has_secrets(&self) -> bool {
-        self.store(self.place()).has_secrets()
+        self.store(self.location()).has_secrets()
     }
 
     fn properties(&self) -> KeystoreGuarantees {
@@ -141,8 +145,8 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
             has_atomic_create: true,
             // Use the external keystore's case sensitivity even while the keys are in the cluster:
             // a request that is validated now may run after they have moved.
-            ignores_case: self.fronted.properties().ignores_case,
-            ..self.store(self.place()).properties()
+            ignores_case: self.coordinated.properties().ignores_case,
+            ..self.store(self.location()).properties()
         }
     }
 
@@ -151,7 +155,7 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     }
 
     fn circuit(&self) -> Option<CircuitView> {
-        self.store(self.place()).circuit()
+        self.store(self.location()).circuit()
     }
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
@@ -166,7 +170,9 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
                 | Change::Purge(Deleted::Key(_), _) => {
                     self.change_at_current_location(command).await
                 }
-                Change::DeleteRestorably if matches!(self.place(), KeyLocation::Migrating(_)) => {
+                Change::DeleteRestorably
+                    if matches!(self.location(), KeyLocation::Migrating(_)) =>
+                {
                     Err(not_restorable(
                         "keys are being migrated; retry when the migration has ended",
                     ))
@@ -203,7 +209,7 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {
-        self.fronted.close()
+        self.coordinated.close()
     }
 
     fn extension(&self) -> Extension<'_> {
@@ -228,7 +234,7 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
     }
 
     fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
-        self.store(self.place()).may_have_unseen_deletion(name)
+        self.store(self.location()).may_have_unseen_deletion(name)
     }
 
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
@@ -239,15 +245,15 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
     }
 
     fn get_without_quorum(&self, name: KeyName<'_>) -> Option<Result<UnconfirmedKey, StoreError>> {
-        self.store(self.place()).get_without_quorum(name)
+        self.store(self.location()).get_without_quorum(name)
     }
 
     fn check_complete(&self) -> Result<(), StoreError> {
-        self.store(self.place()).check_complete()
+        self.store(self.location()).check_complete()
     }
 
     fn retention_hours(&self) -> u32 {
-        self.store(self.place()).retention_hours()
+        self.store(self.location()).retention_hours()
     }
 
     fn list_deleted<'a>(
@@ -268,7 +274,7 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
         freshness: Freshness,
     ) -> StoreFuture<'a, Option<AliasTarget>> {
         if self.replica.state_without_quorum().is_some() {
-            return self.store(self.place()).find_alias(alias, freshness);
+            return self.store(self.location()).find_alias(alias, freshness);
         }
 
         Box::pin(self.read(
@@ -290,12 +296,12 @@ impl<R: Replica> MigratableKeyStore<R> {
     /// Returns the cluster's own keystore, or an error if the keys are stored elsewhere. If the
     /// keys move after this call, the state machine rejects the caller's change.
     async fn records(&self) -> Result<&RaftKeyStore<R>, StoreError> {
-        match self.place() {
+        match self.location() {
             KeyLocation::InCluster => Ok(&self.records),
             // The keys may have moved into the cluster without this node knowing yet.
             KeyLocation::Elsewhere => {
                 self.replica.read_barrier().await.map_err(unavailable)?;
-                match self.place() {
+                match self.location() {
                     KeyLocation::Elsewhere => Err(versions_unsupported(CLUSTER_STORE)),
                     KeyLocation::InCluster | KeyLocation::Migrating(_) => {
                         Err(cluster_unavailable(KeyLocationMismatch::Moved))

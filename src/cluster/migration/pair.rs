@@ -76,8 +76,8 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
                     .await
             }
             Self::Records(records) => {
-                let created = records.create_as_holder(claim.holder(), name, value);
-                claim.run_within_lease(created).await
+                let creation = records.create_as_holder(claim.holder(), name, value);
+                claim.run_within_lease(creation).await
             }
         }
     }
@@ -166,10 +166,10 @@ pub(crate) enum KeyCreationOutcome {
 }
 
 /// Treats `NotFound` as a successful deletion.
-fn ignore_not_found(answer: Result<ChangeOutcome, StoreError>) -> Result<(), StoreError> {
-    match answer {
+fn ignore_not_found(result: Result<ChangeOutcome, StoreError>) -> Result<(), StoreError> {
+    match result {
         Err(StoreError::NotFound) => Ok(()),
-        answer => answer.map(drop),
+        result => result.map(drop),
     }
 }
 
@@ -256,7 +256,7 @@ impl<R: Replica> MigrationPair<'_, R> {
             // The target's copy is already gone. Report a temporary error so that the lock stays
             // held. The node that takes over the lock then copies the key again.
             Err(error) if is_refusal(&error) => Err(cluster_unavailable(error)),
-            answer => answer,
+            result => result,
         }
     }
 
@@ -296,12 +296,13 @@ impl<R: Replica> MigrationPair<'_, R> {
         name: KeyName<'_>,
         may_remove: bool,
     ) -> Result<ReconcileOutcome, StoreError> {
-        let old = self.from.get_key(claim, name).await;
-        let new = self.to.get_key(claim, name).await;
+        let source_key = self.from.get_key(claim, name).await;
+        let target_key = self.to.get_key(claim, name).await;
 
-        match ReconcileStep::of(KeyComparison::of(old, new)?, |_| {
-            may_remove && self.target_has_only_copies
-        })? {
+        let comparison = KeyComparison::of(source_key, target_key)?;
+        let may_remove_copy = may_remove && self.target_has_only_copies;
+
+        match ReconcileStep::of(comparison, |_| may_remove_copy)? {
             ReconcileStep::None(outcome) => return Ok(outcome),
             ReconcileStep::Remove(_) => ignore_not_found(self.to.delete(claim, name).await)?,
             ReconcileStep::Copy(value) => self.to.write_copy(claim, name, &value).await?,
@@ -323,9 +324,9 @@ impl<R: Replica> MigrationPair<'_, R> {
     ) -> Result<bool, StoreError> {
         let value = match self.to.get_key(claim, name).await {
             Err(StoreError::NotFound) => return Ok(false),
-            // Released versions have also copied the entries of other programs.
+            // Earlier releases also copied the entries of other programs.
             Err(error) if error.is_foreign_entry() => return Ok(false),
-            read => read?,
+            result => result?,
         };
 
         match is_written_value(self.from.get(claim, name).await, &value) {
@@ -344,7 +345,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     /// Returns whether both keystores have the same key under `name`. Doesn't lock the name, so it
     /// may observe a partial change.
     pub(crate) async fn has_same_key(&self, name: KeyName<'_>) -> Result<bool, StoreError> {
-        let compared = KeyComparison::read(self.from.store(), self.to.store(), name).await?;
-        Ok(matches!(compared, KeyComparison::Same))
+        let comparison = KeyComparison::read(self.from.store(), self.to.store(), name).await?;
+        Ok(matches!(comparison, KeyComparison::Same))
     }
 }

@@ -1,4 +1,5 @@
-//! This node's part in a migration. Requests of the operator and the background tasks share it.
+//! This node's progress in a migration, which the operator's requests share with the background
+//! tasks.
 
 use keswick_keystore::migration::{CopyProgress, CopyState};
 use keswick_state_machine::{KeyLocation, RequestId};
@@ -46,7 +47,7 @@ impl MigrationProgress {
 
         let problem = match self.roll_back.result(migration.id) {
             Some(Err(reason)) => reason.to_string(),
-            None if self.roll_back.is_forced(migration.id).is_some() => {
+            None if self.roll_back.is_requested(migration.id) => {
                 "all keys are being compared before the roll-back".to_owned()
             }
             Some(Ok(_)) | None => return copying,

@@ -94,8 +94,13 @@ impl RollBackRequests {
         self.0.send_replace(RollBackState::None);
     }
 
+    /// Returns whether a roll-back of `migration` is requested and has not finished.
+    pub(super) fn is_requested(&self, migration: RequestId) -> bool {
+        self.force_flag(migration).is_some()
+    }
+
     /// Returns whether the roll-back of `current` is forced, or `None` if none is requested.
-    pub(super) fn is_forced(&self, current: RequestId) -> Option<bool> {
+    fn force_flag(&self, current: RequestId) -> Option<bool> {
         match *self.0.borrow() {
             RollBackState::Requested { migration, force } if migration == current => Some(force),
             _ => None,
@@ -144,7 +149,7 @@ pub(crate) async fn roll_back_on_request<R: Replica>(
         let KeyLocation::Migrating(migration) = location else {
             continue;
         };
-        if progress.roll_back.is_forced(migration.id).is_none() {
+        if !progress.roll_back.is_requested(migration.id) {
             continue;
         }
 
@@ -159,7 +164,7 @@ pub(crate) async fn roll_back_on_request<R: Replica>(
 
         if let Err(reason) = &result {
             // After a reload, the new keystore object takes over the request.
-            if store.is_closed() || progress.roll_back.is_forced(migration.id).is_none() {
+            if store.is_closed() || !progress.roll_back.is_requested(migration.id) {
                 continue;
             }
             tracing::warn!(%reason, "the key migration was not rolled back");
@@ -263,6 +268,7 @@ impl<'a, R: Replica> RollBack<'a, R> {
         let mut obstacles = Obstacles::default();
         while let Some((name, result)) = results.next().await {
             match result {
+                // The keystore has the key, or the cluster no longer has it.
                 Ok(false) => {
                     self.unverified.remove(&name);
                 }
@@ -287,7 +293,10 @@ impl<'a, R: Replica> RollBack<'a, R> {
     /// Proposes the end of the migration, unless the request was withdrawn or a reload has replaced
     /// the keystore that was compared.
     async fn end(&self) -> Result<(), StoreError> {
-        let is_allowed = (self.progress.roll_back.is_forced(self.migration))
+        let is_allowed = self
+            .progress
+            .roll_back
+            .force_flag(self.migration)
             .is_some_and(|force| force || self.unverified.is_empty());
         if !is_allowed || self.store.is_closed() {
             return Err(cluster_unavailable("the roll-back was interrupted"));
@@ -310,7 +319,7 @@ impl<'a, R: Replica> RollBack<'a, R> {
     /// Returns whether the roll-back is forced. The operator may repeat the request with `--force`
     /// while it runs.
     fn is_forced(&self) -> bool {
-        self.progress.roll_back.is_forced(self.migration) == Some(true)
+        self.progress.roll_back.force_flag(self.migration) == Some(true)
     }
 
     async fn cluster_names(&self) -> Result<BTreeSet<String>, StoreError> {
@@ -339,7 +348,10 @@ impl Obstacles {
         } else if !self.deleted.is_empty() {
             Err(RollBackError::Deleted(self.deleted))
         } else {
-            self.failure.map_or(Ok(()), Err)
+            match self.failure {
+                Some(failure) => Err(failure),
+                None => Ok(()),
+            }
         }
     }
 }

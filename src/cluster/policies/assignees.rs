@@ -25,11 +25,11 @@ impl AssignedIdentities {
             |identity: &String| Identity::from_user_input(identity).login_role().is_some();
         let (roles, identities): (Vec<_>, Vec<_>) = self.0.iter().cloned().partition(is_role);
 
-        let unassigned =
+        let identities_clause =
             (!identities.is_empty()).then(|| format!(", and unassigned from {}", Self(identities)));
-        let named = (!roles.is_empty())
+        let roles_clause = (!roles.is_empty())
             .then(|| format!("; these login roles still name it: {}", roles.join(", ")));
-        unassigned.into_iter().chain(named).collect()
+        identities_clause.into_iter().chain(roles_clause).collect()
     }
 
     /// Returns whether the policy is unassigned.

@@ -40,8 +40,8 @@ impl EnforcedRevisionTracker {
         let applied = changes.revision();
 
         let mut revision = self.revision.clone();
-        let reached = revision.wait_for(|in_force| *in_force >= applied);
-        match tokio::time::timeout(POLICIES_IN_FORCE_TIMEOUT, reached).await {
+        let wait = revision.wait_for(|enforced| *enforced >= applied);
+        match tokio::time::timeout(POLICIES_IN_FORCE_TIMEOUT, wait).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ClusterError::SHUTTING_DOWN),
             Err(_elapsed) => Err(ClusterError::TimedOut),

@@ -80,7 +80,8 @@ pub enum PolicyChangeError {
 }
 
 impl PolicyChangeError {
-    /// Extends an error about a configured entry, if an entry of the same name `is_stored`.
+    /// Wraps an error about an entry of the configuration file in [`Self::Overridden`], if the
+    /// cluster stores an entry of the same name (`is_stored`).
     pub(super) fn overriding(self, is_stored: bool) -> Self {
         if is_stored {
             Self::Overridden(Box::new(self))
@@ -125,16 +126,16 @@ mod tests {
 
     #[test]
     fn rejections_map_to_distinct_errors() {
-        let told =
+        let message =
             |rejection| PolicyChangeError::from(ProposeError::Rejected(rejection)).to_string();
-        assert_eq!(told(Rejection::PolicyNotFound), "policy does not exist");
-        assert_eq!(told(Rejection::TooLarge), "policy is too large");
+        assert_eq!(message(Rejection::PolicyNotFound), "policy does not exist");
+        assert_eq!(message(Rejection::TooLarge), "policy is too large");
         assert_eq!(
-            told(Rejection::RestoreInProgress),
+            message(Rejection::RestoreInProgress),
             "a snapshot is being restored"
         );
         let not_found = PolicyChangeError::from(ProposeError::Rejected(Rejection::NotFound));
-        let named = replace_not_found(not_found, PolicyChangeError::IdentityNotFound);
-        assert_eq!(named.to_string(), "identity does not exist");
+        let error = replace_not_found(not_found, PolicyChangeError::IdentityNotFound);
+        assert_eq!(error.to_string(), "identity does not exist");
     }
 }

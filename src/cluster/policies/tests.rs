@@ -100,7 +100,7 @@ fn assignees_are_counted_and_the_first_few_are_listed() {
         let (name, policy) = (name.to_owned(), policy());
         apply(&mut state, id, Op::PutPolicy { name, policy });
     }
-    let told = |state: &State| AssignedIdentities::of("app", state).to_string();
+    let describe = |state: &State| AssignedIdentities::of("app", state).to_string();
     assert!(AssignedIdentities::of("app", &state).is_empty());
 
     for number in 0..12_u128 {
@@ -111,19 +111,19 @@ fn assignees_are_counted_and_the_first_few_are_listed() {
                 ..assignment()
             },
         };
-        let (id, other) = (100 + number, 200 + number);
+        let (id, other_id) = (100 + number, 200 + number);
         apply(&mut state, id, assign("app", format!("id-{number:02}")));
         apply(
             &mut state,
-            other,
+            other_id,
             assign("other", format!("of-{number:02}")),
         );
         if number == 1 {
-            assert_eq!(told(&state), "2 identities: id-00, id-01");
+            assert_eq!(describe(&state), "2 identities: id-00, id-01");
         }
     }
 
-    let text = told(&state);
+    let text = describe(&state);
     assert!(text.starts_with("12 identities: id-00, "), "{text}");
     assert!(text.ends_with(", id-09 and 2 more"), "{text}");
 }

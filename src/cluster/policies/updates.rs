@@ -15,20 +15,26 @@ use keswick_state_machine::{
 };
 use keswick_wire::audit_search::policy_of_admin;
 
-/// Returns the policy changes applied since revision `known`, along with the new revision. Returns
-/// all policies if `known` is `None`.
-pub fn replicated_update(raft: &RaftHandle, known: Option<u64>) -> (ReplicatedUpdate, u64) {
+/// Returns the policy changes applied since revision `known_revision`, along with the new revision.
+/// Returns all policies if `known_revision` is `None`.
+pub fn replicated_update(
+    raft: &RaftHandle,
+    known_revision: Option<u64>,
+) -> (ReplicatedUpdate, u64) {
     let (state, changes) = raft.local().state_of_policies();
-    (update_since(known, &state, &changes), changes.revision())
+    (
+        update_since(known_revision, &state, &changes),
+        changes.revision(),
+    )
 }
 
 /// Computes the result of [`replicated_update`] from `state` and the `changes` that led to it.
 pub(super) fn update_since(
-    known: Option<u64>,
+    known_revision: Option<u64>,
     state: &State,
     changes: &PolicyChanges,
 ) -> ReplicatedUpdate {
-    match known.and_then(|known| changes.since(known)) {
+    match known_revision.and_then(|known_revision| changes.since(known_revision)) {
         Some(ids) if state.restore_in_progress().is_none() => {
             // `ids` lists policies before assignments.
             let changes = ids.into_iter().filter_map(|id| change_of(state, id));
@@ -83,11 +89,11 @@ fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
 }
 
 fn policy_change(name: &str, record: Option<&PolicyRecord>) -> ReplicatedChange {
-    let defined = record.map(|record| PolicyDefinition {
+    let definition = record.map(|record| PolicyDefinition {
         policy: Arc::new(rules_of(record)),
         origin: origin(record.created_at, record.author()),
     });
-    ReplicatedChange::Policy(name.into(), defined)
+    ReplicatedChange::Policy(name.into(), definition)
 }
 
 pub(super) fn rules_of(record: &PolicyRecord) -> Policy {

@@ -32,11 +32,11 @@ pub struct RootKeyAvailability {
 /// Outcome of the most recent attempts to unwrap the root keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum UnwrapStatus {
-    Yes,
+    Working,
     /// One attempt failed, possibly because the service was restarting.
     FailedOnce,
     /// Two or more consecutive attempts failed, with these errors.
-    No(String),
+    Failing(String),
 }
 
 /// A root key that is still in use but is missing from storage.
@@ -45,14 +45,14 @@ struct Problem {
     key_id: RootKeyId,
     text: String,
     /// When the missing key was last logged. `None` if only one check has found it missing.
-    told: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 impl Default for RootKeyAvailability {
     fn default() -> Self {
         Self {
             problem: Published::new(None),
-            services: Published::new(UnwrapStatus::Yes),
+            services: Published::new(UnwrapStatus::Working),
             service_errors: Published::new(Vec::new()),
             required_by_services: Published::new(Vec::new()),
             join_secret_problem: Published::new(None),
@@ -71,36 +71,40 @@ impl RootKeyAvailability {
         &self,
         state: &State,
         place: &str,
-        found: &Result<Vec<RootKeyId>, String>,
+        stored_ids: &Result<Vec<RootKeyId>, String>,
     ) {
-        let before = (*self.problem.load_full()).clone();
+        let previous = (*self.problem.load_full()).clone();
         let mut missing = state
             .roots()
             .iter()
             .rev()
             .map(|root| RootKeyId(root.key_id))
-            .filter(|id| !found.as_ref().is_ok_and(|found| found.contains(id)));
+            .filter(|id| {
+                !stored_ids
+                    .as_ref()
+                    .is_ok_and(|stored_ids| stored_ids.contains(id))
+            });
 
         let Some(key_id) = missing.next() else {
-            if before.is_some_and(|before| before.told.is_some()) {
+            if previous.is_some_and(|previous| previous.logged_at.is_some()) {
                 tracing::info!("all root keys used by the cluster are in {place} again");
             }
             self.problem.publish(None);
             return;
         };
 
-        let reason = match found {
+        let reason = match stored_ids {
             Ok(_) => String::new(),
             Err(reason) => format!(" ({reason})"),
         };
         let text = format!("root key {key_id} is missing from {place}{reason}");
 
-        let mut told = None;
-        if let Some(before) = before.filter(|before| before.key_id == key_id) {
-            let is_due = |told: Instant| told.elapsed() >= ROOT_KEY_REMINDER_INTERVAL;
-            told = before.told;
-            if told.is_none_or(is_due) {
-                told = Some(Instant::now());
+        let mut logged_at = None;
+        if let Some(previous) = previous.filter(|previous| previous.key_id == key_id) {
+            let is_due = |logged_at: Instant| logged_at.elapsed() >= ROOT_KEY_REMINDER_INTERVAL;
+            logged_at = previous.logged_at;
+            if logged_at.is_none_or(is_due) {
+                logged_at = Some(Instant::now());
                 tracing::error!(
                     "{text}. All data of the cluster is encrypted with this key. This node still \
                      has the key in memory; do not restart the node. Restore the key from a copy \
@@ -110,7 +114,11 @@ impl RootKeyAvailability {
             }
         }
 
-        self.problem.publish(Some(Problem { key_id, text, told }));
+        self.problem.publish(Some(Problem {
+            key_id,
+            text,
+            logged_at,
+        }));
     }
 
     /// Records the result of a test unwrap of the root keys.
@@ -118,18 +126,18 @@ impl RootKeyAvailability {
     /// `can_start` is whether the node could unwrap the keys that it needs to start. `problems`
     /// lists the errors of the services.
     pub fn record_unwrap_result(&self, can_start: bool, problems: &[String]) {
-        let before = self.services.load_full();
-        let next = match (&*before, can_start) {
-            (_, true) => UnwrapStatus::Yes,
-            (UnwrapStatus::Yes, false) => UnwrapStatus::FailedOnce,
-            _ => UnwrapStatus::No(problems.join("; ")),
+        let previous = self.services.load_full();
+        let next = match (&*previous, can_start) {
+            (_, true) => UnwrapStatus::Working,
+            (UnwrapStatus::Working, false) => UnwrapStatus::FailedOnce,
+            _ => UnwrapStatus::Failing(problems.join("; ")),
         };
 
-        match (&*before, &next) {
-            (UnwrapStatus::No(_), UnwrapStatus::Yes) => {
+        match (&*previous, &next) {
+            (UnwrapStatus::Failing(_), UnwrapStatus::Working) => {
                 tracing::info!("the root keys can be unwrapped again");
             }
-            (UnwrapStatus::FailedOnce, UnwrapStatus::No(problems)) => tracing::error!(
+            (UnwrapStatus::FailedOnce, UnwrapStatus::Failing(problems)) => tracing::error!(
                 "no service unwraps a root key of this node ({problems}). The node still has the \
                  key in memory; do not restart the node; see 'Auto-unseal' in the documentation"
             ),
@@ -137,7 +145,7 @@ impl RootKeyAvailability {
                 "no service unwraps a root key of this node ({}); will test again soon",
                 problems.join("; ")
             ),
-            (_, UnwrapStatus::Yes) if !problems.is_empty() => tracing::warn!(
+            (_, UnwrapStatus::Working) if !problems.is_empty() => tracing::warn!(
                 "the root keys can be unwrapped, but not by all services: {}",
                 problems.join("; ")
             ),
@@ -180,14 +188,13 @@ impl RootKeyAvailability {
     /// Records the IDs of the join secrets after a start or reload. When a secret is added, the
     /// others become former ones.
     pub fn record_join_secrets(&self, loaded: Vec<String>) {
-        let before = self.join_secrets.load();
-        let has_new = loaded.iter().any(|id| !before.loaded.contains(id));
+        let previous = self.join_secrets.load();
+        let has_new = loaded.iter().any(|id| !previous.loaded.contains(id));
         let former = if has_new {
-            &before.loaded
+            previous.loaded.clone()
         } else {
-            &before.former
-        }
-        .clone();
+            previous.former.clone()
+        };
 
         self.join_secrets.publish(LoadedSecrets { loaded, former });
     }
@@ -204,7 +211,7 @@ impl RootKeyAvailability {
     pub fn problem(&self) -> Option<String> {
         let services = self.services.load();
         self.stored_problem().or_else(|| match &**services {
-            UnwrapStatus::No(problems) => Some(problems.clone()),
+            UnwrapStatus::Failing(problems) => Some(problems.clone()),
             _ => None,
         })
     }
@@ -213,17 +220,21 @@ impl RootKeyAvailability {
         let problem = self.problem.load();
         let problem = (**problem)
             .as_ref()
-            .filter(|problem| problem.told.is_some());
+            .filter(|problem| problem.logged_at.is_some());
         problem.map(|problem| problem.text.clone())
     }
 
     /// Returns an error message if the root key `key_id` is known to be missing from storage.
     pub(crate) fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
         let problem = self.problem.load();
-        let is_it = (**problem)
+        let is_missing = (**problem)
             .as_ref()
             .is_some_and(|problem| problem.key_id == key_id);
-        is_it.then(|| self.stored_problem())?
+        if is_missing {
+            self.stored_problem()
+        } else {
+            None
+        }
     }
 }
 
@@ -251,44 +262,63 @@ mod tests {
 
     #[test]
     fn a_missing_root_key_is_reported_until_it_reappears() {
-        let (kept, state) = (RootKeyAvailability::default(), bootstrapped(7));
-        let ours = RootKeyId([7; 8]);
-        let gone = Err("no such file or directory".to_owned());
-        kept.record_stored_keys(&state, "/root.key", &gone);
-        assert_eq!(kept.problem(), None, "it may be being written");
-        kept.record_stored_keys(&state, "/root.key", &gone);
+        let (availability, state) = (RootKeyAvailability::default(), bootstrapped(7));
+        let key_id = RootKeyId([7; 8]);
+        let read_error = Err("no such file or directory".to_owned());
+        availability.record_stored_keys(&state, "/root.key", &read_error);
+        assert_eq!(
+            availability.problem(),
+            None,
+            "the file may be in the middle of a rewrite"
+        );
+        availability.record_stored_keys(&state, "/root.key", &read_error);
         let expected =
             "root key 0707070707070707 is missing from /root.key (no such file or directory)";
-        assert_eq!(kept.problem().as_deref(), Some(expected));
-        assert_eq!(kept.root_key_problem(ours), kept.problem());
-        assert_eq!(kept.root_key_problem(RootKeyId([8; 8])), None);
-        kept.record_stored_keys(&state, "/root.key", &Ok(vec![RootKeyId([8; 8])]));
+        assert_eq!(availability.problem().as_deref(), Some(expected));
+        assert_eq!(
+            availability.root_key_problem(key_id),
+            availability.problem()
+        );
+        assert_eq!(availability.root_key_problem(RootKeyId([8; 8])), None);
+        availability.record_stored_keys(&state, "/root.key", &Ok(vec![RootKeyId([8; 8])]));
         let expected = "root key 0707070707070707 is missing from /root.key";
-        assert_eq!(kept.problem().as_deref(), Some(expected));
-        kept.record_stored_keys(&state, "/root.key", &Ok(vec![RootKeyId([8; 8]), ours]));
-        assert_eq!(kept.problem(), None);
+        assert_eq!(availability.problem().as_deref(), Some(expected));
+        availability.record_stored_keys(&state, "/root.key", &Ok(vec![RootKeyId([8; 8]), key_id]));
+        assert_eq!(availability.problem(), None);
     }
 
     #[test]
     fn a_service_that_fails_twice_is_a_problem() {
-        let kept = RootKeyAvailability::default();
-        let gone = ["'vault' cannot unwrap root key 07".to_owned()];
-        kept.record_unwrap_result(true, &gone);
-        assert_eq!(kept.problem(), None, "another service does it");
-        kept.record_unwrap_result(false, &gone);
-        assert_eq!(kept.problem(), None, "it may be starting");
-        kept.record_unwrap_result(false, &gone);
-        assert_eq!(kept.problem().as_deref(), Some(&*gone[0]));
-        kept.record_unwrap_result(true, &[]);
-        assert_eq!(kept.problem(), None);
+        let availability = RootKeyAvailability::default();
+        let errors = ["'vault' cannot unwrap root key 07".to_owned()];
+        availability.record_unwrap_result(true, &errors);
+        assert_eq!(
+            availability.problem(),
+            None,
+            "another service unwraps the key"
+        );
+        availability.record_unwrap_result(false, &errors);
+        assert_eq!(
+            availability.problem(),
+            None,
+            "the service may be restarting"
+        );
+        availability.record_unwrap_result(false, &errors);
+        assert_eq!(availability.problem().as_deref(), Some(&*errors[0]));
+        availability.record_unwrap_result(true, &[]);
+        assert_eq!(availability.problem(), None);
     }
 
     #[test]
     fn a_cluster_that_is_not_founded_needs_no_root_key() {
-        let kept = RootKeyAvailability::default();
+        let availability = RootKeyAvailability::default();
         for _ in 0..2 {
-            kept.record_stored_keys(&State::default(), "/root.key", &Err("gone".to_owned()));
+            availability.record_stored_keys(
+                &State::default(),
+                "/root.key",
+                &Err("gone".to_owned()),
+            );
         }
-        assert_eq!(kept.problem(), None);
+        assert_eq!(availability.problem(), None);
     }
 }

@@ -112,19 +112,19 @@ pub struct PreferredRootKeys {
 
 impl PreferredRootKeys {
     fn of(members: &[MemberRootKeys], active: Option<RootKeyId>) -> Self {
-        let mut firsts: Vec<(RootKeyId, Vec<String>)> = Vec::new();
+        let mut preferred: Vec<(RootKeyId, Vec<String>)> = Vec::new();
         for member in members {
             let Some(first) = member.loaded.as_ref().and_then(|keys| keys.first()) else {
                 continue;
             };
-            match firsts.iter_mut().find(|(key_id, _)| key_id == first) {
+            match preferred.iter_mut().find(|(key_id, _)| key_id == first) {
                 Some((_, names)) => names.push(member.name.clone()),
-                None => firsts.push((*first, vec![member.name.clone()])),
+                None => preferred.push((*first, vec![member.name.clone()])),
             }
         }
 
         Self {
-            members: firsts,
+            members: preferred,
             active,
         }
     }
@@ -176,7 +176,7 @@ pub(crate) async fn rotate(
         .local()
         .with_state(|state| start_rotation_op(state, seals, key_id, is_former))?
     {
-        discard_outcome(raft.writes().propose(begin).await)?;
+        raft.writes().propose(begin).await?;
     }
 
     let mut resealed = 0;
@@ -219,10 +219,13 @@ fn is_used(members: &[MemberRootKeys], key_id: RootKeyId) -> bool {
     members.iter().any(|member| member.used.contains(&key_id))
 }
 
-fn names(members: &[MemberRootKeys], is_it: impl Fn(&MemberRootKeys) -> bool) -> Vec<String> {
+fn names_where(
+    members: &[MemberRootKeys],
+    predicate: impl Fn(&MemberRootKeys) -> bool,
+) -> Vec<String> {
     members
         .iter()
-        .filter(|member| is_it(member))
+        .filter(|member| predicate(member))
         .map(|member| member.name.clone())
         .collect()
 }
@@ -233,12 +236,12 @@ fn check_members(
     key_id: RootKeyId,
     active: Option<RootKeyId>,
 ) -> Result<(), RotationError> {
-    let silent = names(members, |member| member.loaded.is_none());
-    if !silent.is_empty() {
-        return Err(RotationError::Unreachable(silent));
+    let unresponsive = names_where(members, |member| member.loaded.is_none());
+    if !unresponsive.is_empty() {
+        return Err(RotationError::Unreachable(unresponsive));
     }
 
-    let nodes = names(members, |member| {
+    let nodes = names_where(members, |member| {
         member
             .loaded
             .as_ref()
@@ -251,10 +254,10 @@ fn check_members(
         return Err(RotationError::NotEverywhere { key_id, nodes });
     }
 
-    let firsts = PreferredRootKeys::of(members, active);
-    match firsts.members.as_slice() {
+    let preferred = PreferredRootKeys::of(members, active);
+    match preferred.members.as_slice() {
         [(first, _)] if *first == key_id && nodes.is_empty() => Ok(()),
-        _ => Err(RotationError::DifferentFirst(firsts)),
+        _ => Err(RotationError::DifferentFirst(preferred)),
     }
 }
 
@@ -274,11 +277,6 @@ fn start_rotation_op(
         _ if is_former => Err(RotationError::Former { key_id, active }),
         _ => Ok(Some(seals.next_root_key_op(state, key_id)?)),
     }
-}
-
-/// Discards the outcome of a successful proposal. A repeated proposal counts as success too.
-fn discard_outcome(outcome: Result<Outcome, ProposeError>) -> Result<(), ProposeError> {
-    outcome.map(|_| ())
 }
 
 /// A batch of re-encryption operations, and the name at which the next batch starts.
@@ -510,7 +508,10 @@ mod tests {
     /// Returns the error message for a rotation request sent to the first member, or `None` if the
     /// request is accepted.
     fn refusal(members: &[MemberRootKeys], active: RootKeyId) -> Option<String> {
-        let loaded = members[0].loaded.as_ref().expect("it responds");
+        let loaded = members[0]
+            .loaded
+            .as_ref()
+            .expect("the first member has responded");
         check_members(members, loaded[0], Some(active))
             .err()
             .map(|error| error.to_string())
@@ -519,32 +520,32 @@ mod tests {
     #[test]
     fn a_rotation_needs_the_same_first_root_key_on_all_members() {
         let ready = |name| member(name, &[NEW, OLD], &[OLD]);
-        let forgotten = member("c", &[OLD, NEW], &[OLD]);
+        let not_updated = member("c", &[OLD, NEW], &[OLD]);
         assert_eq!(refusal(&[ready("a"), ready("b")], OLD), None);
         let expected = "the first root key is not the same on all nodes: bbbbbbbbbbbbbbbb on a and \
                         b, aaaaaaaaaaaaaaaa (active) on c; write the new root key first";
-        let refused = refusal(&[ready("a"), ready("b"), forgotten.clone()], OLD);
+        let refused = refusal(&[ready("a"), ready("b"), not_updated.clone()], OLD);
         assert!(
             refused
                 .as_ref()
                 .is_some_and(|text| text.starts_with(expected)),
             "{refused:?}"
         );
-        let refused = refusal(&[forgotten, ready("a")], OLD);
+        let refused = refusal(&[not_updated, ready("a")], OLD);
         assert!(refused.is_some_and(|text| text.contains("(active) on c, bbbbbbbbbbbbbbbb on a;")));
     }
 
     #[test]
     fn members_that_lack_the_new_root_key_or_do_not_respond_are_named() {
         let ready = member("a", &[NEW, OLD], &[OLD]);
-        let without = member("b", &[OLD], &[OLD]);
-        let refused = refusal(&[ready.clone(), without.clone()], OLD);
+        let lacking = member("b", &[OLD], &[OLD]);
+        let refused = refusal(&[ready.clone(), lacking.clone()], OLD);
         assert!(refused.is_some_and(|text| text.contains("not configured on: b;")));
-        let silent = MemberRootKeys {
+        let unresponsive = MemberRootKeys {
             loaded: None,
-            ..without
+            ..lacking
         };
-        let refused = refusal(&[ready, silent], OLD);
+        let refused = refusal(&[ready, unresponsive], OLD);
         assert!(refused.is_some_and(|text| text.starts_with("no response from: b;")));
     }
 
@@ -576,8 +577,8 @@ mod tests {
     /// advise adding that key back to the other nodes.
     #[test]
     fn the_error_does_not_advise_adding_a_former_root_key() {
-        let forgotten = member("c", &[OLD, NEW], &[OLD, NEW]);
-        let refused = refusal(&[forgotten, member("a", &[NEW], &[])], NEW);
+        let not_updated = member("c", &[OLD, NEW], &[OLD, NEW]);
+        let refused = refusal(&[not_updated, member("a", &[NEW], &[])], NEW);
         let expected = "aaaaaaaaaaaaaaaa on c, bbbbbbbbbbbbbbbb (active) on a;";
         assert!(refused.is_some_and(|text| text.contains(expected)));
     }

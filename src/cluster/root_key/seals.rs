@@ -96,7 +96,7 @@ impl RecordSealer {
         let keyring = self.keyring.load();
         Ok(Op::Bootstrap {
             cluster_id,
-            root: root_epoch(keyring.preferred(), cluster_id, FIRST_EPOCH),
+            root: root_key_info(keyring.preferred(), cluster_id, FIRST_EPOCH),
             keys_elsewhere,
         })
     }
@@ -123,7 +123,7 @@ impl RecordSealer {
         })?;
 
         Ok(Op::BeginRootRotation {
-            root: root_epoch(key, cluster_id, epoch),
+            root: root_key_info(key, cluster_id, epoch),
         })
     }
 
@@ -203,14 +203,14 @@ impl RecordSealer {
 
     fn sealer(&self, state: &State, root: &RootKeyInfo) -> Result<Arc<Sealer>, SealError> {
         let cluster_id = state.cluster_id().ok_or(SealError::NotBootstrapped)?;
-        let known = self.sealers.load();
-        let fits = |known: &&CachedSealer| {
-            known.cluster_id == cluster_id
-                && known.epoch == root.epoch
-                && known.key_id == RootKeyId(root.key_id)
-        };
-        if let Some(known) = known.iter().find(fits) {
-            return Ok(Arc::clone(&known.sealer));
+        let cache = self.sealers.load();
+        let cached = cache.iter().find(|cached| {
+            cached.cluster_id == cluster_id
+                && cached.epoch == root.epoch
+                && cached.key_id == RootKeyId(root.key_id)
+        });
+        if let Some(cached) = cached {
+            return Ok(Arc::clone(&cached.sealer));
         }
 
         self.derive(cluster_id, root)
@@ -238,8 +238,8 @@ impl RecordSealer {
         }
 
         let sealer = Arc::new(sealer);
-        let mut known = Vec::clone(&self.sealers.load());
-        known.push(CachedSealer {
+        let mut cache = Vec::clone(&self.sealers.load());
+        cache.push(CachedSealer {
             cluster_id,
             epoch,
             key_id,
@@ -247,14 +247,14 @@ impl RecordSealer {
         });
         // Concurrent calls may overwrite each other's entry. That is harmless, because this is only
         // a cache.
-        self.sealers.publish(known);
+        self.sealers.publish(cache);
         Ok(sealer)
     }
 }
 
 /// Builds the non-secret metadata that the cluster stores for a root key, including its ID and key
 /// check value.
-fn root_epoch(key: &RootKey, cluster_id: ClusterId, epoch: Epoch) -> RootKeyInfo {
+fn root_key_info(key: &RootKey, cluster_id: ClusterId, epoch: Epoch) -> RootKeyInfo {
     RootKeyInfo {
         epoch,
         key_id: key.id().0,

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::unseal_progress::{NodeSealed, UnsealProgress};
 use super::unusable_share::{MissingRootKeys, UnusableShare};
 
-/// What a node waits for while it is sealed.
+/// Value of `waits_for` while the node is sealed.
 const KEY_SHARES: &str = "key shares";
 
 /// The key shares that this node has received, and the root keys reconstructed from them. Clones
@@ -19,7 +19,7 @@ pub struct KeyShareCollector(Arc<CollectorState>);
 struct CollectorState {
     keys: Mutex<Vec<SplitKey>>,
     /// Incremented whenever a root key becomes available, to wake the waiting tasks.
-    opened: watch::Sender<u64>,
+    availability_changes: watch::Sender<u64>,
     /// What node startup has last waited for, or `None` if it has not been blocked.
     waits_for: watch::Sender<Option<&'static str>>,
 }
@@ -32,7 +32,7 @@ struct SplitKey {
     /// still sealed.
     shares: Vec<KeyShare>,
     /// The root key, once it has been reconstructed or unwrapped.
-    whole: Option<RootKey>,
+    root_key: Option<RootKey>,
     /// Whether node startup is blocked waiting for this key.
     is_awaited: bool,
 }
@@ -41,7 +41,7 @@ impl Default for KeyShareCollector {
     fn default() -> Self {
         Self(Arc::new(CollectorState {
             keys: Mutex::default(),
-            opened: watch::Sender::new(0),
+            availability_changes: watch::Sender::new(0),
             waits_for: watch::Sender::new(None),
         }))
     }
@@ -64,7 +64,7 @@ impl KeyShareCollector {
                 // Allocate the full capacity now, because reallocation would leave copies of the
                 // shares in memory.
                 shares: Vec::with_capacity(set.count()),
-                whole: None,
+                root_key: None,
                 is_awaited: false,
             }),
         }
@@ -74,8 +74,8 @@ impl KeyShareCollector {
     pub fn mark_available(&self, key: &RootKey) {
         let id = key.id();
         if let Some(split) = self.keys().iter_mut().find(|split| split.id == id) {
-            split.whole = Some(key.clone());
-            self.0.opened.send_modify(|times| *times += 1);
+            split.root_key = Some(key.clone());
+            self.0.availability_changes.send_modify(|count| *count += 1);
         }
     }
 
@@ -88,13 +88,13 @@ impl KeyShareCollector {
     /// Returns the root key `id`, or `None` if it is not available yet.
     pub fn key(&self, id: RootKeyId) -> Option<RootKey> {
         let keys = self.keys();
-        keys.iter().find(|key| key.id == id)?.whole.clone()
+        keys.iter().find(|key| key.id == id)?.root_key.clone()
     }
 
     /// Waits until the root key `id` is available. Also wakes the callers of
     /// `until_startup_is_blocked`.
     pub async fn wait_for_key(&self, id: RootKeyId) -> RootKey {
-        let mut opened = self.0.opened.subscribe();
+        let mut availability_changes = self.0.availability_changes.subscribe();
         if let Some(key) = self.keys().iter_mut().find(|key| key.id == id) {
             key.is_awaited = true;
         }
@@ -105,14 +105,14 @@ impl KeyShareCollector {
                 return key;
             }
             // Ignore the error: the channel can't close, because `self` holds the sender.
-            let _ = opened.changed().await;
+            let _ = availability_changes.changed().await;
         }
     }
 
-    /// Records that node startup is blocked until `what` is available. Clients get `what` as the
-    /// reason.
-    pub fn record_wait_for(&self, what: &'static str) {
-        self.0.waits_for.send_replace(Some(what));
+    /// Records that node startup is blocked until `obstacle` is available. Clients get `obstacle`
+    /// as the reason.
+    pub fn record_wait_for(&self, obstacle: &'static str) {
+        self.0.waits_for.send_replace(Some(obstacle));
     }
 
     /// Waits until node startup is blocked, on key shares or on something else.
@@ -133,8 +133,8 @@ impl KeyShareCollector {
         let mut keys = self.keys();
         let Some(split) = keys.iter_mut().find(|key| key.id == root_key) else {
             drop(keys);
-            let wanted = MissingRootKeys(self.missing());
-            return Err(UnusableShare::OtherKey(root_key, wanted));
+            let missing_keys = MissingRootKeys(self.missing());
+            return Err(UnusableShare::OtherKey(root_key, missing_keys));
         };
         if !split.set.has(&share) {
             return Err(UnusableShare::Unknown { root_key, number });
@@ -145,15 +145,15 @@ impl KeyShareCollector {
             split.shares.push(share);
         }
 
-        if split.whole.is_none() && split.shares.len() >= split.set.threshold() {
-            split.whole = key_share::combine(&split.shares);
-            if split.whole.is_none() {
+        if split.root_key.is_none() && split.shares.len() >= split.set.threshold() {
+            split.root_key = key_share::combine(&split.shares);
+            if split.root_key.is_none() {
                 // Valid shares failed to reconstruct the key, so the configured share set must have
                 // been altered.
                 split.shares.clear();
                 return Err(UnusableShare::Unknown { root_key, number });
             }
-            self.0.opened.send_modify(|times| *times += 1);
+            self.0.availability_changes.send_modify(|count| *count += 1);
         }
 
         Ok(UnsealProgress {
@@ -171,13 +171,13 @@ impl KeyShareCollector {
 
     /// Returns whether this node still holds shares for a root key that it already has.
     pub fn has_spent_shares(&self) -> bool {
-        let is_spent = |key: &SplitKey| key.whole.is_some() && !key.shares.is_empty();
+        let is_spent = |key: &SplitKey| key.root_key.is_some() && !key.shares.is_empty();
         self.keys().iter().any(is_spent)
     }
 
     /// Drops the shares for root keys that this node already has.
     pub fn drop_spent_shares(&self) {
-        for key in self.keys().iter_mut().filter(|key| key.whole.is_some()) {
+        for key in self.keys().iter_mut().filter(|key| key.root_key.is_some()) {
             key.shares.clear();
         }
     }
@@ -185,25 +185,29 @@ impl KeyShareCollector {
     /// Returns the IDs of the root keys that still need shares.
     pub fn missing(&self) -> Vec<RootKeyId> {
         let keys = self.keys();
-        let missing = keys
-            .iter()
-            .filter(|key| !key.unseal_progress().is_reconstructed());
-        missing.map(|key| key.id).collect()
+        keys.iter()
+            .filter(|key| !key.unseal_progress().is_reconstructed())
+            .map(|key| key.id)
+            .collect()
     }
 
-    /// Returns the error that a sealed node reports while it waits for key shares.
+    /// Returns the error that a node reports while its startup is blocked, on key shares or on
+    /// something else.
     pub fn sealed(&self) -> NodeSealed {
         let keys = self.keys();
-        let entered = keys
+        let missing = keys
             .iter()
             .filter(|key| key.is_awaited)
-            .map(SplitKey::unseal_progress);
-        NodeSealed {
-            missing: entered
-                .filter(|entered| !entered.is_reconstructed())
-                .collect(),
-            waits_for: self.0.waits_for.borrow().filter(|what| *what != KEY_SHARES),
-        }
+            .map(SplitKey::unseal_progress)
+            .filter(|progress| !progress.is_reconstructed())
+            .collect();
+
+        // `missing` already reports a wait for key shares.
+        let waits_for = match *self.0.waits_for.borrow() {
+            Some(KEY_SHARES) => None,
+            other => other,
+        };
+        NodeSealed { missing, waits_for }
     }
 
     fn keys(&self) -> MutexGuard<'_, Vec<SplitKey>> {
@@ -216,7 +220,7 @@ impl SplitKey {
         let required = self.set.threshold();
         UnsealProgress {
             root_key: self.id,
-            shares: match &self.whole {
+            shares: match &self.root_key {
                 Some(_) => required,
                 None => self.shares.len(),
             },
@@ -240,35 +244,35 @@ mod tests {
 
     #[tokio::test]
     async fn enough_shares_reconstruct_the_key_and_wrong_shares_are_rejected() {
-        let holders = KeyShareCollector::default();
+        let collector = KeyShareCollector::default();
         let (key, set, shares) = split(3, 5);
-        let (other, _, others) = split(3, 5);
-        let (_, former) = key_share::split(&key, 3, 5).expect("shares");
-        holders.accept_shares_of(key.id(), &set);
-        let entered = |shares| UnsealProgress {
+        let (other, _, other_shares) = split(3, 5);
+        let (_, former_shares) = key_share::split(&key, 3, 5).expect("shares");
+        collector.accept_shares_of(key.id(), &set);
+        let progress = |shares| UnsealProgress {
             root_key: key.id(),
             shares,
             required: 3,
             is_repeated: false,
         };
 
-        assert_eq!(holders.add_share(shares[4].clone()), Ok(entered(1)));
+        assert_eq!(collector.add_share(shares[4].clone()), Ok(progress(1)));
         let repeated = UnsealProgress {
             is_repeated: true,
-            ..entered(1)
+            ..progress(1)
         };
-        assert_eq!(holders.add_share(shares[4].clone()), Ok(repeated));
+        assert_eq!(collector.add_share(shares[4].clone()), Ok(repeated));
 
         assert_eq!(
-            holders.add_share(former[0].clone()),
+            collector.add_share(former_shares[0].clone()),
             Err(UnusableShare::Unknown {
                 root_key: key.id(),
                 number: 1
             })
         );
 
-        let refused = holders
-            .add_share(others[0].clone())
+        let refused = collector
+            .add_share(other_shares[0].clone())
             .expect_err("another key");
         assert_eq!(
             refused.to_string(),
@@ -280,66 +284,66 @@ mod tests {
             )
         );
 
-        assert_eq!(holders.add_share(shares[0].clone()), Ok(entered(2)));
-        let opened = task::spawn({
-            let (holders, id) = (holders.clone(), key.id());
-            async move { holders.wait_for_key(id).await }
+        assert_eq!(collector.add_share(shares[0].clone()), Ok(progress(2)));
+        let waiter = task::spawn({
+            let (collector, id) = (collector.clone(), key.id());
+            async move { collector.wait_for_key(id).await }
         });
-        holders.until_startup_is_blocked().await;
-        let told = format!(
+        collector.until_startup_is_blocked().await;
+        let message = format!(
             "server is sealed: root key {} has 2 of 3 key shares; enter key shares with 'kes \
              cluster unseal'",
             key.id()
         );
-        assert_eq!(holders.sealed().to_string(), told);
+        assert_eq!(collector.sealed().to_string(), message);
 
-        assert_eq!(holders.add_share(shares[2].clone()), Ok(entered(3)));
-        assert_eq!(opened.await.expect("opened").expose(), key.expose());
-        assert_eq!(holders.add_share(shares[1].clone()), Ok(entered(3)));
-        assert_eq!(holders.sealed().to_string(), "server is starting");
+        assert_eq!(collector.add_share(shares[2].clone()), Ok(progress(3)));
+        assert_eq!(waiter.await.expect("no panic").expose(), key.expose());
+        assert_eq!(collector.add_share(shares[1].clone()), Ok(progress(3)));
+        assert_eq!(collector.sealed().to_string(), "server is starting");
 
         // The shares are kept for nodes that are still sealed.
-        let kept = holders.shares(key.id());
+        let kept = collector.shares(key.id());
         let kept: Vec<u8> = kept.iter().map(KeyShare::number).collect();
         assert_eq!(kept, [5, 1, 3, 2]);
 
-        holders.drop_spent_shares();
-        assert!(!holders.has_spent_shares() && holders.shares(key.id()).is_empty());
-        assert!(holders.key(key.id()).is_some());
+        collector.drop_spent_shares();
+        assert!(!collector.has_spent_shares() && collector.shares(key.id()).is_empty());
+        assert!(collector.key(key.id()).is_some());
 
-        holders.retain(|_| false);
-        assert!(holders.add_share(shares[1].clone()).is_err());
+        collector.retain(|_| false);
+        assert!(collector.add_share(shares[1].clone()).is_err());
     }
 
-    fn shares_of(holders: &KeyShareCollector) -> usize {
-        holders.keys()[0].unseal_progress().shares
+    fn shares_of(collector: &KeyShareCollector) -> usize {
+        collector.keys()[0].unseal_progress().shares
     }
 
     #[test]
     fn a_key_that_was_split_again_needs_new_shares() {
-        let holders = KeyShareCollector::default();
+        let collector = KeyShareCollector::default();
         let (key, set, shares) = split(2, 2);
-        holders.accept_shares_of(key.id(), &set);
-        holders.add_share(shares[0].clone()).expect("a share");
-        holders.accept_shares_of(key.id(), &set);
-        assert_eq!(shares_of(&holders), 1);
-        let (set, again) = key_share::split(&key, 2, 2).expect("shares");
-        holders.accept_shares_of(key.id(), &set);
-        assert_eq!(shares_of(&holders), 0);
-        assert!(holders.add_share(shares[0].clone()).is_err());
-        for share in again {
-            holders.add_share(share).expect("a share");
+        collector.accept_shares_of(key.id(), &set);
+        collector.add_share(shares[0].clone()).expect("a share");
+        collector.accept_shares_of(key.id(), &set);
+        assert_eq!(shares_of(&collector), 1);
+        let (set, new_shares) = key_share::split(&key, 2, 2).expect("shares");
+        collector.accept_shares_of(key.id(), &set);
+        assert_eq!(shares_of(&collector), 0);
+        assert!(collector.add_share(shares[0].clone()).is_err());
+        for share in new_shares {
+            collector.add_share(share).expect("a share");
         }
-        assert!(holders.key(key.id()).is_some());
+        assert!(collector.key(key.id()).is_some());
     }
 
     #[test]
     fn a_key_that_a_service_has_unwrapped_needs_no_shares() {
-        let holders = KeyShareCollector::default();
+        let collector = KeyShareCollector::default();
         let (key, set, shares) = split(2, 2);
-        holders.accept_shares_of(key.id(), &set);
-        holders.mark_available(&key);
-        let entered = holders.add_share(shares[0].clone()).expect("a share");
-        assert!(entered.is_reconstructed());
+        collector.accept_shares_of(key.id(), &set);
+        collector.mark_available(&key);
+        let progress = collector.add_share(shares[0].clone()).expect("a share");
+        assert!(progress.is_reconstructed());
     }
 }

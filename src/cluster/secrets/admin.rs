@@ -38,26 +38,26 @@ impl<R: Replica> SecretStore<R> {
         self.with_current_state(|state| {
             Ok(match kind {
                 ListingKind::Current => {
-                    let found = state.keys_from(continue_at.max(prefix)).map(|(name, _)| {
+                    let records = state.keys_from(continue_at.max(prefix)).map(|(name, _)| {
                         let highest = state.latest_version(name).unwrap_or(FIRST_VERSION);
                         (name, name.to_owned(), listed_version(state, name, highest))
                     });
-                    page(prefix, found)
+                    page(prefix, records)
                 }
                 ListingKind::Removed => {
-                    let found = state.removed_keys_from(first_id).map(|(name, id, record)| {
-                        let listed = listed_removal(state, name, record);
-                        (name, removed_id(name, id), listed)
+                    let records = state.removed_keys_from(first_id).map(|(name, id, record)| {
+                        let entry = listed_removal(state, name, record);
+                        (name, removed_id(name, id), entry)
                     });
-                    page(prefix, found)
+                    page(prefix, records)
                 }
                 ListingKind::Destroyed => {
-                    let found = state.versions_from(first_id).map(|(name, number, _)| {
-                        let listed = listed_version(state, name, number);
-                        let listed = listed.filter(|listed| listed.purge_in_hours.is_some());
-                        (name, version_id(name, number), listed)
+                    let records = state.versions_from(first_id).map(|(name, number, _)| {
+                        let entry = listed_version(state, name, number);
+                        let entry = entry.filter(|entry| entry.purge_in_hours.is_some());
+                        (name, version_id(name, number), entry)
                     });
-                    page(prefix, found)
+                    page(prefix, records)
                 }
             })
         })
@@ -105,14 +105,14 @@ impl<R: Replica> SecretStore<R> {
         target: Deleted,
     ) -> Result<Vec<String>, SecretError> {
         let name = path.stored_name();
-        let found = self.find_restorable(name, target).await?;
+        let restorable = self.find_restorable(name, target).await?;
         self.with_state(|state| self.check_complete(state))?;
 
         // Unlike with keys, an unreachable member is no obstacle, because it serves no secrets.
         let objection = self.0.raft.check_objections().await;
         objection.map_err(|objection| SecretError::Conflict(objection.to_string()))?;
 
-        let op = match found {
+        let op = match restorable {
             (key, Some(number)) => self.0.version_purge_op(name, key, number, true)?,
             (key, None) => Op::PurgeKey {
                 name: name.to_owned(),
@@ -137,13 +137,15 @@ impl<R: Replica> SecretStore<R> {
                     return Ok((id, None));
                 }
                 Deleted::Version(number) => number,
-                Deleted::Key(_) | Deleted::AddedVersion(..) => return Err(self.absence(state)),
+                Deleted::Key(_) | Deleted::AddedVersion(..) => {
+                    return Err(self.absence_error(state));
+                }
             };
 
             let (secret, stage) = state
                 .key(name)
                 .zip(state.stage(name, number))
-                .ok_or_else(|| self.absence(state))?;
+                .ok_or_else(|| self.absence_error(state))?;
             let problem = match stage {
                 VersionStage::Removed { .. } => return Ok((secret.request_id, Some(number))),
                 VersionStage::Erased => "the version is already erased",
@@ -168,7 +170,7 @@ fn page<'a>(
     let secrets = records
         .by_ref()
         .take(PAGE_RECORDS)
-        .filter_map(|(.., listed)| listed)
+        .filter_map(|(.., entry)| entry)
         .collect();
 
     SecretList {

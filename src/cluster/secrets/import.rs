@@ -41,23 +41,30 @@ impl<R: Replica> SecretStore<R> {
         let name = path.stored_name();
         for _ in 0..SEAL_ATTEMPTS_MAX {
             let id = request_id()?;
-            let planned = self.with_current_state(|state| {
-                self.check_complete(state)?;
-                match state.key(name) {
-                    Some(_) => self.compare(state, name, versions).map(|()| None),
-                    None => self.import_op(state, id, name, versions).map(Some),
-                }
-            });
+            let op = self
+                .with_current_state(|state| {
+                    self.check_complete(state)?;
+                    match state.key(name) {
+                        Some(_) => self
+                            .check_same_versions(state, name, versions)
+                            .map(|()| None),
+                        None => self.import_op(state, id, name, versions).map(Some),
+                    }
+                })
+                .await?;
 
-            let op = match planned.await? {
-                None => return Ok(true),
-                Some(_) if is_dry_run => return Ok(false),
-                Some(op) => op,
+            // Without an operation, the secret exists with the same versions.
+            let Some(op) = op else {
+                return Ok(true);
             };
+            if is_dry_run {
+                return Ok(false);
+            }
             check_local_memory(&self.0.raft)?;
 
             match self.0.raft.propose(id, op).await {
                 Ok(_) => return Ok(false),
+                // Retry: another request has created the secret, or the root key was rotated.
                 Err(ProposeError::Rejected(Rejection::Exists | Rejection::WrongEpoch)) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -121,8 +128,9 @@ impl<R: Replica> SecretStore<R> {
         Ok(op)
     }
 
-    /// Checks that a client gets the same from each version of the secret `name` and of the source.
-    fn compare(
+    /// Checks that each version of the secret `name` has the same value as at the `source`, or is
+    /// unreadable on both sides.
+    fn check_same_versions(
         &self,
         state: &State,
         name: &str,

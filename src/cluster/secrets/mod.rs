@@ -33,7 +33,7 @@ use crate::keys::versions::require_level;
 use crate::replica::Replica;
 use crate::root_key::seals::SealError;
 
-/// Size of all secrets from which the operator is warned.
+/// Total size of all secrets at which the operator is warned: 80 % of the limit.
 const WARNING_BYTES: usize = CLUSTER_SECRET_BYTES_MAX / 5 * 4;
 
 /// Why a call for a secret has failed. No message contains a value.
@@ -142,14 +142,19 @@ impl<R: Replica> SecretStore<R> {
             return Err(awaits_merge().into());
         }
 
-        let duplicate = self.0.raft.duplicate_cluster_error();
-        duplicate.map_or(Ok(()), |error| Err(error.into()))
+        match self.0.raft.duplicate_cluster_error() {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
     }
 
-    /// Returns the error for something that the current `state` lacks.
-    fn absence(&self, state: &State) -> SecretError {
-        let doubt = self.check_complete(state).err();
-        doubt.unwrap_or(SecretError::Absent)
+    /// Returns the error for a secret that `state` lacks: `Absent` only if no other site or cluster
+    /// can have it.
+    fn absence_error(&self, state: &State) -> SecretError {
+        match self.check_complete(state) {
+            Ok(()) => SecretError::Absent,
+            Err(error) => error,
+        }
     }
 }
 
@@ -208,12 +213,12 @@ pub(crate) fn secret_limit_warning(state: &State) -> Option<String> {
         ));
     }
 
-    let counted = usage.with_many_versions.iter().filter_map(|name| {
+    let version_counts = usage.with_many_versions.iter().filter_map(|name| {
         state
             .latest_version(name)
             .zip(StoredName::decode(name).secret_path())
     });
-    let (count, path) = counted.max()?;
+    let (count, path) = version_counts.max()?;
     Some(format!(
         "the KV secret '{path}' has {count} of at most {KEY_VERSIONS_MAX} versions"
     ))

@@ -27,16 +27,16 @@ impl SecretFolder {
     pub fn entries(&self) -> impl Iterator<Item = &str> {
         let mut names = self.state.key_names_from(self.prefix.clone());
         std::iter::from_fn(move || {
-            let below = names.next()?.strip_prefix(&self.prefix)?;
-            let Some((folder, _)) = below.split_once('/') else {
-                return Some(below);
+            let relative_path = names.next()?.strip_prefix(&self.prefix)?;
+            let Some((folder, _)) = relative_path.split_once('/') else {
+                return Some(relative_path);
             };
 
             // Skip the rest of the subfolder: `0` is the character after the slash.
             names = self
                 .state
                 .key_names_from(format!("{}{folder}0", self.prefix));
-            below.get(..=folder.len())
+            relative_path.get(..=folder.len())
         })
     }
 }
@@ -57,7 +57,7 @@ impl<R: Replica> SecretStore<R> {
         self.with_current_state(|state| {
             let highest = state.latest_version(name);
             let number = match highest.filter(|highest| number <= *highest) {
-                None => return Err(self.absence(state)),
+                None => return Err(self.absence_error(state)),
                 Some(highest) if number == 0 => highest,
                 Some(_) => number,
             };
@@ -80,7 +80,7 @@ impl<R: Replica> SecretStore<R> {
         let name = path.stored_name();
         self.with_current_state(|state| {
             let highest = state.latest_version(name);
-            let numbers = FIRST_VERSION..=highest.ok_or_else(|| self.absence(state))?;
+            let numbers = FIRST_VERSION..=highest.ok_or_else(|| self.absence_error(state))?;
             numbers
                 .map(|number| metadata_of(state, name, number))
                 .collect()
@@ -98,7 +98,7 @@ impl<R: Replica> SecretStore<R> {
         self.with_current_state(|state| {
             let first = state.key_names_from(prefix.clone()).next();
             if !first.is_some_and(|name| name.starts_with(&prefix)) {
-                return Err(self.absence(state));
+                return Err(self.absence_error(state));
             }
 
             let state = state.clone();
@@ -121,8 +121,8 @@ impl<R: Replica> SecretStore<R> {
         };
 
         let sealed = sealed.ok_or_else(invalid)?;
-        let stored = open_version(&self.0.seals, state, name, number, sealed)?;
-        let value = SecretValue::decode(stored.expose()).ok_or_else(invalid)?;
+        let plaintext = open_version(&self.0.seals, state, name, number, sealed)?;
+        let value = SecretValue::decode(plaintext.expose()).ok_or_else(invalid)?;
         Ok(SecretString::new(value.json.to_owned()))
     }
 }
@@ -135,7 +135,9 @@ pub(super) fn metadata_of(
 ) -> Result<VersionMetadata, SecretError> {
     let created_at = match number {
         FIRST_VERSION => state.key(name).map(|key| key.created_at),
-        _ => state.version(name, number).map(|found| found.created_at),
+        _ => state
+            .version(name, number)
+            .map(|version| version.created_at),
     };
 
     Ok(VersionMetadata {

@@ -118,9 +118,9 @@ impl Store {
         self.0.raft.apply(keswick_raft::request_id().unwrap(), op)
     }
 
-    async fn put(&self, to: &str, json: &str) -> Result<u32, SecretError> {
+    async fn put(&self, secret_path: &str, json: &str) -> Result<u32, SecretError> {
         let write = SecretWrite { json, cas: None };
-        Ok(self.write(&path(to), &write).await?.number)
+        Ok(self.write(&path(secret_path), &write).await?.number)
     }
 
     /// Reads a version of `m/a`, and returns its number if it is readable.
@@ -165,9 +165,9 @@ async fn a_repeated_write_does_not_bring_back_a_removed_or_purged_secret() {
         let others = [removal(NAME)].into_iter().chain(purge);
         store.0.raft.between_attempts.lock().unwrap().extend(others);
 
-        let written = store.put("m/a", "{}").await;
-        assert_eq!(is_unavailable(&written), is_purged);
-        assert_eq!(written.ok(), (!is_purged).then_some(2));
+        let result = store.put("m/a", "{}").await;
+        assert_eq!(is_unavailable(&result), is_purged);
+        assert_eq!(result.ok(), (!is_purged).then_some(2));
         assert!(matches!(store.get(0).await, Err(SecretError::Absent)));
     }
 }
@@ -195,15 +195,15 @@ async fn an_interrupted_merge_shows_neither_an_older_version_nor_absence() {
     let source = Store::new();
     let empty = source.state();
     source.put("m/a", "{}").await.unwrap();
-    let behind = source.state();
+    let outdated = source.state();
     for _ in 2..=4 {
         source.put("m/a", "{}").await.unwrap();
     }
     source.delete_highest().await.unwrap();
 
-    for store in [empty, behind].map(Store::with) {
-        let mut planned = plan(&source.state(), &store.state(), &store.0.seals, NAME).unwrap();
-        assert_eq!(store.apply(planned.steps.remove(0).op), Outcome::Done);
+    for store in [empty, outdated].map(Store::with) {
+        let mut merge_plan = plan(&source.state(), &store.state(), &store.0.seals, NAME).unwrap();
+        assert_eq!(store.apply(merge_plan.steps.remove(0).op), Outcome::Done);
 
         assert_eq!(store.get(0).await.unwrap(), None);
         assert!(is_unavailable(&store.get(2).await));

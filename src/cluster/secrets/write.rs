@@ -49,16 +49,17 @@ impl<R: Replica> SecretStore<R> {
     ) -> Result<VersionMetadata, SecretError> {
         let name = path.stored_name();
         self.with_current_state(|_| Ok(())).await?;
-        if let Some(written) = self.try_write(name, write).await? {
-            return Ok(written);
+        if let Some(version) = self.try_write(name, write).await? {
+            return Ok(version);
         }
 
-        // Take turns after a lost race, because n writers would otherwise need n² proposals.
+        // Serialize the writers after a lost race, because n writers would otherwise need n²
+        // proposals.
         let deadline = Instant::now() + CONTENTION_TIMEOUT;
-        let _turn = timeout_at(deadline, self.0.rotations.lock_text(name)).await;
+        let _guard = timeout_at(deadline, self.0.rotations.lock_text(name)).await;
         while Instant::now() < deadline {
-            if let Some(written) = self.try_write(name, write).await? {
-                return Ok(written);
+            if let Some(version) = self.try_write(name, write).await? {
+                return Ok(version);
             }
         }
 
@@ -77,7 +78,7 @@ impl<R: Replica> SecretStore<R> {
         let (op, version) = self.with_state(|state| self.write_op(state, id, name, write))?;
         check_local_memory(&self.0.raft)?;
 
-        let secret = match op {
+        let secret_id = match op {
             Op::AddVersion { key, .. } => Some(key),
             _ => None,
         };
@@ -94,7 +95,7 @@ impl<R: Replica> SecretStore<R> {
         }
 
         // A purged secret no longer shows whether an earlier copy of the proposal has succeeded.
-        self.with_state(|state| match secret {
+        self.with_state(|state| match secret_id {
             Some(key) if !state.has_key(name, key) => Err(ClusterError::TimedOut.into()),
             _ => Ok(None),
         })
@@ -168,11 +169,13 @@ impl<R: Replica> SecretStore<R> {
             SecretVersionChange::Destroy => VersionChange::Remove(self.0.configured_retention()),
         };
 
-        let found = self.with_current_state(|state| {
-            self.check_complete(state)?;
-            affected_versions(state, name, numbers, change)
-        });
-        let Some((key, numbers)) = found.await? else {
+        let affected = self
+            .with_current_state(|state| {
+                self.check_complete(state)?;
+                affected_versions(state, name, numbers, change)
+            })
+            .await?;
+        let Some((key, numbers)) = affected else {
             return Ok(Vec::new());
         };
 
@@ -204,11 +207,13 @@ impl<R: Replica> SecretStore<R> {
     /// [`SecretError`] if the cluster is unavailable. An absent secret is no error.
     pub async fn remove(&self, path: &SecretPath) -> Result<(), SecretError> {
         let name = path.stored_name();
-        let exists = self.with_current_state(|state| {
-            self.check_complete(state)?;
-            Ok(state.key(name).is_some())
-        });
-        if !exists.await? {
+        let exists = self
+            .with_current_state(|state| {
+                self.check_complete(state)?;
+                Ok(state.key(name).is_some())
+            })
+            .await?;
+        if !exists {
             return Ok(());
         }
 
@@ -240,7 +245,9 @@ fn affected_versions(
     let mut affected = Vec::new();
     for &number in numbers.range(FIRST_VERSION..=highest) {
         let stage = stage_of(state, name, number)?;
-        affected.extend(change.stage_of_secret(state, stage).map(|_| number));
+        if change.stage_of_secret(state, stage).is_some() {
+            affected.push(number);
+        }
     }
 
     Ok((!affected.is_empty()).then_some((secret.request_id, affected)))

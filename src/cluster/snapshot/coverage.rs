@@ -44,15 +44,15 @@ impl SavedKeys {
 
     /// Combines the keys of all `parts` of a file. Each part has all policies and identities.
     pub(crate) fn union(parts: impl Iterator<Item = Self>) -> Self {
-        let mut all = Self::default();
+        let mut merged = Self::default();
         for part in parts {
-            all.keys.extend(part.keys);
-            all.access = part.access;
+            merged.keys.extend(part.keys);
+            merged.access = part.access;
         }
 
-        all.keys.sort_unstable();
-        all.keys.shrink_to_fit();
-        all
+        merged.keys.sort_unstable();
+        merged.keys.shrink_to_fit();
+        merged
     }
 
     fn contains(&self, fingerprint: u64) -> bool {
@@ -101,7 +101,7 @@ fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Numbers of keys whose newest version is in a snapshot file.
+/// Counts of the keys whose newest version is in a snapshot file.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CoveredKeys {
     /// Keys in the latest scheduled file, which this node has read back.
@@ -193,13 +193,13 @@ impl BackupCoverage {
 
             let coverage = self.clone();
             let state = raft.local().state();
-            let began = Instant::now();
+            let started_at = Instant::now();
             if let Ok(count) = task::spawn_blocking(move || coverage.count_in(&state)).await {
                 self.count.publish(count);
             }
 
             counted_index = index;
-            pause = (began.elapsed() * PAUSE_PER_WORK).clamp(PAUSE_MIN, PAUSE_MAX);
+            pause = (started_at.elapsed() * PAUSE_PER_WORK).clamp(PAUSE_MIN, PAUSE_MAX);
         }
     }
 

@@ -106,8 +106,8 @@ pub(crate) struct OpenedSnapshot {
 }
 
 impl OpenedSnapshot {
-    /// Decrypts and validates the whole snapshot file in `input`. Records that `similar` has too
-    /// take no memory. Blocks until done.
+    /// Decrypts and validates the whole snapshot file in `input`. To save memory, it shares equal
+    /// records with the state `similar`. Blocks until done.
     ///
     /// # Errors
     ///
@@ -157,8 +157,8 @@ pub fn read_snapshot(input: impl Read, keyring: Keyring) -> Result<State, OpenSn
     read_selection(input, &State::default(), Selection::All, &seals)
 }
 
-/// Decrypts and validates a snapshot file, and returns the `selection` of its records. Records that
-/// `similar` has too take no memory. Blocks until done.
+/// Decrypts and validates a snapshot file, and returns the `selection` of its records. To save
+/// memory, it shares equal records with the state `similar`. Blocks until done.
 ///
 /// # Errors
 ///
@@ -198,8 +198,8 @@ fn dry_run_restore(snapshot: &State) -> Result<(), Rejection> {
         dry_run.apply(batch)?;
     }
 
-    for of_name in key_operations(snapshot, DRY_RUN_RESTORE_ID) {
-        batches_of(of_name.into_iter()).try_for_each(|batch| dry_run.apply(batch))?;
+    for ops_of_name in key_operations(snapshot, DRY_RUN_RESTORE_ID) {
+        batches_of(ops_of_name.into_iter()).try_for_each(|batch| dry_run.apply(batch))?;
         dry_run.release_keys()?;
     }
 

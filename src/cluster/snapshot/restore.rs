@@ -172,7 +172,7 @@ impl RestoreCoordinator {
         let id: RestoreId = request_id()?;
         let raft = self.raft.clone();
         let file = self
-            .blocking(move || Ok(raft.local().scratch_file()?))
+            .run_blocking(move || Ok(raft.local().scratch_file()?))
             .await?;
 
         if self
@@ -185,10 +185,10 @@ impl RestoreCoordinator {
             tracing::info!("snapshot upload superseded by a newer one");
         }
 
-        let watched = Arc::downgrade(&self.upload);
+        let slot = Arc::downgrade(&self.upload);
         drop(task::spawn_unsupervised_on(
             &self.runtime,
-            discard_upload_when_idle(watched, id),
+            discard_upload_when_idle(slot, id),
         ));
         Ok(id)
     }
@@ -204,11 +204,11 @@ impl RestoreCoordinator {
         &self,
         id: RestoreId,
         offset: u64,
-        piece: Bytes,
+        chunk: Bytes,
     ) -> Result<(), RestoreError> {
         let mut slot = Arc::clone(&self.upload).lock_owned().await;
-        self.blocking(move || match slot.as_mut() {
-            Some(upload) if upload.id() == id => Ok(upload.write_chunk(offset, &piece)?),
+        self.run_blocking(move || match slot.as_mut() {
+            Some(upload) if upload.id() == id => Ok(upload.write_chunk(offset, &chunk)?),
             _ => Err(RestoreError::Unknown),
         })
         .await
@@ -224,7 +224,7 @@ impl RestoreCoordinator {
     /// [`RestoreError`] if the snapshot is invalid or the cluster can't accept it. The upload is
     /// discarded, except after `Busy`.
     pub async fn commit(&self, id: RestoreId) -> Result<RecordCounts, RestoreError> {
-        let _turn = self.acquire_permit()?;
+        let _permit = self.acquire_permit()?;
         let upload = self.take_upload(id).await?;
         let backup = self.open(upload).await?;
 
@@ -282,15 +282,15 @@ impl RestoreCoordinator {
     async fn open(&self, upload: Upload) -> Result<OpenedSnapshot, RestoreError> {
         let seals = Arc::clone(&self.seals);
         let state = self.raft.local().state();
-        self.blocking(move || {
+        self.run_blocking(move || {
             let input = upload.into_reader().map_err(OpenSnapshotError::Io)?;
             Ok(OpenedSnapshot::open(input, &state, &seals)?)
         })
         .await
     }
 
-    /// Checks that the cluster is empty, apart from the data of an unfinished restore, or from the
-    /// returned key.
+    /// Checks that the cluster is empty, apart from the data of an unfinished restore, or from an
+    /// unused key for AWS KMS clients. Returns that key if there is one.
     async fn check_empty(&self) -> Result<Option<UnusedClientsKey>, RestoreError> {
         match self.raft.reads().read_barrier().await {
             Err(ClusterError::NotMember) => return Err(RestoreError::NoCluster),
@@ -379,13 +379,13 @@ impl RestoreCoordinator {
         }
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, RestoreError> + Send + 'static,
     ) -> Result<T, RestoreError> {
         match task::spawn_blocking_on(&self.runtime, work).await {
             Ok(result) => result,
-            Err(aborted) => Err(ClusterError::task_failed(aborted).into()),
+            Err(join_error) => Err(ClusterError::task_failed(join_error).into()),
         }
     }
 }
@@ -400,7 +400,7 @@ fn is_transient(error: &ClusterError) -> bool {
 /// Discards the upload `id` after `RESTORE_IDLE_TIMEOUT` without new data.
 async fn discard_upload_when_idle(slot: Weak<UploadSlot>, id: RestoreId) {
     loop {
-        let touched = match slot.upgrade() {
+        let last_chunk_at = match slot.upgrade() {
             Some(slot) => {
                 let mut slot = slot.lock().await;
                 let Some(upload) = slot.as_ref().filter(|upload| upload.id() == id) else {
@@ -416,7 +416,7 @@ async fn discard_upload_when_idle(slot: Weak<UploadSlot>, id: RestoreId) {
             None => return,
         };
 
-        tokio::time::sleep_until(touched + RESTORE_IDLE_TIMEOUT).await;
+        tokio::time::sleep_until(last_chunk_at + RESTORE_IDLE_TIMEOUT).await;
     }
 }
 

@@ -59,7 +59,7 @@ pub struct SnapshotTruncated;
 
 /// Stream of a snapshot file that is being created. Dropping it cancels the work.
 pub struct SnapshotStream {
-    pieces: mpsc::Receiver<SnapshotMessage>,
+    messages: mpsc::Receiver<SnapshotMessage>,
     has_ended: bool,
     /// Receives the Unix time at which the last chunk was read.
     completed_at: Published<Option<i64>>,
@@ -85,13 +85,13 @@ impl SnapshotStream {
             return None;
         }
 
-        let piece = self.pieces.recv().await;
-        if let Some(SnapshotMessage::Bytes(bytes)) = piece {
+        let message = self.messages.recv().await;
+        if let Some(SnapshotMessage::Bytes(bytes)) = message {
             return Some(Ok(bytes));
         }
 
         self.has_ended = true;
-        match piece {
+        match message {
             Some(SnapshotMessage::End(keys)) => {
                 self.coverage.set_downloaded(keys);
                 self.completed_at.publish(Some(Timestamp::now().seconds));
@@ -109,7 +109,7 @@ pub struct SnapshotSaver {
     seals: Arc<RecordSealer>,
     runtime: Handle,
     permits: Arc<Semaphore>,
-    kept: Arc<RootKeyAvailability>,
+    availability: Arc<RootKeyAvailability>,
     last_download: Published<Option<i64>>,
     /// Counts the keys that are in the latest files.
     pub(crate) coverage: BackupCoverage,
@@ -119,13 +119,13 @@ impl SnapshotSaver {
     pub(crate) fn new(
         raft: RaftHandle,
         seals: Arc<RecordSealer>,
-        kept: Arc<RootKeyAvailability>,
+        availability: Arc<RootKeyAvailability>,
         runtime: Handle,
     ) -> Self {
         Self {
             raft,
             seals,
-            kept,
+            availability,
             runtime,
             permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             last_download: Published::new(None),
@@ -140,7 +140,7 @@ impl SnapshotSaver {
     /// [`SaveSnapshotError`] if there is no quorum, a restore or too many snapshots are in
     /// progress, or the root key is missing.
     pub async fn begin(&self) -> Result<SnapshotStream, SaveSnapshotError> {
-        let permit = self.permit()?;
+        let permit = self.acquire_permit()?;
         self.raft.reads().read_barrier().await?;
         Ok(SnapshotStream {
             completed_at: self.last_download.clone(),
@@ -165,11 +165,11 @@ impl SnapshotSaver {
     pub fn begin_from_local_state(
         &self,
     ) -> Result<(SnapshotStream, Option<Timestamp>), SaveSnapshotError> {
-        let permit = self.permit()?;
+        let permit = self.acquire_permit()?;
 
         // Read the time since this node last heard from a quorum before copying the state. The copy
         // is then at least that recent.
-        let contact = self
+        let last_contact = self
             .raft
             .local()
             .contact_age()
@@ -178,13 +178,13 @@ impl SnapshotSaver {
 
         // Fall back to the time of the newest change: a node that has a change also has all earlier
         // ones.
-        let complete_until = contact
+        let complete_until = last_contact
             .map(Timestamp::from)
             .or_else(|| state.latest_timestamp());
         Ok((self.begin_from_state(state, permit)?, complete_until))
     }
 
-    fn permit(&self) -> Result<OwnedSemaphorePermit, SaveSnapshotError> {
+    fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, SaveSnapshotError> {
         let permits = Arc::clone(&self.permits);
         permits
             .try_acquire_owned()
@@ -203,7 +203,7 @@ impl SnapshotSaver {
 
         let sealer = self.seals.current_sealer(&state)?;
         let random = random::array().map_err(SealError::Random)?;
-        if let Some(problem) = self.kept.problem() {
+        if let Some(problem) = self.availability.problem() {
             tracing::warn!(
                 "this snapshot cannot be restored without a missing root key: {problem}"
             );
@@ -228,7 +228,7 @@ impl SnapshotSaver {
     /// Returns a warning if the root key `key_id` is known to be missing from storage. A snapshot
     /// encrypted with that key may be impossible to decrypt later.
     pub fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
-        self.kept.root_key_problem(key_id)
+        self.availability.root_key_problem(key_id)
     }
 
     /// Returns whether `id` is this cluster's ID and the cluster keeps its keys in an external
@@ -247,23 +247,22 @@ fn stream(
     random: [u8; SNAPSHOT_RANDOM_BYTES],
     permit: OwnedSemaphorePermit,
 ) -> SnapshotStream {
-    let (sender, pieces) = mpsc::channel(SNAPSHOT_BUFFERED_CHUNKS);
-    let runtime_there = runtime.clone();
+    let (sender, messages) = mpsc::channel(SNAPSHOT_BUFFERED_CHUNKS);
+    let sender_runtime = runtime.clone();
     drop(task::spawn_blocking_on(runtime, move || {
         let _permit = permit;
         let output = ChunkSender {
-            runtime: runtime_there,
+            runtime: sender_runtime,
             sender,
             bytes: 0,
         };
 
-        let written = write(&state, &sealer, &random, output);
-        let ended = written.and_then(|output| {
+        let result = write(&state, &sealer, &random, output).and_then(|output| {
             output.send(SnapshotMessage::End(SavedKeys::of(&state)))?;
             Ok(output.bytes)
         });
 
-        match ended {
+        match result {
             Ok(bytes) => {
                 let keys = state.counts().keys;
                 tracing::info!(bytes, keys, "cluster snapshot sent");
@@ -273,7 +272,7 @@ fn stream(
     }));
 
     SnapshotStream {
-        pieces,
+        messages,
         has_ended: false,
         completed_at: Published::new(None),
         coverage: BackupCoverage::default(),
@@ -319,12 +318,12 @@ struct ChunkSender {
 }
 
 impl ChunkSender {
-    fn send(&self, piece: SnapshotMessage) -> io::Result<()> {
+    fn send(&self, message: SnapshotMessage) -> io::Result<()> {
         // Time out, so that a stalled or disconnected client can't tie up this thread and the state
         // copy.
-        let sent = self.sender.send_timeout(piece, SNAPSHOT_STALL_TIMEOUT);
+        let send = self.sender.send_timeout(message, SNAPSHOT_STALL_TIMEOUT);
         self.runtime
-            .block_on(sent)
+            .block_on(send)
             .map_err(|error| io::Error::other(error.to_string()))
     }
 }

@@ -207,7 +207,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         while self.node.cluster_id() == Some(cluster) {
             match end.saturating_duration_since(Instant::now()) {
                 Duration::ZERO => return,
-                rest => sleep(rest.min(Duration::from_millis(500))).await,
+                remaining => sleep(remaining.min(Duration::from_millis(500))).await,
             }
         }
 
@@ -217,8 +217,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
     /// Looks for snapshots of an earlier cluster, until a search finds none that is still needed.
     async fn search_predecessor(&mut self, schedule: &SnapshotSchedule) {
-        let last = self.predecessor.clone();
-        if self.is_unreadable || last.as_ref().is_some_and(|last| last.found.is_none()) {
+        let last_search = self.predecessor.clone();
+        if self.is_unreadable
+            || last_search
+                .as_ref()
+                .is_some_and(|last_search| last_search.found.is_none())
+        {
             return;
         }
         let Some(state) = self.node.confirmed_state().await else {
@@ -227,7 +231,11 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         let storage = self.storage(&schedule.destination);
         let seals = Arc::clone(&self.seals);
-        let search = move || Ok(last.unwrap_or_default().repeat(&*storage, &state, &seals));
+        let search = move || {
+            Ok(last_search
+                .unwrap_or_default()
+                .repeat(&*storage, &state, &seals))
+        };
         // After an error, keep the last result. The files of another cluster may be unreadable,
         // which must not count as a failure of this cluster's snapshots.
         let Some(Ok(search)) = self
@@ -237,11 +245,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             return;
         };
 
-        let known = Option::clone(&self.overview.load());
-        self.overview.publish(known.map(|known| ScheduledSnapshots {
-            predecessor: search.found.clone(),
-            ..known
-        }));
+        let overview = Option::clone(&self.overview.load());
+        self.overview
+            .publish(overview.map(|overview| ScheduledSnapshots {
+                predecessor: search.found.clone(),
+                ..overview
+            }));
         self.predecessor = Some(search);
     }
 
@@ -317,10 +326,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let seals = Arc::clone(&self.seals);
         let state = self.node.local_state();
         let now = self.node.now() + self.clock_correction;
-        let has_space = self.run_file_operation(FILE_OPERATION_TIMEOUT, move || {
-            Ok(snapshots.make_space(0, &mut snapshots.list()?, &state, &seals, now))
-        });
-        self.shortage_seen_at = (has_space.await != Some(true)).then(Instant::now);
+        let has_space = self
+            .run_file_operation(FILE_OPERATION_TIMEOUT, move || {
+                Ok(snapshots.make_space(0, &mut snapshots.list()?, &state, &seals, now))
+            })
+            .await;
+        self.shortage_seen_at = (has_space != Some(true)).then(Instant::now);
     }
 
     /// Adds a file with `state` to the `snapshots`, or records the failure. `as_of` is the time of
@@ -335,14 +346,16 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let snapshots = snapshots.clone();
         let seals = Arc::clone(&self.seals);
         let now = self.node.now() + self.clock_correction;
-        let began = Instant::now();
+        let started_at = Instant::now();
 
-        let added = self.run_file_operation(FILE_OPERATION_TIMEOUT, move || {
-            snapshots.add(kind, &state, &seals, now)
-        });
-        if let Some(cleanup_failure) = added.await {
+        let result = self
+            .run_file_operation(FILE_OPERATION_TIMEOUT, move || {
+                snapshots.add(kind, &state, &seals, now)
+            })
+            .await;
+        if let Some(cleanup_failure) = result {
             self.cleanup_failure = cleanup_failure;
-            self.write_duration = began.elapsed();
+            self.write_duration = started_at.elapsed();
             self.last_written = Some((now, as_of));
         }
     }

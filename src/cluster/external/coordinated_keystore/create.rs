@@ -38,8 +38,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.check_key_location()?;
 
         let deadline = Instant::now() + CLAIM_WAIT_MAX;
-        let find = |state: &State| self.deletions.was_deleted(state, name.as_str());
-        let deletion_deadline = match self.claims.replica().with_state(find) {
+        let was_deleted = |state: &State| self.deletions.was_deleted(state, name.as_str());
+        let deletion_deadline = match self.claims.replica().with_state(was_deleted) {
             WasDeleted::Yes => deadline,
             _ => Instant::now() + FOREIGN_DELETION_WAIT_MAX,
         };
@@ -85,8 +85,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<(), StoreError> {
-        let written = match self.write(claim, name, value).await {
-            Ok(written) => written,
+        let outcome = match self.write(claim, name, value).await {
+            Ok(outcome) => outcome,
             Err(error) => {
                 // Release the lock only if the keystore definitely rejected the write. After any
                 // other error, the write may still succeed.
@@ -98,7 +98,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         };
 
         self.release_best_effort(claim).await;
-        match written {
+        match outcome {
             KeyCreationOutcome::Value => Ok(()),
             KeyCreationOutcome::Other => Err(StoreError::Exists),
         }
@@ -123,7 +123,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             {
                 // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
-                made => return made.map_err(claim_error),
+                result => return result.map_err(claim_error),
             }
         }
 

@@ -32,11 +32,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 .extend_claim_to_all_spellings(name, claim, deadline)
                 .await?
             {
-                let deleted = self.delete_as_holder(&claim, name, deadline).await;
-                if deleted.is_ok() {
+                let result = self.delete_as_holder(&claim, name, deadline).await;
+                if result.is_ok() {
                     self.delete_other_copies(name).await;
                 }
-                return deleted;
+                return result;
             }
 
             self.wait_until_unclaimed(name, deadline).await?;
@@ -52,12 +52,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         name: KeyName<'_>,
         deadline: Instant,
     ) -> Result<ChangeOutcome, StoreError> {
-        let deleted = match self.active_keystores_for_holder(claim)? {
+        let result = match self.active_keystores_for_holder(claim)? {
             ActiveKeyStores::One(side) => side.delete(claim, name).await,
             ActiveKeyStores::Both { pair, .. } => pair.delete(claim, name).await,
         };
 
-        match deleted {
+        match result {
             Ok(_) | Err(StoreError::NotFound) => {
                 // Wait until the lock is released, because only then do other nodes drop the key
                 // from their caches.
@@ -71,12 +71,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             Err(_) => {}
         }
 
-        deleted
+        result
     }
 
-    /// Checks that the keystore responds before a deletion of `name` begins or is given up. Both
-    /// end with all nodes dropping the key from their caches, which have the only usable copies
-    /// during an outage.
+    /// Checks that the keystore responds before a deletion of `name` begins or is given up. In both
+    /// cases all nodes drop the key from their caches, and during an outage the caches have the
+    /// only usable copies.
     pub(super) async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         // Read the source of a migration directly, because other reads fall back to the target.
         let pair = self.migration_pair()?;

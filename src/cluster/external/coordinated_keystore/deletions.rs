@@ -47,23 +47,23 @@ impl Deletions {
     fn record_up_to(&self, state: &State) {
         let mut seen = self.seen();
         // Another thread may already have recorded a later state.
-        let Some(count) = state.delete_epoch().checked_sub(seen.count) else {
+        let Some(new_deletions) = state.delete_epoch().checked_sub(seen.count) else {
             return;
         };
 
-        let now = ObservedDeletions::of(state);
-        let mut named = 0;
+        let current = ObservedDeletions::of(state);
+        let mut named_deletions = 0;
         for (name, id) in &seen.claims {
-            if now.claims.get(name) != Some(id) {
+            if current.claims.get(name) != Some(id) {
                 self.names.add(name);
-                named += 1;
+                named_deletions += 1;
             }
         }
-        if count > named {
+        if new_deletions > named_deletions {
             self.names.add_unnamed();
         }
 
-        *seen = now;
+        *seen = current;
     }
 
     /// Returns whether the key `name` was deleted recently, as of `state`.
@@ -119,14 +119,17 @@ mod tests {
     use crate::test_samples;
 
     /// Test fixture holding the cluster state and the last request ID used.
-    struct Log(State, RequestId);
+    struct Log {
+        state: State,
+        last_request_id: RequestId,
+    }
 
     impl Log {
         fn apply(&mut self, op: Op) -> RequestId {
-            self.1 += 1;
-            let request_id = self.1;
+            self.last_request_id += 1;
+            let request_id = self.last_request_id;
             let proposals = vec![Proposal { request_id, op }];
-            self.0.apply(&Command { proposals });
+            self.state.apply(&Command { proposals });
             request_id
         }
 
@@ -149,34 +152,40 @@ mod tests {
 
     #[tokio::test]
     async fn observed_deletions_are_tracked_by_key_name() {
-        let bootstrapper = test_samples::seals(&[1])
+        let bootstrap_op = test_samples::seals(&[1])
             .bootstrap_op(true)
             .expect("a proposal");
-        let mut log = Log(State::default(), 0);
-        log.apply(bootstrapper);
-        let deletions = Deletions::starting_after(&log.0);
+        let mut log = Log {
+            state: State::default(),
+            last_request_id: 0,
+        };
+        log.apply(bootstrap_op);
+        let deletions = Deletions::starting_after(&log.state);
 
         let [copied, seen] = [
             ("copied", PendingKeyChange::Copy),
             ("seen", PendingKeyChange::Delete),
         ]
         .map(|(name, change)| (name, log.claim(name, change)));
-        deletions.record_up_to(&log.0);
-        let earlier = log.0.clone();
+        deletions.record_up_to(&log.state);
+        let earlier = log.state.clone();
 
         for (name, holder) in [copied, seen] {
             log.release(name, holder);
         }
-        assert_eq!(deletions.was_deleted(&log.0, "seen"), WasDeleted::Yes);
-        assert_eq!(deletions.was_deleted(&log.0, "copied"), WasDeleted::No);
+        assert_eq!(deletions.was_deleted(&log.state, "seen"), WasDeleted::Yes);
+        assert_eq!(deletions.was_deleted(&log.state, "copied"), WasDeleted::No);
 
         deletions.record_up_to(&earlier);
-        assert_eq!(deletions.was_deleted(&log.0, "copied"), WasDeleted::No);
+        assert_eq!(deletions.was_deleted(&log.state, "copied"), WasDeleted::No);
 
         // This node applies both entries at once.
         let holder = log.claim("missed", PendingKeyChange::Delete);
         log.release("missed", holder);
-        assert_eq!(deletions.was_deleted(&log.0, "missed"), WasDeleted::Perhaps);
-        assert_eq!(deletions.was_deleted(&log.0, "seen"), WasDeleted::Yes);
+        assert_eq!(
+            deletions.was_deleted(&log.state, "missed"),
+            WasDeleted::Perhaps
+        );
+        assert_eq!(deletions.was_deleted(&log.state, "seen"), WasDeleted::Yes);
     }
 }

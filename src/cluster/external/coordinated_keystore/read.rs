@@ -6,7 +6,6 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::StoreError;
 use keswick_keystore::remote::WasDeleted;
-use keswick_state_machine::State;
 use tokio::time::Instant;
 
 use super::{CLAIM_WAIT_MAX, CoordinatedKeyStore};
@@ -16,7 +15,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     pub(super) async fn load(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         self.check_key_location()?;
 
-        let answer = match self.read(name, false).await {
+        let result = match self.read(name, false).await {
             // `NotFound` would be correct, because the creation is not acknowledged yet. But the
             // key is about to exist, so wait for it.
             Err(
@@ -29,52 +28,54 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                     .await?;
                 self.read(name, false).await
             }
-            answer => answer,
+            result => result,
         };
 
-        if answer.is_ok() {
+        if result.is_ok() {
             self.copy_unlisted(name).await;
         }
 
         // Check again: the keys may have moved during the read, and the result stays cached for a
         // long time.
         self.check_key_location()?;
-        answer
+        result
     }
 
     /// Reads a key from the keystore.
     ///
     /// A keystore replica may still return a deleted key. The read therefore goes to the primary if
     /// the key may have been deleted recently, or if the caller needs a definitive result
-    /// (`is_settling`).
+    /// (`must_be_definitive`).
     pub(super) async fn read(
         &self,
         name: KeyName<'_>,
-        is_settling: bool,
+        must_be_definitive: bool,
     ) -> Result<SecretBytes, StoreError> {
-        let find = |state: &State| self.deletions.was_deleted(state, name.as_str());
-        let was_deleted = self.claims.replica().with_state(find);
+        let was_deleted = self
+            .claims
+            .replica()
+            .with_state(|state| self.deletions.was_deleted(state, name.as_str()));
         if was_deleted == WasDeleted::Yes {
             return self.store.get_newest(name).await;
         }
 
-        let found = self.store.get(name).await?;
-        if was_deleted == WasDeleted::No && !is_settling {
-            return Ok(found);
+        let value = self.store.get(name).await?;
+        if was_deleted == WasDeleted::No && !must_be_definitive {
+            return Ok(value);
         }
 
         match self.store.get_newest(name).await {
             // Use the replica's result, so that keys that were not deleted stay usable while the
             // primary is down.
-            Err(StoreError::Unavailable { .. } | StoreError::Unreachable { .. }) => Ok(found),
-            answer => answer,
+            Err(StoreError::Unavailable { .. } | StoreError::Unreachable { .. }) => Ok(value),
+            result => result,
         }
     }
 
     fn is_being_created(&self, name: KeyName<'_>) -> bool {
         self.claims
             .find(name.as_str())
-            .is_some_and(|found| found.sealed().is_some())
+            .is_some_and(|claim| claim.sealed().is_some())
     }
 
     /// Copies a key that was just read to the migration target. The source's listing may omit the
@@ -96,16 +97,16 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
         // Skip the copy if too many are in flight. The leader copies the key once it is listed, or
         // the next read does.
-        let Ok(_turn) = self.copies.try_acquire() else {
+        let Ok(_permit) = self.copies.try_acquire() else {
             return;
         };
 
-        let copied = async {
-            let found = pair.to.store().get(name).await;
-            if let Err(StoreError::NotFound | StoreError::Deleted { .. }) = found {
+        let copy_if_missing = async {
+            let target_value = pair.to.store().get(name).await;
+            if let Err(StoreError::NotFound | StoreError::Deleted { .. }) = target_value {
                 drop(self.copy(name).await);
             }
         };
-        drop(tokio::time::timeout(LIVE_COPY_TIMEOUT, copied).await);
+        drop(tokio::time::timeout(LIVE_COPY_TIMEOUT, copy_if_missing).await);
     }
 }

@@ -19,14 +19,14 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     pub(super) async fn removed_keys(&self) -> Result<&RaftKeyStore<R>, StoreError> {
         let replica = self.claims.replica();
         // A migration may have begun or ended without this node knowing yet.
-        if self.placed.is_some() {
+        if self.selector.is_some() {
             replica.read_barrier().await.map_err(unavailable)?;
         }
 
-        let has_none = |state: &State| {
+        let has_no_removed_keys = |state: &State| {
             state.key_location() == KeyLocation::Elsewhere && state.counts().deleted == 0
         };
-        if replica.with_state(has_none) {
+        if replica.with_state(has_no_removed_keys) {
             Err(versions_unsupported(self.store.describe().kind))
         } else {
             Ok(&self.removed)
@@ -39,7 +39,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         &self,
         name: KeyName<'_>,
         id: RequestId,
-        how: &RestoreMode,
+        mode: &RestoreMode,
     ) -> Result<ChangeOutcome, StoreError> {
         let value = self
             .removed_keys()
@@ -47,7 +47,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             .removed_key_value(name.as_str(), id)
             .await?;
 
-        let to = match how {
+        let new_name = match mode {
             RestoreMode::OriginalName | RestoreMode::Disabled => name,
             RestoreMode::As(other) => KeyName::parse(other).ok_or(StoreError::InvalidName {
                 store: CLUSTER_STORE,
@@ -61,9 +61,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             }
         };
 
-        match self.create_claimed(to, value.clone()).await {
-            Err(StoreError::Exists) if self.read(to, true).await? == value => {}
-            created => created?,
+        match self.create_claimed(new_name, value.clone()).await {
+            Err(StoreError::Exists) if self.read(new_name, true).await? == value => {}
+            result => result?,
         }
         Ok(ChangeOutcome::default())
     }

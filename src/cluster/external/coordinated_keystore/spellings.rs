@@ -46,20 +46,22 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Ok(None);
         };
 
-        let settled = match self.other_claimed_spelling(name) {
-            None => return Ok(Some(claim)),
-            Some(other) if other.as_str() < name.as_str() => Ok(None),
-            Some(_) => self
-                .wait_until_other_spellings_unclaimed(name, deadline)
-                .await
-                .map(Some),
-        };
-        if let Ok(Some(())) = settled {
+        let Some(other) = self.other_claimed_spelling(name) else {
             return Ok(Some(claim));
+        };
+        if other.as_str() < name.as_str() {
+            self.release_best_effort(&claim).await;
+            return Ok(None);
         }
 
-        self.release_best_effort(&claim).await;
-        settled.map(|_| None)
+        if let Err(error) = self
+            .wait_until_other_spellings_unclaimed(name, deadline)
+            .await
+        {
+            self.release_best_effort(&claim).await;
+            return Err(error);
+        }
+        Ok(Some(claim))
     }
 
     /// Returns another capitalization of `name` that is currently locked. If there are several,

@@ -24,14 +24,14 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         loop {
             // Read the applied index before checking the lock, so that no wakeup is missed.
             let index = self.claims.replica().applied_index();
-            let Some(found) = self.claims.find(name.as_str()) else {
+            let Some(record) = self.claims.find(name.as_str()) else {
                 return Ok(());
             };
 
-            let overdue_at = self.claims.overdue_at(name.as_str(), found.holder);
+            let overdue_at = self.claims.overdue_at(name.as_str(), record.holder);
             let now = Instant::now();
             if now >= overdue_at {
-                with_deadline(deadline, self.take_over_and_finish(name, found.holder)).await?;
+                with_deadline(deadline, self.take_over_and_finish(name, record.holder)).await?;
             } else if now >= deadline {
                 return Err(timeout_error());
             } else {
@@ -62,11 +62,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         };
 
         // Re-read the lock, because the key value stored with it may have been re-encrypted since.
-        let Some(held) = self.claims.held_record(&claim) else {
+        let Some(record) = self.claims.held_record(&claim) else {
             return Ok(());
         };
 
-        if let Some(sealed) = held.sealed() {
+        if let Some(sealed) = record.sealed() {
             let open = |state: &State| {
                 self.seals
                     .open(state, CLAIM_KIND, name.as_str(), sealed)
@@ -80,7 +80,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         } else if cluster_alone.is_none()
             && let Some(pair) = self.active_keystores_for_holder(&claim)?.pair()
         {
-            let may_remove = held.change == PendingKeyChange::Delete;
+            let may_remove = record.change == PendingKeyChange::Delete;
             pair.reconcile(&claim, name, may_remove)
                 .await
                 .map(drop)
@@ -105,8 +105,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return None;
         }
 
-        let pair = self.migration_pair().ok()??;
-        pair.from.store().status().await.is_err().then_some(pair.to)
+        let Ok(Some(pair)) = self.migration_pair() else {
+            return None;
+        };
+        let is_source_down = pair.from.store().status().await.is_err();
+        is_source_down.then_some(pair.to)
     }
 
     /// Finishes an abandoned key creation by writing the value stored with its lock.
@@ -123,8 +126,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Ok(());
         };
 
-        let is_answer = is_refusal(&error) || matches!(error, StoreError::Failed { .. });
-        if is_answer && self.try_abandon_creation(claim, name, value).await? {
+        let has_responded = is_refusal(&error) || matches!(error, StoreError::Failed { .. });
+        if has_responded && self.try_abandon_creation(claim, name, value).await? {
             tracing::warn!(key = %name, %error, "key creation abandoned: rejected by the keystore");
             return Ok(());
         }

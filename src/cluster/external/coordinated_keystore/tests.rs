@@ -36,24 +36,24 @@ struct TwoNodeCluster {
     store: Store,
     seals: Arc<RecordSealer>,
     nodes: [Node; 2],
-    fronted: [Arc<CoordinatedKeyStore<Node>>; 2],
+    coordinated: [Arc<CoordinatedKeyStore<Node>>; 2],
 }
 
 impl TwoNodeCluster {
-    fn new(manner: StoreBehavior) -> Self {
+    fn new(behavior: StoreBehavior) -> Self {
         let random = Random::new(1);
         let seals = Arc::new(test_samples::seals(&[1]));
-        let bootstrapper = seals.bootstrap_op(true).expect("a proposal");
-        let cluster = Cluster::new(bootstrapper, random.clone(), Duration::ZERO);
-        let store = Store::new(manner, random);
-        let nodes = [true, false].map(|leads| cluster.node(leads));
-        let fronted = nodes.clone().map(|node| open(node, &seals, &store));
+        let bootstrap_op = seals.bootstrap_op(true).expect("a proposal");
+        let cluster = Cluster::new(bootstrap_op, random.clone(), Duration::ZERO);
+        let store = Store::new(behavior, random);
+        let nodes = [true, false].map(|is_leader| cluster.node(is_leader));
+        let coordinated = nodes.clone().map(|node| open(node, &seals, &store));
         Self {
             cluster,
             store,
             seals,
             nodes,
-            fronted,
+            coordinated,
         }
     }
 
@@ -69,8 +69,8 @@ impl TwoNodeCluster {
             None => PendingKeyChange::Delete,
         };
         let claims = Claims::new(self.nodes[1].clone());
-        let made = claims.try_claim(name, claim_record(change)).await;
-        assert!(made.expect("a claim").is_some());
+        let claim = claims.try_claim(name, claim_record(change)).await;
+        assert!(claim.expect("a claim").is_some());
     }
 
     fn claims(&self) -> usize {
@@ -103,7 +103,10 @@ async fn until(condition: impl Fn() -> bool) {
     // Allow a long time: attempts fail at random, and the backoff between them grows to a minute.
     let deadline = Instant::now() + Duration::from_secs(3600);
     while !condition() {
-        assert!(Instant::now() < deadline, "not in an hour");
+        assert!(
+            Instant::now() < deadline,
+            "the condition was not met within an hour"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -111,7 +114,7 @@ async fn until(condition: impl Fn() -> bool) {
 #[tokio::test(start_paused = true)]
 async fn keeps_the_contract_whether_or_not_the_store_creates_atomically() {
     for is_atomic in [true, false] {
-        let manner = StoreBehavior {
+        let behavior = StoreBehavior {
             is_atomic,
             delay: Duration::from_millis(300),
             ..QUICK
@@ -121,55 +124,55 @@ async fn keeps_the_contract_whether_or_not_the_store_creates_atomically() {
             text_only: false,
         };
         let make = async || {
-            let pair = TwoNodeCluster::new(manner);
-            test_samples::raise_level(&pair.nodes[0]).await;
-            Arc::clone(&pair.fronted[1])
+            let fixture = TwoNodeCluster::new(behavior);
+            test_samples::raise_level(&fixture.nodes[0]).await;
+            Arc::clone(&fixture.coordinated[1])
         };
         contract::check_with(values, make).await;
     }
 }
 
-/// The end of a deletion makes all nodes drop the key from their caches, which have the only copies
-/// during an outage.
+/// When a deletion ends, all nodes drop the key from their caches. During an outage, the caches
+/// have the only copies.
 #[tokio::test(start_paused = true)]
 async fn no_deletion_ends_while_the_keystore_is_down() {
-    let pair = TwoNodeCluster::new(QUICK);
-    pair.store.set_down(true);
-    assert!(pair.fronted[1].delete(name("absent")).await.is_err());
-    assert_eq!(pair.claims(), 0);
-    pair.abandon("k", None).await;
+    let fixture = TwoNodeCluster::new(QUICK);
+    fixture.store.set_down(true);
+    assert!(fixture.coordinated[1].delete(name("absent")).await.is_err());
+    assert_eq!(fixture.claims(), 0);
+    fixture.abandon("k", None).await;
     tokio::time::sleep(10 * CLAIM_TAKEOVER_AFTER).await;
-    assert_eq!((pair.claims(), pair.delete_epoch()), (1, 0));
-    pair.store.set_down(false);
-    until(|| pair.delete_epoch() == 1).await;
+    assert_eq!((fixture.claims(), fixture.delete_epoch()), (1, 0));
+    fixture.store.set_down(false);
+    until(|| fixture.delete_epoch() == 1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_ends_a_deletion_if_the_leader_does_not() {
-    let pair = TwoNodeCluster::new(QUICK);
-    pair.fronted[0].close().await.expect("closed");
-    pair.abandon("k", None).await;
-    until(|| pair.delete_epoch() == 1).await;
+    let fixture = TwoNodeCluster::new(QUICK);
+    fixture.coordinated[0].close().await.expect("closed");
+    fixture.abandon("k", None).await;
+    until(|| fixture.delete_epoch() == 1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_take_part_in_a_migration_finishes_no_creation() {
-    let pair = TwoNodeCluster::new(QUICK);
-    pair.nodes[0]
+    let fixture = TwoNodeCluster::new(QUICK);
+    fixture.nodes[0]
         .change(Op::BeginMigration { into_cluster: true })
         .await;
-    pair.abandon("k", Some(b"value")).await;
+    fixture.abandon("k", Some(b"value")).await;
     tokio::time::sleep(10 * CLAIM_TAKEOVER_AFTER).await;
-    assert_eq!(pair.claims(), 1);
+    assert_eq!(fixture.claims(), 1);
     assert!(matches!(
-        pair.store.get(name("k")).await,
+        fixture.store.get(name("k")).await,
         Err(StoreError::NotFound)
     ));
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_nodes_that_race_for_500_names_create_each_once() {
-    let pair = TwoNodeCluster::new(StoreBehavior {
+    let fixture = TwoNodeCluster::new(StoreBehavior {
         is_atomic: false,
         delay: Duration::from_secs(1),
         fails_one_in: 0,
@@ -177,21 +180,21 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
 
     let mut races = tokio::task::JoinSet::new();
     for number in 0..500_u64 {
-        let stores = pair.fronted.clone();
+        let stores = fixture.coordinated.clone();
         races.spawn(async move {
             let key = format!("key-{number}");
-            let [one, other] = [0, 1].map(|at| value(&(2 * number + at).to_be_bytes()));
-            let one = stores[0].create(name(&key), one);
-            let other = stores[1].create(name(&key), other);
-            let (one, other) = futures_util::future::join(one, other).await;
+            let [first, second] = [0, 1].map(|index| value(&(2 * number + index).to_be_bytes()));
+            let first = stores[0].create(name(&key), first);
+            let second = stores[1].create(name(&key), second);
+            let (first, second) = futures_util::future::join(first, second).await;
 
-            let (won, lost, number) = if one.is_ok() {
-                (one, other, 2 * number)
+            let (winner, loser, number) = if first.is_ok() {
+                (first, second, 2 * number)
             } else {
-                (other, one, 2 * number + 1)
+                (second, first, 2 * number + 1)
             };
-            won.expect("created");
-            assert!(matches!(lost, Err(StoreError::Exists)), "{key}");
+            winner.expect("created");
+            assert!(matches!(loser, Err(StoreError::Exists)), "{key}");
 
             for store in stores {
                 let found = store.get(name(&key)).await.expect("a key");
@@ -201,16 +204,16 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
     }
     races.join_all().await;
 
-    assert_eq!(pair.store.violations(), [""; 0]);
-    assert_eq!(pair.claims(), 0);
+    assert_eq!(fixture.store.violations(), [""; 0]);
+    assert_eq!(fixture.claims(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_abandoned_creation_is_finished_by_the_next_request_for_the_key() {
-    let pair = TwoNodeCluster::new(QUICK);
-    let [leader, follower] = &pair.fronted;
+    let fixture = TwoNodeCluster::new(QUICK);
+    let [leader, follower] = &fixture.coordinated;
     let k = name("k");
-    pair.abandon("k", Some(b"first")).await;
+    fixture.abandon("k", Some(b"first")).await;
     let began = Instant::now();
     let created = follower.create(k, value(b"second")).await;
     assert!(matches!(created, Err(StoreError::Exists)));
@@ -218,13 +221,13 @@ async fn an_abandoned_creation_is_finished_by_the_next_request_for_the_key() {
     for store in [leader, follower] {
         assert_eq!(store.get(k).await.expect("a key").expose(), b"first");
     }
-    assert_eq!(pair.claims(), 0);
+    assert_eq!(fixture.claims(), 0);
     // A read also finishes an abandoned creation before it returns.
-    pair.abandon("r", Some(b"read")).await;
+    fixture.abandon("r", Some(b"read")).await;
     let found = follower.get(name("r")).await.expect("a key");
     assert_eq!(found.expose(), b"read");
     // A deletion first finishes the abandoned creation, and then deletes the key.
-    pair.abandon("d", Some(b"gone")).await;
+    fixture.abandon("d", Some(b"gone")).await;
     follower.delete(name("d")).await.expect("deleted");
     let found = leader.get(name("d")).await;
     assert!(matches!(found, Err(StoreError::NotFound)));
@@ -232,31 +235,35 @@ async fn an_abandoned_creation_is_finished_by_the_next_request_for_the_key() {
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_finishes_abandoned_claims_in_the_background() {
-    let pair = TwoNodeCluster::new(QUICK);
-    pair.abandon("k", Some(b"value")).await;
-    pair.abandon("d", None).await;
+    let fixture = TwoNodeCluster::new(QUICK);
+    fixture.abandon("k", Some(b"value")).await;
+    fixture.abandon("d", None).await;
     let d = name("d");
-    pair.store.create(d, value(b"kept")).await.expect("created");
-    pair.store.set_down(true);
+    fixture
+        .store
+        .create(d, value(b"kept"))
+        .await
+        .expect("created");
+    fixture.store.set_down(true);
     // While the keystore is down, the outcome of the creation is unknown, so the claim stays.
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert!(pair.claims() > 0);
-    pair.store.set_down(false);
-    until(|| pair.claims() == 0).await;
-    let found = pair.store.get(name("k")).await.expect("a key");
+    assert!(fixture.claims() > 0);
+    fixture.store.set_down(false);
+    until(|| fixture.claims() == 0).await;
+    let found = fixture.store.get(name("k")).await.expect("a key");
     assert_eq!(found.expose(), b"value");
     // Other nodes don't finish an unacknowledged deletion, but the caches are invalidated.
-    assert_eq!(pair.store.get(d).await.expect("a key").expose(), b"kept");
-    assert_eq!(pair.delete_epoch(), 1);
+    assert_eq!(fixture.store.get(d).await.expect("a key").expose(), b"kept");
+    assert_eq!(fixture.delete_epoch(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_keys_are_read_and_nothing_is_changed() {
-    let pair = TwoNodeCluster::new(QUICK);
-    let [leader, follower] = &pair.fronted;
+    let fixture = TwoNodeCluster::new(QUICK);
+    let [leader, follower] = &fixture.coordinated;
     let k = name("k");
     leader.create(k, value(b"value")).await.expect("created");
-    pair.cluster.set_quorum(false);
+    fixture.cluster.set_quorum(false);
     for store in [leader, follower] {
         assert_eq!(store.get(k).await.expect("a key").expose(), b"value");
         let again = store.create(k, value(b"other")).await;
@@ -275,26 +282,26 @@ async fn without_a_quorum_keys_are_read_and_nothing_is_changed() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_claimed_while_the_store_is_down() {
-    let pair = TwoNodeCluster::new(QUICK);
-    pair.store.set_down(true);
-    let created = pair.fronted[0].create(name("k"), value(b"v")).await;
+    let fixture = TwoNodeCluster::new(QUICK);
+    fixture.store.set_down(true);
+    let created = fixture.coordinated[0].create(name("k"), value(b"v")).await;
     assert!(matches!(created, Err(StoreError::Unreachable { .. })));
-    assert_eq!(pair.claims(), 0);
+    assert_eq!(fixture.claims(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn deletions_are_counted_when_they_are_done() {
-    let pair = TwoNodeCluster::new(QUICK);
+    let fixture = TwoNodeCluster::new(QUICK);
     let k = name("k");
-    let [leader, follower] = &pair.fronted;
+    let [leader, follower] = &fixture.coordinated;
     leader.create(k, value(b"v")).await.expect("created");
-    assert_eq!(pair.delete_epoch(), 0);
+    assert_eq!(fixture.delete_epoch(), 0);
     leader.delete(k).await.expect("deleted");
-    assert_eq!(pair.delete_epoch(), 1);
+    assert_eq!(fixture.delete_epoch(), 1);
     // Deleting a missing key also counts: the keystore may have lost a key that is still cached.
     let absent = leader.delete(k).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
-    assert_eq!(pair.delete_epoch(), 2);
+    assert_eq!(fixture.delete_epoch(), 2);
     let absent = follower.get(k).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
 }
@@ -302,17 +309,17 @@ async fn deletions_are_counted_when_they_are_done() {
 /// An OpenBao standby serves reads itself, from data that may be stale.
 #[tokio::test(start_paused = true)]
 async fn a_lagging_replica_does_not_resurrect_deleted_keys() {
-    let pair = TwoNodeCluster::new(QUICK);
-    let [leader, _] = &pair.fronted;
+    let fixture = TwoNodeCluster::new(QUICK);
+    let [leader, _] = &fixture.coordinated;
     let (k, other) = (name("k"), name("other"));
     for key in [k, other] {
         leader.create(key, value(b"first")).await.expect("created");
     }
-    let replica = pair.store.through_lagging_replica();
-    let follower = open(pair.nodes[1].clone(), &pair.seals, &replica);
+    let replica = fixture.store.through_lagging_replica();
+    let follower = open(fixture.nodes[1].clone(), &fixture.seals, &replica);
     assert_eq!(follower.get(k).await.expect("a key").expose(), b"first");
     leader.delete(k).await.expect("deleted");
-    pair.nodes[1].read_barrier().await.expect("a quorum");
+    fixture.nodes[1].read_barrier().await.expect("a quorum");
     let gone = follower.get(k).await;
     assert!(matches!(gone, Err(StoreError::NotFound)));
     follower.create(k, value(b"second")).await.expect("created");
@@ -320,7 +327,7 @@ async fn a_lagging_replica_does_not_resurrect_deleted_keys() {
         assert_eq!(store.get(k).await.expect("a key").expose(), b"second");
     }
     // With the primary down, the replica still serves every key except the one that was deleted.
-    pair.store.set_down(true);
+    fixture.store.set_down(true);
     assert_eq!(follower.get(other).await.expect("a key").expose(), b"first");
     assert!(follower.get(k).await.is_err());
 }
@@ -328,11 +335,11 @@ async fn a_lagging_replica_does_not_resurrect_deleted_keys() {
 /// AWS deletes in the background, which takes longer than the lease of a claim.
 #[tokio::test(start_paused = true)]
 async fn a_creation_waits_for_a_background_deletion_of_the_name() {
-    let pair = TwoNodeCluster::new(QUICK);
-    let [leader, follower] = &pair.fronted;
+    let fixture = TwoNodeCluster::new(QUICK);
+    let [leader, follower] = &fixture.coordinated;
     let k = name("k");
     leader.create(k, value(b"first")).await.expect("created");
-    pair.store.delete_late(Duration::from_secs(5));
+    fixture.store.delete_late(Duration::from_secs(5));
     leader.delete(k).await.expect("deleted");
     follower.create(k, value(b"second")).await.expect("created");
     let found = leader.get(k).await.expect("a key");
@@ -342,8 +349,8 @@ async fn a_creation_waits_for_a_background_deletion_of_the_name() {
 /// After its lease has expired, the holder of a claim (lock) makes no more keystore calls.
 #[tokio::test(start_paused = true)]
 async fn no_keystore_call_is_made_after_the_lease_has_expired() {
-    let pair = TwoNodeCluster::new(QUICK);
-    let claims = Claims::new(pair.nodes[0].clone());
+    let fixture = TwoNodeCluster::new(QUICK);
+    let claims = Claims::new(fixture.nodes[0].clone());
     let claim = claims
         .try_claim("k", claim_record(PendingKeyChange::Delete))
         .await
@@ -353,10 +360,13 @@ async fn no_keystore_call_is_made_after_the_lease_has_expired() {
         .run_within_lease(async { Ok(()) })
         .await
         .expect("in time");
-    let hangs = claim
+    let hanging_result = claim
         .run_within_lease(std::future::pending::<Result<(), _>>())
         .await;
-    assert!(matches!(hangs, Err(StoreError::Unavailable { .. })));
+    assert!(matches!(
+        hanging_result,
+        Err(StoreError::Unavailable { .. })
+    ));
     let late = claim
         .run_within_lease(async { panic!("begun after the lease") as Result<(), _> })
         .await;
@@ -366,18 +376,18 @@ async fn no_keystore_call_is_made_after_the_lease_has_expired() {
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_stores_its_own_keys_rejects_an_external_keystore() {
     let seals = Arc::new(test_samples::seals(&[1]));
-    let bootstrapper = seals.bootstrap_op(false).expect("a proposal");
+    let bootstrap_op = seals.bootstrap_op(false).expect("a proposal");
     let random = Random::new(1);
-    let cluster = Cluster::new(bootstrapper, random.clone(), Duration::ZERO);
+    let cluster = Cluster::new(bootstrap_op, random.clone(), Duration::ZERO);
     let store = Store::new(QUICK, random);
     let k = name("k");
     store.create(k, value(b"v")).await.expect("created");
-    let fronted = open(cluster.node(true), &seals, &store);
+    let coordinated = open(cluster.node(true), &seals, &store);
     for refused in [
-        fronted.get(k).await.map(drop),
-        fronted.create(name("n"), value(b"v")).await,
-        fronted.delete(k).await,
-        fronted.list("", None, 1).await.map(drop),
+        coordinated.get(k).await.map(drop),
+        coordinated.create(name("n"), value(b"v")).await,
+        coordinated.delete(k).await,
+        coordinated.list("", None, 1).await.map(drop),
     ] {
         let error = refused.expect_err("refused");
         assert!(matches!(error, StoreError::Unavailable { .. }));
@@ -388,27 +398,27 @@ async fn a_cluster_that_stores_its_own_keys_rejects_an_external_keystore() {
 /// A node that rejects its leader no longer receives changes.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_refuses_its_leader_reads_and_changes_nothing() {
-    let pair = TwoNodeCluster::new(QUICK);
+    let fixture = TwoNodeCluster::new(QUICK);
     let k = name("k");
-    let fronted = &pair.fronted[1];
-    fronted.create(k, value(b"v")).await.expect("created");
+    let coordinated = &fixture.coordinated[1];
+    coordinated.create(k, value(b"v")).await.expect("created");
 
-    pair.cluster.refuse_leader(true);
+    fixture.cluster.refuse_leader(true);
     for refused in [
-        fronted.get(k).await.map(drop),
-        fronted.get(name("absent")).await.map(drop),
-        fronted.create(name("n"), value(b"v")).await,
-        fronted.create(k, value(b"v")).await,
-        fronted.delete(k).await,
-        fronted.list("", None, 1).await.map(drop),
-        fronted.status().await.map(drop),
+        coordinated.get(k).await.map(drop),
+        coordinated.get(name("absent")).await.map(drop),
+        coordinated.create(name("n"), value(b"v")).await,
+        coordinated.create(k, value(b"v")).await,
+        coordinated.delete(k).await,
+        coordinated.list("", None, 1).await.map(drop),
+        coordinated.status().await.map(drop),
     ] {
         let error = refused.expect_err("refused");
         assert!(matches!(error, StoreError::Unavailable { .. }), "{error}");
     }
 
-    pair.cluster.refuse_leader(false);
-    assert!(fronted.get(k).await.is_ok());
+    fixture.cluster.refuse_leader(false);
+    assert!(coordinated.get(k).await.is_ok());
 
     // The node starts to reject its leader while a keystore read is in flight.
     let slow = TwoNodeCluster::new(StoreBehavior {
@@ -417,8 +427,8 @@ async fn a_node_that_refuses_its_leader_reads_and_changes_nothing() {
     });
 
     let loaded = {
-        let fronted = Arc::clone(&slow.fronted[0]);
-        task::spawn(async move { fronted.get(name("absent")).await })
+        let coordinated = Arc::clone(&slow.coordinated[0]);
+        task::spawn(async move { coordinated.get(name("absent")).await })
     };
     tokio::task::yield_now().await;
     slow.cluster.refuse_leader(true);
@@ -429,26 +439,32 @@ async fn a_node_that_refuses_its_leader_reads_and_changes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_survives_a_rotation_of_the_root_key() {
-    let pair = TwoNodeCluster::new(QUICK);
-    pair.abandon("k", Some(b"value")).await;
-    let node = &pair.nodes[0];
-    let next = test_samples::seals(&[2, 1]);
-    let new = test_samples::root_key(2).id();
-    let begin = node.with_state(|state| next.next_root_key_op(state, new));
-    let ended = Op::EndRootRotation { epoch: 2 };
-    assert_eq!(node.change(begin.expect("a root")).await, Outcome::Done);
-    let older = Outcome::Rejected(Rejection::RecordsOfOlderEpoch);
-    assert_eq!(node.change(ended.clone()).await, older);
-    let (ops, rest) = node
-        .with_state(|state| claims_batch(state, &next, ""))
+    let fixture = TwoNodeCluster::new(QUICK);
+    fixture.abandon("k", Some(b"value")).await;
+    let node = &fixture.nodes[0];
+    let next_seals = test_samples::seals(&[2, 1]);
+    let new_root_id = test_samples::root_key(2).id();
+    let begin_rotation = node.with_state(|state| next_seals.next_root_key_op(state, new_root_id));
+    let end_rotation = Op::EndRootRotation { epoch: 2 };
+    assert_eq!(
+        node.change(begin_rotation.expect("a root")).await,
+        Outcome::Done
+    );
+    let older_records_remain = Outcome::Rejected(Rejection::RecordsOfOlderEpoch);
+    assert_eq!(
+        node.change(end_rotation.clone()).await,
+        older_records_remain
+    );
+    let (ops, next_start) = node
+        .with_state(|state| claims_batch(state, &next_seals, ""))
         .expect("proposals");
-    assert_eq!((ops.len(), rest), (1, None));
+    assert_eq!((ops.len(), next_start), (1, None));
     for op in ops {
         assert_eq!(node.change(op).await, Outcome::Done);
     }
-    assert_eq!(node.change(ended).await, Outcome::Done);
-    pair.seals.replace(&next);
-    let found = pair.fronted[1].get(name("k")).await.expect("a key");
+    assert_eq!(node.change(end_rotation).await, Outcome::Done);
+    fixture.seals.replace(&next_seals);
+    let found = fixture.coordinated[1].get(name("k")).await.expect("a key");
     assert_eq!(found.expose(), b"value");
 }
 
@@ -480,7 +496,7 @@ proptest! {
 
 async fn perform(store: &dyn KeyStore, key: &str, action: Action) -> ClientResponse {
     let done = |()| ClientResponse::Done;
-    let answer = match action {
+    let response = match action {
         Action::Create(number) => {
             let value = encoded_test_key(&number.to_string());
             store.create(name(key), value).await.map(done)
@@ -491,8 +507,8 @@ async fn perform(store: &dyn KeyStore, key: &str, action: Action) -> ClientRespo
             ClientResponse::Found(key.created_by.parse().expect("a number"))
         }),
     };
-    match answer {
-        Ok(answer) => answer,
+    match response {
+        Ok(response) => response,
         Err(StoreError::Exists) => ClientResponse::Exists,
         Err(StoreError::NotFound) => ClientResponse::NotFound,
         Err(StoreError::Unavailable { .. } | StoreError::Unreachable { .. }) => {
@@ -518,14 +534,14 @@ const NAMES: [&str; 2] = ["a", "b"];
 
 impl Scenario {
     fn new(seed: u64, is_atomic: bool) -> Self {
-        Self::new_at(seed, is_atomic, true)
+        Self::with_key_location(seed, is_atomic, true)
     }
 
-    fn new_at(seed: u64, is_atomic: bool, keys_elsewhere: bool) -> Self {
+    fn with_key_location(seed: u64, is_atomic: bool, keys_elsewhere: bool) -> Self {
         let random = Random::new(seed);
         let seals = Arc::new(test_samples::seals(&[1]));
-        let bootstrapper = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
-        let manner = StoreBehavior {
+        let bootstrap_op = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
+        let behavior = StoreBehavior {
             is_atomic,
             // A call that starts within the lease takes effect before another node can take the
             // claim over.
@@ -533,8 +549,8 @@ impl Scenario {
             fails_one_in: 10,
         };
         Self {
-            cluster: Cluster::new(bootstrapper, random.clone(), Duration::from_secs(12)),
-            store: Store::new(manner, random.clone()),
+            cluster: Cluster::new(bootstrap_op, random.clone(), Duration::from_secs(12)),
+            store: Store::new(behavior, random.clone()),
             random,
             seals,
             clock: Arc::default(),
@@ -543,20 +559,21 @@ impl Scenario {
     }
 
     async fn run(self) -> Result<(), String> {
-        let nodes = [true, false, false].map(|leads| self.cluster.node(leads));
+        let nodes = [true, false, false].map(|is_leader| self.cluster.node(is_leader));
         let open =
             |node: &Node| -> Arc<dyn KeyStore> { open(node.clone(), &self.seals, &self.store) };
-        let mut fronted = nodes.each_ref().map(open);
+        let mut coordinated = nodes.each_ref().map(open);
         let mut clients: Vec<Vec<JoinHandle<()>>> = vec![Vec::new(), Vec::new(), Vec::new()];
         for number in 0..24 {
             self.random.pause(Duration::from_secs(6)).await;
-            let at = usize::try_from(self.random.below(3)).expect("small");
+            let index = usize::try_from(self.random.below(3)).expect("small");
             match self.random.below(8) {
+                // Crash and restart the node.
                 0 => {
-                    clients[at].drain(..).for_each(|client| client.abort());
-                    fronted[at] = open(&nodes[at]);
+                    clients[index].drain(..).for_each(|client| client.abort());
+                    coordinated[index] = open(&nodes[index]);
                 }
-                _ => clients[at].push(self.client(&fronted[at], number)),
+                _ => clients[index].push(self.client(&coordinated[index], number)),
             }
         }
         for client in clients.into_iter().flatten() {
@@ -564,7 +581,7 @@ impl Scenario {
         }
         // Eventually no claims remain, and all nodes have the same keys.
         until(|| nodes[0].with_state(|state| state.counts().claims == 0)).await;
-        for store in &fronted {
+        for store in &coordinated {
             // Read several times, because some reads fail at random.
             for name in NAMES.repeat(3) {
                 self.call(store, name, Action::Get).await;
@@ -595,20 +612,20 @@ impl Scenario {
         let calls = Arc::clone(&self.calls);
         let tick = move || clock.fetch_add(1, Ordering::SeqCst);
         async move {
-            let at = {
+            let index = {
                 let mut calls = calls.lock().expect("a lock");
                 let call = Call {
                     action,
-                    answer: ClientResponse::Unknown,
+                    response: ClientResponse::Unknown,
                     began: tick(),
                     ended: u64::MAX,
                 };
                 calls.push((name, call));
                 calls.len() - 1
             };
-            let answer = perform(&*store, name, action).await;
-            let call = &mut calls.lock().expect("a lock")[at].1;
-            (call.answer, call.ended) = (answer, tick());
+            let response = perform(&*store, name, action).await;
+            let call = &mut calls.lock().expect("a lock")[index].1;
+            (call.response, call.ended) = (response, tick());
         }
     }
 
@@ -621,7 +638,7 @@ impl Scenario {
         for name in NAMES {
             let calls: Vec<Call> = calls
                 .iter()
-                .filter(|(of, _)| *of == name)
+                .filter(|(key_name, _)| *key_name == name)
                 .map(|(_, call)| *call)
                 .collect();
             if !is_linearizable(&calls) {

@@ -29,7 +29,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     pub fn continue_after(&self, former: &Self) {
         let was_proven = {
             let former = former.state();
-            match former.standing {
+            match former.status {
                 VerificationStatus::Proven => true,
                 VerificationStatus::Unproven => former.was_proven_before_reload,
                 VerificationStatus::Apart(_) => false,
@@ -63,7 +63,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     fn may_be_outdated_copy(&self) -> bool {
         let is_trusted = {
             let state = self.state();
-            state.standing == VerificationStatus::Proven || state.was_proven_before_reload
+            state.status == VerificationStatus::Proven || state.was_proven_before_reload
         };
         !is_trusted && self.members.has_removed_keys()
     }
@@ -102,20 +102,20 @@ impl<M: MemberProber> SharedKeyStore<M> {
     ///
     /// `NotFound` requires confirmation that all nodes see the same keystore. A successful read is
     /// rejected only if other nodes are known to see a different one.
-    async fn trust_if_verified<T>(&self, answer: Result<T, StoreError>) -> Result<T, StoreError> {
-        let was_asked = self.state().asked_at.is_some();
-        let shared = match &answer {
+    async fn trust_if_verified<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        let was_probed = self.state().probed_at.is_some();
+        let verification = match &result {
             // Don't wait for a verification: an existing key can be used without contact to the
             // other nodes.
-            Ok(_) if was_asked => self.verification_result(),
+            Ok(_) if was_probed => self.verification_result(),
             Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
                 self.ensure_shared().await
             }
-            Err(_) => return answer,
+            Err(_) => return result,
         };
 
-        match (answer, shared) {
-            (answer, Ok(())) | (answer @ Ok(_), Err(NotShared::Unproven)) => answer,
+        match (result, verification) {
+            (result, Ok(())) | (result @ Ok(_), Err(NotShared::Unproven)) => result,
             (_, Err(problem)) => Err(cluster_unavailable(problem)),
         }
     }

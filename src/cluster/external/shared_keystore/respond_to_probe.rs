@@ -30,35 +30,36 @@ impl<M: MemberProber> SharedKeyStore<M> {
         self: Arc<Self>,
         probe: SharedKeystoreChallenge,
     ) -> KeystoreProbeResult {
-        let answer = self.compare_probe(&probe).await;
+        let result = self.compare_probe(&probe).await;
 
         // One of the two nodes has the wrong keystore. It may be this one, so schedule a new
         // verification.
-        if answer == KeystoreProbeResult::Other
+        if result == KeystoreProbeResult::Other
             && !self
                 .is_reverification_scheduled
                 .swap(true, Ordering::AcqRel)
         {
-            let asked_at = self.state().asked_at;
+            let probed_at = self.state().probed_at;
             // Hold a weak reference, so that a keystore that is replaced in the meantime can be
             // dropped.
-            let doubted = Arc::downgrade(&self);
+            let keystore = Arc::downgrade(&self);
             drop(task::spawn_unsupervised(async move {
-                if let Some(at) = asked_at {
+                if let Some(at) = probed_at {
                     tokio::time::sleep_until(at + KEYSTORE_REVERIFY_INTERVAL).await;
                 }
-                if let Some(doubted) = doubted.upgrade() {
-                    doubted
+                if let Some(keystore) = keystore.upgrade() {
+                    keystore
                         .is_reverification_scheduled
                         .store(false, Ordering::Release);
-                    doubted.reverify().await;
+                    keystore.reverify().await;
                 }
             }));
         }
 
-        answer
+        result
     }
 
+    /// Checks the evidence in `probe`: its marker file, then its temporary entry, then its keys.
     async fn compare_probe(&self, probe: &SharedKeystoreChallenge) -> KeystoreProbeResult {
         let mut has_mark = false;
         if !probe.mark.is_empty() {
@@ -86,31 +87,43 @@ impl<M: MemberProber> SharedKeyStore<M> {
             };
         }
 
-        let found = probe.keys.iter().map(|(name, proof)| async move {
+        let comparisons = probe.keys.iter().map(|(name, proof)| async move {
             self.compare_key(&probe.nonce, KeyName::parse(name)?, proof)
                 .await
         });
-        let found = join_all(found).await;
+        let comparisons = join_all(comparisons).await;
 
-        let has = |answer| found.contains(&Some(answer));
-        match () {
-            () if has(ProbedKey::Same) => KeystoreProbeResult::Same,
-            () if has(ProbedKey::Differs) => KeystoreProbeResult::Other,
-            () if has_mark => KeystoreProbeResult::Same,
-            () if has(ProbedKey::Absent) => KeystoreProbeResult::Other,
-            () if !probe.is_empty => KeystoreProbeResult::Unknown,
-            () => match sample_names(&*self.store).await {
-                // The other node's key listing may not show these keys yet.
-                LookupResult::There(_) if !self.store.properties().listing_lag.is_zero() => {
-                    KeystoreProbeResult::Unknown
-                }
-                LookupResult::There(_) => KeystoreProbeResult::Other,
-                LookupResult::Absent => KeystoreProbeResult::Same,
-                LookupResult::Unknown(_) => KeystoreProbeResult::Unknown,
-            },
+        let has = |comparison| comparisons.contains(&Some(comparison));
+        if has(ProbedKey::Same) {
+            return KeystoreProbeResult::Same;
+        }
+        if has(ProbedKey::Differs) {
+            return KeystoreProbeResult::Other;
+        }
+        if has_mark {
+            return KeystoreProbeResult::Same;
+        }
+        if has(ProbedKey::Absent) {
+            return KeystoreProbeResult::Other;
+        }
+        if !probe.is_empty {
+            return KeystoreProbeResult::Unknown;
+        }
+
+        // The other node's keystore is empty, so check whether this one is too.
+        match sample_names(&*self.store).await {
+            // The other node's key listing may not show these keys yet.
+            LookupResult::There(_) if !self.store.properties().listing_lag.is_zero() => {
+                KeystoreProbeResult::Unknown
+            }
+            LookupResult::There(_) => KeystoreProbeResult::Other,
+            LookupResult::Absent => KeystoreProbeResult::Same,
+            LookupResult::Unknown(_) => KeystoreProbeResult::Unknown,
         }
     }
 
+    /// Compares the key `name` with the other node's proof `expected`. Returns `None` if the key
+    /// can't be read.
     async fn compare_key(
         &self,
         nonce: &[u8],
@@ -118,14 +131,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
         expected: &[u8],
     ) -> Option<ProbedKey> {
         let is_same = |value: &SecretBytes| is_proof_of(nonce, name, value, expected);
-        let found = match self.store.get(name).await {
+        let result = match self.store.get(name).await {
             // A replica may have an older key with this name, so query the primary.
             Ok(value) if !is_same(&value) => self.store.get_newest(name).await,
             Ok(_) => return Some(ProbedKey::Same),
-            absent => absent,
+            error => error,
         };
 
-        match found {
+        match result {
             Ok(value) if is_same(&value) => Some(ProbedKey::Same),
             Ok(_) => Some(ProbedKey::Differs),
             Err(StoreError::NotAuthentic { .. }) => Some(ProbedKey::Differs),

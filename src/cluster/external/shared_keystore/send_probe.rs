@@ -80,10 +80,10 @@ impl<M: MemberProber> SharedKeyStore<M> {
             is_empty,
         };
 
-        let mut answers = self.members.probe(&probe).await;
+        let mut responses = self.members.probe(&probe).await;
         // Sort by name for messages, because the responses are ordered by random node IDs.
-        if let Some(answers) = &mut answers {
-            answers.sort_by(|(one, _), (other, _)| one.cmp(other));
+        if let Some(responses) = &mut responses {
+            responses.sort_by(|(left, _), (right, _)| left.cmp(right));
         }
 
         if let (Some(files), Some(mark)) = (self.store.files(), mark) {
@@ -95,13 +95,13 @@ impl<M: MemberProber> SharedKeyStore<M> {
                     .await;
         }
 
-        answers
+        responses
     }
 
     /// Returns a sample of the keys in the keystore, and whether the keystore is known to be empty.
     async fn sample_keys(&self) -> (Vec<(String, SecretBytes)>, bool) {
         let expected = self.state().names.clone();
-        let keys = self.values(expected).await;
+        let keys = self.read_existing_keys(expected).await;
         if !keys.is_empty() {
             return (keys, false);
         }
@@ -109,21 +109,21 @@ impl<M: MemberProber> SharedKeyStore<M> {
         match sample_names(&*self.store).await {
             LookupResult::There(names) => {
                 self.state().names.clone_from(&names);
-                (self.values(names).await, false)
+                (self.read_existing_keys(names).await, false)
             }
             LookupResult::Absent => (Vec::new(), true),
             LookupResult::Unknown(_) => (Vec::new(), false),
         }
     }
 
-    async fn values(&self, names: Vec<String>) -> Vec<(String, SecretBytes)> {
-        let values = names.into_iter().map(|name| async move {
+    async fn read_existing_keys(&self, names: Vec<String>) -> Vec<(String, SecretBytes)> {
+        let reads = names.into_iter().map(|name| async move {
             let value = LookupResult::of(self.store.get(KeyName::parse(&name)?)).await;
             match value {
                 LookupResult::There(value) => Some((name, value)),
                 LookupResult::Absent | LookupResult::Unknown(_) => None,
             }
         });
-        join_all(values).await.into_iter().flatten().collect()
+        join_all(reads).await.into_iter().flatten().collect()
     }
 }

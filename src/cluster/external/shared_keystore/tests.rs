@@ -34,7 +34,7 @@ enum FakePeer {
 struct FakePeers {
     nodes: Arc<Mutex<Vec<(String, FakePeer)>>>,
     own: String,
-    /// Whether the cluster has a quorum. It has always deleted keys.
+    /// Whether the cluster has a quorum.
     has_quorum: Arc<AtomicBool>,
 }
 
@@ -55,8 +55,8 @@ impl FakePeers {
         node
     }
 
-    fn set(&self, at: usize, fellow: FakePeer) {
-        self.nodes()[at].1 = fellow;
+    fn set(&self, index: usize, peer: FakePeer) {
+        self.nodes()[index].1 = peer;
     }
 }
 
@@ -68,8 +68,8 @@ impl MemberProber for FakePeers {
         let others = self.nodes().clone().into_iter();
         // Reverse the order, because real responses aren't sorted by name either.
         let others = others.rev().filter(|(name, _)| *name != self.own);
-        let asked = others.map(async |(name, fellow)| {
-            let answer = match fellow {
+        let responses = others.map(async |(name, peer)| {
+            let response = match peer {
                 FakePeer::Node(node) => node.respond_to_probe(probe.clone()).await,
                 FakePeer::Older => KeystoreProbeResult::Unknown,
                 FakePeer::Away => KeystoreProbeResult::Away,
@@ -80,9 +80,9 @@ impl MemberProber for FakePeers {
                 FakePeer::Busy(times, _) if take_one(&times) => KeystoreProbeResult::Away,
                 FakePeer::Busy(_, node) => node.respond_to_probe(probe.clone()).await,
             };
-            (name, answer)
+            (name, response)
         });
-        Some(join_all(asked).await)
+        Some(join_all(responses).await)
     }
 
     fn has_removed_keys(&self) -> bool {
@@ -94,6 +94,7 @@ impl MemberProber for FakePeers {
     }
 }
 
+/// Decrements `times`. Returns `false` if it is already 0.
 fn take_one(times: &AtomicU32) -> bool {
     let less = |times: u32| times.checked_sub(1);
     times
@@ -105,6 +106,7 @@ fn directory(path: &Path) -> Arc<dyn KeyStore> {
     Arc::new(FsStore::open(path).expect("a store"))
 }
 
+/// Returns a keystore in which "key" has this value, or an empty keystore if `value` is empty.
 async fn memory(value: &str) -> Arc<dyn KeyStore> {
     let store = MemoryStore::new();
     if !value.is_empty() {
@@ -133,12 +135,12 @@ async fn mismatching_nodes(node: &SharedKeyStore<FakePeers>) -> Vec<String> {
 #[tokio::test]
 async fn different_directories_with_the_same_keys_are_distinguished() {
     let root = tempfile::tempdir().expect("a directory");
-    let fellows = FakePeers::default();
+    let peers = FakePeers::default();
     let nodes = ["a", "a", "b"].map(|path| {
         let path = root.path().join(path);
         let store = directory(&path);
         std::fs::write(path.join("key"), "the same").expect("a key");
-        fellows.add(store)
+        peers.add(store)
     });
     assert_eq!(mismatching_nodes(&nodes[0]).await, [""; 0]);
     assert_eq!(mismatching_nodes(&nodes[1]).await, [""; 0]);
@@ -147,11 +149,11 @@ async fn different_directories_with_the_same_keys_are_distinguished() {
         nodes[0]
             .members_with_different_keystore()
             .await
-            .expect("asked"),
+            .expect("responses"),
         ["node3"]
     );
-    let without = nodes[0].unconfirmed_members().await;
-    assert_eq!(without.expect("asked"), ["node3"]);
+    let unconfirmed = nodes[0].unconfirmed_members().await;
+    assert_eq!(unconfirmed.expect("responses"), ["node3"]);
     // No marker file is left behind.
     let files = std::fs::read_dir(root.path().join("a")).expect("a directory");
     assert_eq!(files.count(), 1);
@@ -185,8 +187,8 @@ async fn different_directories_with_the_same_keys_are_distinguished() {
 #[tokio::test]
 async fn nodes_with_separate_directories_serve_no_keys() {
     let root = tempfile::tempdir().expect("a directory");
-    let fellows = FakePeers::default();
-    let nodes = ["a", "b", "c"].map(|path| fellows.add(directory(&root.path().join(path))));
+    let peers = FakePeers::default();
+    let nodes = ["a", "b", "c"].map(|path| peers.add(directory(&root.path().join(path))));
     for node in &nodes {
         assert_eq!(mismatching_nodes(node).await.len(), 2);
         let created = node.create(name("key"), value()).await;
@@ -208,10 +210,11 @@ async fn keystore_services_are_distinguished_by_a_temporary_entry() {
         (["a", "b", "b"], &["node2", "node3"]),
         (["a1", "a1", "b2"], &[]),
     ] {
-        let (fellows, mut known, mut nodes) = (FakePeers::default(), HashMap::new(), Vec::new());
+        let (peers, mut stores_by_label, mut nodes) =
+            (FakePeers::default(), HashMap::new(), Vec::new());
         for store in stores {
             let new = memory(&store[1..]).await;
-            nodes.push(fellows.add(Arc::clone(known.entry(store).or_insert(new))));
+            nodes.push(peers.add(Arc::clone(stores_by_label.entry(store).or_insert(new))));
         }
         assert_eq!(mismatching_nodes(&nodes[0]).await, expected, "{stores:?}");
     }
@@ -219,9 +222,9 @@ async fn keystore_services_are_distinguished_by_a_temporary_entry() {
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_stays_rejected_if_no_further_entry_can_be_created() {
-    let (copy, fellows) = (FaultStore::new(), FakePeers::default());
-    let first = fellows.add(Arc::clone(&copy) as Arc<dyn KeyStore>);
-    fellows.add(memory("").await);
+    let (copy, peers) = (FaultStore::new(), FakePeers::default());
+    let first = peers.add(Arc::clone(&copy) as Arc<dyn KeyStore>);
+    peers.add(memory("").await);
     assert_eq!(mismatching_nodes(&first).await, ["node2"]);
     copy.set_refusing(true);
     tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
@@ -230,9 +233,9 @@ async fn a_copy_stays_rejected_if_no_further_entry_can_be_created() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_with_a_hanging_keystore_does_not_prevent_the_verification() {
-    let (store, fellows) = (Arc::new(MemoryStore::new()), FakePeers::default());
-    let [first, ..] = [(); 3].map(|()| fellows.add(Arc::clone(&store) as Arc<dyn KeyStore>));
-    fellows.set(2, FakePeer::Hanging(Duration::from_secs(7)));
+    let (store, peers) = (Arc::new(MemoryStore::new()), FakePeers::default());
+    let [first, ..] = [(); 3].map(|()| peers.add(Arc::clone(&store) as Arc<dyn KeyStore>));
+    peers.set(2, FakePeer::Hanging(Duration::from_secs(7)));
     let verify = || tokio::time::timeout(Duration::from_secs(10), first.verify_shared());
     assert!(verify().await.is_err());
     verify().await.expect("in time").expect("verified");
@@ -241,9 +244,9 @@ async fn a_member_with_a_hanging_keystore_does_not_prevent_the_verification() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_listings_and_deletions_do_not_prevent_the_verification() {
-    let (store, fellows) = (FaultStore::new(), FakePeers::default());
+    let (store, peers) = (FaultStore::new(), FakePeers::default());
     store.create(name("key"), value()).await.expect("created");
-    let [first, ..] = [(); 3].map(|()| fellows.add(Arc::clone(&store) as Arc<dyn KeyStore>));
+    let [first, ..] = [(); 3].map(|()| peers.add(Arc::clone(&store) as Arc<dyn KeyStore>));
     let status = || tokio::time::timeout(Duration::from_secs(3), first.status());
     store.hold_responses(Some(Operation::List));
     assert!(status().await.is_err());
@@ -264,17 +267,17 @@ async fn a_migration_distinguishes_keystore_services_with_the_same_keys() {
             }
         }
         let [shared, other] = stores;
-        let fellows = FakePeers::default();
-        let first = fellows.add(Arc::clone(&shared) as Arc<dyn KeyStore>);
-        fellows.add(Arc::clone(&shared) as Arc<dyn KeyStore>);
-        fellows.add(other);
-        let without = first.unconfirmed_members().await;
-        assert_eq!(without.expect("asked"), ["node3"], "{count}");
+        let peers = FakePeers::default();
+        let first = peers.add(Arc::clone(&shared) as Arc<dyn KeyStore>);
+        peers.add(Arc::clone(&shared) as Arc<dyn KeyStore>);
+        peers.add(other);
+        let unconfirmed = first.unconfirmed_members().await;
+        assert_eq!(unconfirmed.expect("responses"), ["node3"], "{count}");
         assert_eq!(
             first
                 .members_with_different_keystore()
                 .await
-                .expect("asked"),
+                .expect("responses"),
             ["node3"]
         );
         assert_eq!(shared.entry_count(), count, "nothing is left behind");
@@ -291,12 +294,12 @@ async fn a_lagging_listing_is_not_mistaken_for_a_different_keystore() {
         let [late, other] = [FaultStore::new(), FaultStore::new()];
         other.create(name("key"), value()).await.expect("created");
         other.set_lag(Duration::from_secs(lag));
-        let fellows = FakePeers::default();
-        let first = fellows.add(late);
-        fellows.add(other);
+        let peers = FakePeers::default();
+        let first = peers.add(late);
+        peers.add(other);
         let responses = first.send_probe(SharedKeystoreEvidence::Keys).await;
         assert_eq!(
-            responses.expect("asked"),
+            responses.expect("responses"),
             [("node2".to_owned(), expected)],
             "{lag}"
         );
@@ -305,40 +308,43 @@ async fn a_lagging_listing_is_not_mistaken_for_a_different_keystore() {
 
 #[tokio::test(start_paused = true)]
 async fn no_key_is_created_or_reported_missing_until_a_majority_confirms() {
-    let fellows = FakePeers::default();
+    let peers = FakePeers::default();
     let store = memory("1").await;
-    let first = fellows.add(Arc::clone(&store));
-    let second = fellows.add(store);
-    fellows.add(memory("").await);
-    fellows.set(1, FakePeer::Away);
-    fellows.set(2, FakePeer::Away);
-    first.get(name("key")).await.expect("it is there");
-    first.status().await.expect("it can be read");
+    let first = peers.add(Arc::clone(&store));
+    let second = peers.add(store);
+    peers.add(memory("").await);
+    peers.set(1, FakePeer::Away);
+    peers.set(2, FakePeer::Away);
+    first
+        .get(name("key"))
+        .await
+        .expect("an existing key is served");
+    first.status().await.expect("the keystore is readable");
     let absent = first.get(name("none")).await;
     assert!(matches!(absent, Err(StoreError::Unavailable { .. })));
     assert!(first.create(name("new"), value()).await.is_err());
 
     // A request that arrives just after a probe waits for the next one.
     tokio::time::advance(Duration::from_millis(1)).await;
-    fellows.set(1, FakePeer::Node(second));
+    peers.set(1, FakePeer::Node(second));
     first.create(name("new"), value()).await.expect("created");
     let absent = first.get(name("none")).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
     // The verification stays valid when the other nodes become unreachable.
-    fellows.set(1, FakePeer::Away);
+    peers.set(1, FakePeer::Away);
     tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
-    first.verify_shared().await.expect("still");
+    first.verify_shared().await.expect("still verified");
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_misconfigured_node_does_not_stop_the_others() {
-    let fellows = FakePeers::default();
-    let first = fellows.add(memory("1").await);
-    let wrong = fellows.add(memory("2").await);
+    let peers = FakePeers::default();
+    let first = peers.add(memory("1").await);
+    let wrong = peers.add(memory("2").await);
     // Neither node is verified yet, so neither can be considered right.
     assert_eq!(mismatching_nodes(&first).await, ["node2"]);
     assert_eq!(mismatching_nodes(&wrong).await, ["node1"]);
-    fellows.set(1, FakePeer::Older);
+    peers.set(1, FakePeer::Older);
     tokio::time::advance(KEYSTORE_VERIFY_INTERVAL).await;
     assert_eq!(
         mismatching_nodes(&first).await,
@@ -346,46 +352,48 @@ async fn one_misconfigured_node_does_not_stop_the_others() {
         "an older release is believed"
     );
     // The first node is verified now, and stays so.
-    fellows.set(1, FakePeer::Node(Arc::clone(&wrong)));
+    peers.set(1, FakePeer::Node(Arc::clone(&wrong)));
     tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
     assert_eq!(mismatching_nodes(&first).await, [""; 0]);
     assert_eq!(mismatching_nodes(&wrong).await, ["node1"]);
-    let without = first.unconfirmed_members().await;
-    assert_eq!(without.expect("asked"), ["node2"]);
+    let unconfirmed = first.unconfirmed_members().await;
+    assert_eq!(unconfirmed.expect("responses"), ["node2"]);
 }
 
 /// A busy node may respond late. Reporting that as a different keystore would be a false alarm.
 #[tokio::test(start_paused = true)]
 async fn a_busy_node_is_probed_again() {
-    let fellows = FakePeers::default();
+    let peers = FakePeers::default();
     let shared = memory("1").await;
-    let first = fellows.add(Arc::clone(&shared));
-    let second = fellows.add(shared);
-    for (late, without) in [
+    let first = peers.add(Arc::clone(&shared));
+    let second = peers.add(shared);
+    for (timeouts, unconfirmed) in [
         (KEYSTORE_VERIFY_ATTEMPTS - 1, &[][..]),
         (KEYSTORE_VERIFY_ATTEMPTS, &["node2"]),
     ] {
-        let times = Arc::new(AtomicU32::new(late));
-        fellows.set(1, FakePeer::Busy(times, Arc::clone(&second)));
-        let named = first.unconfirmed_members().await;
-        assert_eq!(named.expect("asked"), without, "{late}");
+        let times = Arc::new(AtomicU32::new(timeouts));
+        peers.set(1, FakePeer::Busy(times, Arc::clone(&second)));
+        let names = first.unconfirmed_members().await;
+        assert_eq!(names.expect("responses"), unconfirmed, "{timeouts}");
     }
 }
 
 /// Two of three nodes switch to another keystore. The third finds out only when they probe it.
 #[tokio::test(start_paused = true)]
 async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
-    let fellows = FakePeers::default();
+    let peers = FakePeers::default();
     let (old, new) = (memory("1").await, memory("2").await);
-    let [last, second, third] = [(); 3].map(|()| fellows.add(Arc::clone(&old)));
+    let [last, second, third] = [(); 3].map(|()| peers.add(Arc::clone(&old)));
     assert_eq!(mismatching_nodes(&last).await, [""; 0]);
-    for (at, node) in [(1, &second), (2, &third)] {
+    for (index, node) in [(1, &second), (2, &third)] {
         let members = node.members.clone();
         let moved = SharedKeyStore::new(Arc::clone(&new), members, Vec::new());
-        fellows.set(at, FakePeer::Node(moved));
+        peers.set(index, FakePeer::Node(moved));
     }
-    last.get(name("key")).await.expect("not heard of yet");
-    let FakePeer::Node(second) = fellows.nodes()[1].1.clone() else {
+    last.get(name("key"))
+        .await
+        .expect("served until the next verification");
+    let FakePeer::Node(second) = peers.nodes()[1].1.clone() else {
         panic!("a node");
     };
     assert_eq!(mismatching_nodes(&second).await, [""; 0]);
@@ -404,33 +412,33 @@ async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
 /// outdated copy.
 #[tokio::test(start_paused = true)]
 async fn an_unverified_copy_serves_no_key_that_the_cluster_has_deleted() {
-    let (copy, original, fellows) = (memory("1").await, memory("1").await, FakePeers::default());
+    let (copy, original, peers) = (memory("1").await, memory("1").await, FakePeers::default());
     for store in [&copy, &original] {
         store.create(name("kept"), value()).await.expect("created");
     }
     original.delete(name("key")).await.expect("deleted");
-    let restarted = fellows.add(copy);
-    let others = [(); 2].map(|()| fellows.add(Arc::clone(&original)));
-    fellows.has_quorum.store(true, Ordering::Relaxed);
+    let restarted = peers.add(copy);
+    let others = [(); 2].map(|()| peers.add(Arc::clone(&original)));
+    peers.has_quorum.store(true, Ordering::Relaxed);
     let stall = Duration::from_secs(7);
-    (1..=2).for_each(|at| fellows.set(at, FakePeer::Hanging(stall)));
+    (1..=2).for_each(|index| peers.set(index, FakePeer::Hanging(stall)));
     for _ in 0..2 {
         assert!(restarted.get(name("key")).await.is_err());
         assert!(restarted.get_newest(name("key")).await.is_err());
     }
 
     // Without a quorum, the node serves what it has, and doesn't wait for the silent nodes.
-    fellows.has_quorum.store(false, Ordering::Relaxed);
+    peers.has_quorum.store(false, Ordering::Relaxed);
     tokio::time::timeout(stall / 2, restarted.get(name("kept")))
         .await
         .expect("in time")
         .expect("served");
 
     // The stall has ended, and the verification has not been repeated yet.
-    fellows.has_quorum.store(true, Ordering::Relaxed);
+    peers.has_quorum.store(true, Ordering::Relaxed);
     (1..)
         .zip(others)
-        .for_each(|(at, node)| fellows.set(at, FakePeer::Node(node)));
+        .for_each(|(index, node)| peers.set(index, FakePeer::Node(node)));
     assert!(restarted.get(name("key")).await.is_err());
     restarted.get(name("kept")).await.expect("confirmed");
     assert!(matches!(
@@ -441,11 +449,11 @@ async fn an_unverified_copy_serves_no_key_that_the_cluster_has_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reload_does_not_stop_the_only_node_that_reaches_the_keystore() {
-    let (store, fellows) = (memory("1").await, FakePeers::default());
-    let [mut node, ..] = [(); 3].map(|()| fellows.add(Arc::clone(&store)));
-    fellows.has_quorum.store(true, Ordering::Relaxed);
+    let (store, peers) = (memory("1").await, FakePeers::default());
+    let [mut node, ..] = [(); 3].map(|()| peers.add(Arc::clone(&store)));
+    peers.has_quorum.store(true, Ordering::Relaxed);
     node.verify_shared().await.expect("verified");
-    (1..=2).for_each(|at| fellows.set(at, FakePeer::Away));
+    (1..=2).for_each(|index| peers.set(index, FakePeer::Away));
     for _ in 0..2 {
         let reloaded = SharedKeyStore::new(Arc::clone(&store), node.members.clone(), Vec::new());
         reloaded.continue_after(&node);

@@ -36,7 +36,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// Returns `None` if this node can't run the probe, for example because its keystore is
     /// unreachable.
     pub async fn unconfirmed_members(&self) -> Option<Vec<String>> {
-        self.probe_with_retries(|_, answer| answer != KeystoreProbeResult::Same)
+        self.probe_with_retries(|_, response| response != KeystoreProbeResult::Same)
             .await
     }
 
@@ -47,12 +47,12 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// Returns `None` if this node can't run the probe, for example because its keystore is
     /// unreachable.
     pub(crate) async fn members_with_different_keystore(&self) -> Option<Vec<String>> {
-        self.probe_with_retries(|answers, answer| {
-            let same = answers
+        self.probe_with_retries(|responses, response| {
+            let same = responses
                 .iter()
-                .filter(|(_, answer)| *answer == KeystoreProbeResult::Same);
-            let is_proven = same.count() + 1 >= majority(answers.len());
-            match answer {
+                .filter(|(_, response)| *response == KeystoreProbeResult::Same);
+            let is_proven = same.count() + 1 >= majority(responses.len());
+            match response {
                 KeystoreProbeResult::Same => false,
                 KeystoreProbeResult::Other => true,
                 KeystoreProbeResult::Unknown | KeystoreProbeResult::Away => !is_proven,
@@ -62,23 +62,23 @@ impl<M: MemberProber> SharedKeyStore<M> {
     }
 
     /// Probes the other members and returns the names of those whose response matches the predicate
-    /// `counts`.
+    /// `is_listed`.
     ///
     /// Retries as long as any member matches. A member may just be busy, and concurrent key changes
     /// can make a keystore look different.
     async fn probe_with_retries(
         &self,
-        counts: impl Fn(&[(String, KeystoreProbeResult)], KeystoreProbeResult) -> bool,
+        is_listed: impl Fn(&[(String, KeystoreProbeResult)], KeystoreProbeResult) -> bool,
     ) -> Option<Vec<String>> {
         let mut names = None;
         for _ in 0..KEYSTORE_VERIFY_ATTEMPTS {
             names = self
                 .send_probe(SharedKeystoreEvidence::Entry)
                 .await
-                .map(|answers| {
-                    answers
+                .map(|responses| {
+                    responses
                         .iter()
-                        .filter(|(_, answer)| counts(&answers, *answer))
+                        .filter(|(_, response)| is_listed(&responses, *response))
                         .map(|(name, _)| name.clone())
                         .collect::<Vec<_>>()
                 });
@@ -91,7 +91,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     }
 
     pub(super) fn verification_result(&self) -> Result<(), NotShared> {
-        match &self.state().standing {
+        match &self.state().status {
             VerificationStatus::Proven => Ok(()),
             VerificationStatus::Unproven => Err(NotShared::Unproven),
             VerificationStatus::Apart(others) => Err(NotShared::Apart {
@@ -114,21 +114,21 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// responded last time, waits and retries, because they may have been starting up.
     pub(super) async fn reverify(&self) {
         let called_at = Instant::now();
-        let turn = Arc::clone(&self.turn).lock_owned().await;
+        let guard = Arc::clone(&self.verification_lock).lock_owned().await;
 
-        let (asked_at, is_unproven) = {
+        let (probed_at, is_unproven) = {
             let state = self.state();
             (
-                state.asked_at,
-                matches!(state.standing, VerificationStatus::Unproven),
+                state.probed_at,
+                matches!(state.status, VerificationStatus::Unproven),
             )
         };
-        if let Some(asked_at) = asked_at {
-            let next = asked_at + KEYSTORE_VERIFY_INTERVAL;
-            if asked_at >= called_at || (Instant::now() < next && !is_unproven) {
+        if let Some(probed_at) = probed_at {
+            let next_probe_at = probed_at + KEYSTORE_VERIFY_INTERVAL;
+            if probed_at >= called_at || (Instant::now() < next_probe_at && !is_unproven) {
                 return;
             }
-            tokio::time::sleep_until(next).await;
+            tokio::time::sleep_until(next_probe_at).await;
         }
 
         let Some(this) = self.this.upgrade() else {
@@ -138,22 +138,22 @@ impl<M: MemberProber> SharedKeyStore<M> {
         // Verify in a task, because a slow keystore needs more time than any caller waits.
         let verification = task::spawn_unsupervised(async move {
             this.record_verification(this.probe_keys_and_entry().await);
-            drop(turn);
+            drop(guard);
         });
         // Ignore the error: the runtime is shutting down, and the last result still applies.
         let _ = verification.await;
     }
 
     /// Records the result of a verification. `None` keeps the last result.
-    fn record_verification(&self, standing: Option<VerificationStatus>) {
+    fn record_verification(&self, status: Option<VerificationStatus>) {
         let mut state = self.state();
-        state.asked_at = Some(Instant::now());
+        state.probed_at = Some(Instant::now());
 
-        let Some(standing) = standing else { return };
-        if state.standing == standing {
+        let Some(status) = status else { return };
+        if state.status == status {
             return;
         }
-        state.standing = standing;
+        state.status = status;
         drop(state);
 
         if let Err(problem @ NotShared::Apart { .. }) = self.verification_result() {
@@ -164,11 +164,13 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// Compares some keys with the other nodes and, if they match, a temporary entry. Returns
     /// `None` if the last result still applies.
     async fn probe_keys_and_entry(&self) -> Option<VerificationStatus> {
-        let (standing, others) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
-        // A directory has been tested with a marker file. Two services can both be empty, or have
-        // copies of the keys.
-        if standing != VerificationStatus::Proven || others == 0 || self.store.files().is_some() {
-            return Some(standing);
+        let (status, other_count) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
+        // A directory needs no temporary entry, because the probe has tested it with a marker file.
+        // A keystore service needs one: two services can both be empty, or have copies of the same
+        // keys.
+        if status != VerificationStatus::Proven || other_count == 0 || self.store.files().is_some()
+        {
+            return Some(status);
         }
 
         // Create entries less often, because they cost money or leave records in some keystores.
@@ -177,24 +179,28 @@ impl<M: MemberProber> SharedKeyStore<M> {
             return None;
         }
 
-        let (standing, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
-        let is_unproven = standing == VerificationStatus::Unproven;
-        let is_missed = matches!(standing, VerificationStatus::Apart(_))
-            || (is_unproven && missed_at.is_some());
+        let (status, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
+        let is_unproven = status == VerificationStatus::Unproven;
+        let is_missed =
+            matches!(status, VerificationStatus::Apart(_)) || (is_unproven && missed_at.is_some());
         self.state().entry_missed_at = is_missed.then(Instant::now);
 
         // A keystore that has been found to be a copy stays rejected until the other nodes see an
         // entry.
-        (!is_unproven || !is_missed).then_some(standing)
+        if is_unproven && is_missed {
+            None
+        } else {
+            Some(status)
+        }
     }
 
     /// Probes the other nodes, and repeats that if they seem to have another keystore, because keys
     /// that are created or deleted during a probe have the same effect. Also returns the number of
     /// the other nodes.
     async fn probe_twice(&self, evidence: SharedKeystoreEvidence) -> (VerificationStatus, usize) {
-        let was_proven = self.state().standing == VerificationStatus::Proven;
+        let was_proven = self.state().status == VerificationStatus::Proven;
         let probe = async || match self.send_probe(evidence).await {
-            Some(answers) => (evaluate_responses(&answers, was_proven), answers.len()),
+            Some(responses) => (evaluate_responses(&responses, was_proven), responses.len()),
             None if was_proven => (VerificationStatus::Proven, 0),
             None => (VerificationStatus::Unproven, 0),
         };
@@ -206,37 +212,40 @@ impl<M: MemberProber> SharedKeyStore<M> {
     }
 }
 
-pub(super) fn majority(others: usize) -> usize {
-    others.div_ceil(2) + 1
+/// Returns the size of a majority in a cluster of this node and `other_nodes` more.
+pub(super) fn majority(other_nodes: usize) -> usize {
+    other_nodes.div_ceil(2) + 1
 }
 
+/// Decides from the other nodes' responses whether they share this node's keystore. If that
+/// `was_proven` before, only a majority can overturn it.
 pub(super) fn evaluate_responses(
-    answers: &[(String, KeystoreProbeResult)],
+    responses: &[(String, KeystoreProbeResult)],
     was_proven: bool,
 ) -> VerificationStatus {
     let count = |wanted| {
-        answers
+        responses
             .iter()
-            .filter(|(_, answer)| *answer == wanted)
+            .filter(|(_, response)| *response == wanted)
             .count()
     };
 
-    let others: Vec<String> = answers
+    let others: Vec<String> = responses
         .iter()
-        .filter(|(_, answer)| *answer == KeystoreProbeResult::Other)
+        .filter(|(_, response)| *response == KeystoreProbeResult::Other)
         .map(|(name, _)| name.clone())
         .collect();
 
-    let majority = majority(answers.len());
+    let majority_size = majority(responses.len());
     let same = count(KeystoreProbeResult::Same) + 1;
     // Nodes of older releases can't evaluate a probe. Count them as agreeing, so that upgrades
     // work.
-    let not_against = same + count(KeystoreProbeResult::Unknown);
+    let not_dissenting = same + count(KeystoreProbeResult::Unknown);
 
     match others.len() {
-        _ if same >= majority => VerificationStatus::Proven,
-        0 if not_against >= majority => VerificationStatus::Proven,
-        against if was_proven && against < majority => VerificationStatus::Proven,
+        _ if same >= majority_size => VerificationStatus::Proven,
+        0 if not_dissenting >= majority_size => VerificationStatus::Proven,
+        dissenters if was_proven && dissenters < majority_size => VerificationStatus::Proven,
         0 => VerificationStatus::Unproven,
         _ => VerificationStatus::Apart(others),
     }

@@ -19,8 +19,13 @@ impl ModelHarness {
         harness
     }
 
-    fn alias(&self, of: &str, alias: &str, how: AliasChange) -> Result<ChangeOutcome, StoreError> {
-        change(&self.store, of, Change::Alias(alias.to_owned(), how))
+    fn alias(
+        &self,
+        key_name: &str,
+        alias: &str,
+        mode: AliasChange,
+    ) -> Result<ChangeOutcome, StoreError> {
+        change(&self.store, key_name, Change::Alias(alias.to_owned(), mode))
     }
 
     fn protect(&self, is_protected: bool) {
@@ -31,8 +36,8 @@ impl ModelHarness {
         change(&self.store, "a", Change::Edit(edit)).expect("edited");
     }
 
-    fn attributes(&self, of: &str) -> KeyAttributes {
-        expect_ready(self.store.get_all(name(of), 1))
+    fn attributes(&self, key_name: &str) -> KeyAttributes {
+        expect_ready(self.store.get_all(name(key_name), 1))
             .expect("a key")
             .attributes
     }
@@ -64,13 +69,13 @@ fn tags(numbers: std::ops::Range<u32>) -> KeyEdit {
 
 #[test]
 fn attributes_survive_snapshots_merges_and_removal() {
-    for copy in [
+    for copy_step in [
         Step::Snapshot,
         Step::Backup,
         Step::MergeIntoEmpty,
         Step::RotateRoot,
     ] {
-        for (how, of) in [
+        for (mode, key_name) in [
             (model::RestoreMode::Disabled, "a"),
             (model::RestoreMode::As("b"), "b"),
         ] {
@@ -78,17 +83,17 @@ fn attributes_survive_snapshots_merges_and_removal() {
             let before = harness.attributes("a");
 
             for step in [
-                copy,
+                copy_step,
                 Step::Delete("a"),
-                copy,
-                Step::Restore("a", 0, how),
-                copy,
+                copy_step,
+                Step::Restore("a", 0, mode),
+                copy_step,
             ] {
                 harness.run(&step);
             }
 
-            assert_eq!(harness.attributes(of), before, "{copy:?}");
-            harness.assert_target(Some((of, false)));
+            assert_eq!(harness.attributes(key_name), before, "{copy_step:?}");
+            harness.assert_target(Some((key_name, false)));
         }
     }
 }
@@ -96,7 +101,7 @@ fn attributes_survive_snapshots_merges_and_removal() {
 #[test]
 fn a_later_key_with_the_same_name_gets_the_alias_only_together_with_the_removed_key() {
     let add = Step::Restore("a", 0, model::RestoreMode::AddToKey { gives_hmac: false });
-    for (last, expected) in [
+    for (last_step, expected) in [
         (add, Some(("a", false))),
         (Step::Purge("a", 0), None),
         (Step::Delete("a"), Some(("a", true))),
@@ -106,7 +111,7 @@ fn a_later_key_with_the_same_name_gets_the_alias_only_together_with_the_removed_
         harness.run(&Step::Create("a"));
         harness.assert_target(Some(("a", true)));
         assert_eq!(harness.attributes("a"), KeyAttributes::default());
-        harness.run(&last);
+        harness.run(&last_step);
         harness.assert_target(expected);
     }
 }
@@ -138,9 +143,12 @@ fn an_alias_refers_to_one_key() {
         .alias("b", "a", AliasChange::Create)
         .expect("an alias");
     harness.run(&Step::Create("a"));
-    for copy in [Step::Backup, Step::MergeIntoEmpty] {
-        harness.run(&copy);
-        assert!(harness.attributes("b").aliases.contains("a"), "{copy:?}");
+    for copy_step in [Step::Backup, Step::MergeIntoEmpty] {
+        harness.run(&copy_step);
+        assert!(
+            harness.attributes("b").aliases.contains("a"),
+            "{copy_step:?}"
+        );
     }
 }
 
@@ -219,16 +227,16 @@ fn attributes_above_the_limits_change_nothing() {
         description: Some("é".repeat(8000)),
         ..KeyEdit::default()
     };
-    for (of, too_much) in [
+    for (key_name, oversized_change) in [
         ("a", Change::Edit(tags(1..51))),
         ("b", Change::CreateWith(value(), long)),
     ] {
         assert!(
             matches!(
-                change(&harness.store, of, too_much),
+                change(&harness.store, key_name, oversized_change),
                 Err(StoreError::LimitReached(_))
             ),
-            "{of}"
+            "{key_name}"
         );
     }
     assert_eq!(harness.store.raft.with_state(State::content_digest), before);

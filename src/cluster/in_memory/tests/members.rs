@@ -56,9 +56,9 @@ impl Replica for ReplicaWithLaggingMember {
 fn store() -> RaftKeyStore<ReplicaWithLaggingMember> {
     let seals = test_samples::seals(&[1]);
     let replica = ReplicaWithLaggingMember::default();
-    let found = seals.bootstrap_op(false).expect("random bytes");
+    let bootstrap_op = seals.bootstrap_op(false).expect("random bytes");
     let level = supported();
-    for (request_id, op) in [(1, found), (2, Op::RaiseLevel { level })] {
+    for (request_id, op) in [(1, bootstrap_op), (2, Op::RaiseLevel { level })] {
         replica.0.apply(request_id, op).expect("a cluster");
     }
     RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES)
@@ -74,10 +74,10 @@ fn remove_key_and_version(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> u12
     for step in [Change::Disable(Some(1)), Change::Remove(1)] {
         change(store, "a", step).expect("changed");
     }
-    deleted(store)[0]
+    removed_key_ids(store)[0]
 }
 
-fn deleted(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> Vec<u128> {
+fn removed_key_ids(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> Vec<u128> {
     let (deleted, _) = expect_ready(store.list_deleted("", None, 9)).expect("listed");
     deleted.into_iter().map(|deleted| deleted.id).collect()
 }
@@ -96,20 +96,20 @@ fn a_purge_needs_all_members_unless_the_check_is_skipped() {
             change(&store, "a", Change::Purge(Deleted::Version(1), check)),
             change(&store, "a", Change::Purge(Deleted::Key(id), check)),
         ];
-        for purged in purges {
-            match (check, purged) {
+        for result in purges {
+            match (check, result) {
                 (PurgePrecondition::Required, Err(StoreError::Refused(reason))) => {
                     assert!(reason.contains("node2"), "{reason}");
                     // An edge server that relays this message truncates it after 300 characters.
                     assert!(reason.len() < 280, "{}", reason.len());
                 }
                 (PurgePrecondition::Skipped, Ok(_)) => {}
-                (check, purged) => panic!("{check:?}: {purged:?}"),
+                (check, result) => panic!("{check:?}: {result:?}"),
             }
         }
         let is_kept = check == PurgePrecondition::Required;
         assert_eq!(has_first_version(&store), is_kept);
-        assert_eq!(deleted(&store).is_empty(), !is_kept);
+        assert_eq!(removed_key_ids(&store).is_empty(), !is_kept);
     }
 }
 
@@ -122,13 +122,13 @@ fn purges_are_postponed_while_a_member_may_serve_cached_keys() {
             let hour = store.raft.with_state(State::hours);
             expect_ready(store.propose_change(Op::PassHour { hour })).expect("an hour");
             expect_ready(store.run_due_tasks(&OwnChangeRecorder::default(), &|_: &str| {}))
-                .expect("upkeep");
+                .expect("the due tasks ran");
         }
     };
     // The hour of the removal doesn't count. After the retention period, the member may serve
     // cached keys for two more hours.
     pass_hours(1 + RETENTION_HOURS + 1);
-    assert!(has_first_version(&store) && !deleted(&store).is_empty());
+    assert!(has_first_version(&store) && !removed_key_ids(&store).is_empty());
     pass_hours(1);
-    assert!(!has_first_version(&store) && deleted(&store).is_empty());
+    assert!(!has_first_version(&store) && removed_key_ids(&store).is_empty());
 }

@@ -58,9 +58,13 @@ pub(crate) enum Step {
     Purge(&'static str, usize),
     /// Add the added key at this index once more, with its HMAC key.
     AddAgain(&'static str, usize),
+    /// Advance the cluster clock by an hour.
     Hour,
+    /// Raise the feature level.
     Raise,
+    /// Replace the state with its own Raft snapshot.
     Snapshot,
+    /// Restore a snapshot file into an empty cluster, and continue with that cluster.
     Backup,
     /// Merge a snapshot file into an empty cluster, and continue with that cluster.
     MergeIntoEmpty,
@@ -105,7 +109,7 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
 
 /// Generates a step for keys with the given names.
 pub(crate) fn step_with(names: &'static [&'static str]) -> impl Strategy<Value = Step> {
-    let of = || prop::sample::select(names);
+    let any_name = || prop::sample::select(names);
     let number = || 1..4_u32;
     let change = prop_oneof![
         3 => Just(VersionChange::Disable),
@@ -118,23 +122,24 @@ pub(crate) fn step_with(names: &'static [&'static str]) -> impl Strategy<Value =
         2 => Just(SettingChange::Enable),
         1 => (0..4_u32).prop_map(SettingChange::RotateEvery),
     ];
-    let how = prop_oneof![
+    let mode = prop_oneof![
         3 => Just(RestoreMode::OriginalName),
-        1 => of().prop_map(RestoreMode::As),
+        1 => any_name().prop_map(RestoreMode::As),
         4 => any::<bool>().prop_map(|gives_hmac| RestoreMode::AddToKey { gives_hmac }),
     ];
     prop_oneof![
-        8 => of().prop_map(Step::Create),
-        5 => of().prop_map(Step::Delete),
-        6 => of().prop_map(Step::Rotate),
-        8 => of().prop_map(Step::Encrypt),
-        8 => (of(), number(), change)
-            .prop_map(|(of, number, change)| Step::Version(of, number, change)),
-        3 => (of(), setting).prop_map(|(of, change)| Step::Setting(of, change)),
-        2 => (of(), number()).prop_map(|(of, number)| Step::PurgeVersion(of, number)),
-        6 => (of(), 0..3_usize, how).prop_map(|(of, place, how)| Step::Restore(of, place, how)),
-        1 => (of(), 0..3_usize).prop_map(|(of, place)| Step::Purge(of, place)),
-        2 => (of(), 0..3_usize).prop_map(|(of, place)| Step::AddAgain(of, place)),
+        8 => any_name().prop_map(Step::Create),
+        5 => any_name().prop_map(Step::Delete),
+        6 => any_name().prop_map(Step::Rotate),
+        8 => any_name().prop_map(Step::Encrypt),
+        8 => (any_name(), number(), change)
+            .prop_map(|(name, number, change)| Step::Version(name, number, change)),
+        3 => (any_name(), setting).prop_map(|(name, change)| Step::Setting(name, change)),
+        2 => (any_name(), number()).prop_map(|(name, number)| Step::PurgeVersion(name, number)),
+        6 => (any_name(), 0..3_usize, mode)
+            .prop_map(|(name, index, mode)| Step::Restore(name, index, mode)),
+        1 => (any_name(), 0..3_usize).prop_map(|(name, index)| Step::Purge(name, index)),
+        2 => (any_name(), 0..3_usize).prop_map(|(name, index)| Step::AddAgain(name, index)),
         4 => Just(Step::Hour),
         6 => Just(Step::Raise),
         2 => Just(Step::Snapshot),
@@ -189,16 +194,18 @@ pub(crate) struct Origin {
 
 #[derive(Clone, Default)]
 pub(crate) struct Model {
+    /// Whether the feature level has been raised.
     is_raised: bool,
     hours: u64,
     keys: BTreeMap<&'static str, Key>,
     /// Removed keys in order of deletion: the name, the hour of the purge, and the key.
     deleted: Vec<(&'static str, u64, Key)>,
+    /// Number of keys ever created, which is the `uid` of the next key.
     count: usize,
 }
 
 impl Key {
-    fn encrypting(&self) -> usize {
+    fn active_number(&self) -> usize {
         let used = self
             .versions
             .iter()
@@ -207,14 +214,15 @@ impl Key {
     }
 
     fn rotate(&mut self, hours: u64) {
-        let taken = self
+        let highest_number = self
             .added
             .iter()
             .map(|added| added.versions.len())
             .max()
             .unwrap_or_default()
             .max(self.versions.len());
-        self.versions.resize(taken, KeyVersionStage::LeftOut);
+        self.versions
+            .resize(highest_number, KeyVersionStage::LeftOut);
         self.versions.push(KeyVersionStage::Enabled);
         if let Some((every, next)) = &mut self.schedule {
             *next = hours + u64::from(*every) + 1;
@@ -317,30 +325,30 @@ impl Model {
         let key = &self.keys[name];
         Origin {
             uid: key.uid,
-            version: key.encrypting(),
+            version: key.active_number(),
         }
     }
 
-    fn deleted_index(&self, name: &str, place: usize) -> Option<usize> {
+    fn deleted_index(&self, name: &str, index: usize) -> Option<usize> {
         self.deleted
             .iter()
             .enumerate()
-            .filter(|(_, (known, _, _))| *known == name)
-            .nth(place)
-            .map(|(at, _)| at)
+            .filter(|(_, (removed_name, _, _))| *removed_name == name)
+            .nth(index)
+            .map(|(position, _)| position)
     }
 
-    pub(crate) fn deleted_uid(&self, name: &str, place: usize) -> Option<usize> {
-        Some(self.deleted[self.deleted_index(name, place)?].2.uid)
+    pub(crate) fn deleted_uid(&self, name: &str, index: usize) -> Option<usize> {
+        Some(self.deleted[self.deleted_index(name, index)?].2.uid)
     }
 
-    pub(crate) fn added_uid(&self, name: &str, place: usize) -> Option<usize> {
-        Some(self.keys.get(name)?.added.get(place)?.uid)
+    pub(crate) fn added_uid(&self, name: &str, index: usize) -> Option<usize> {
+        Some(self.keys.get(name)?.added.get(index)?.uid)
     }
 
     /// Applies `step` to the model and returns the expected result.
-    pub(super) fn expect(&mut self, step: &Step, kept: u32) -> StepResult {
-        let until = self.hours + u64::from(kept) + 1;
+    pub(super) fn expect(&mut self, step: &Step, retention_hours: u32) -> StepResult {
+        let until = self.hours + u64::from(retention_hours) + 1;
         match step {
             Step::Create(name) if self.has(name) => StepResult::Exists,
             Step::Create(name) => {
@@ -395,17 +403,17 @@ impl Model {
                 Step::Rotate(name) if !self.has(name) => StepResult::NotFound,
                 _ => StepResult::Unsupported,
             },
-            Step::Restore(name, place, how) => self.restore(name, *place, *how),
-            Step::AddAgain(name, place) => match self.keys.get_mut(name) {
-                Some(key) if *place < key.added.len() => {
-                    key.hmac_of = key.added[*place].hmac_of;
+            Step::Restore(name, index, mode) => self.restore(name, *index, *mode),
+            Step::AddAgain(name, index) => match self.keys.get_mut(name) {
+                Some(key) if *index < key.added.len() => {
+                    key.hmac_of = key.added[*index].hmac_of;
                     StepResult::Done
                 }
                 _ => StepResult::NotFound,
             },
-            Step::Purge(name, place) => match self.deleted_index(name, *place) {
-                Some(at) => {
-                    self.deleted.remove(at);
+            Step::Purge(name, index) => match self.deleted_index(name, *index) {
+                Some(position) => {
+                    self.deleted.remove(position);
                     StepResult::Done
                 }
                 None => StepResult::NotFound,
@@ -444,22 +452,22 @@ impl Model {
         self.deleted.retain(|(_, until, _)| *until > hours);
     }
 
-    fn restore(&mut self, name: &'static str, place: usize, how: RestoreMode) -> StepResult {
-        let Some(at) = self.deleted_index(name, place) else {
+    fn restore(&mut self, name: &'static str, index: usize, mode: RestoreMode) -> StepResult {
+        let Some(position) = self.deleted_index(name, index) else {
             return StepResult::NotFound;
         };
-        let to = match how {
+        let to = match mode {
             RestoreMode::OriginalName | RestoreMode::Disabled => name,
             RestoreMode::As(to) => to,
             RestoreMode::AddToKey { gives_hmac } => {
                 let Some(key) = self.keys.get_mut(name) else {
                     return StepResult::NotFound;
                 };
-                let deleted = &self.deleted[at].2;
+                let deleted = &self.deleted[position].2;
                 if key.added.len() + deleted.added.len() + 1 > ADDED_MAX {
                     return StepResult::Refused;
                 }
-                let mut deleted = self.deleted.remove(at).2;
+                let mut deleted = self.deleted.remove(position).2;
                 for stage in &mut deleted.versions {
                     if *stage == KeyVersionStage::Disabled {
                         *stage = KeyVersionStage::Enabled;
@@ -476,8 +484,8 @@ impl Model {
         if self.has(to) {
             return StepResult::Exists;
         }
-        let mut key = self.deleted.remove(at).2;
-        key.is_disabled |= matches!(how, RestoreMode::Disabled);
+        let mut key = self.deleted.remove(position).2;
+        key.is_disabled |= matches!(mode, RestoreMode::Disabled);
         self.keys.insert(to, key);
         StepResult::Done
     }
@@ -485,6 +493,7 @@ impl Model {
 
 /// Applies `step` to an existing key.
 fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
+    // A purge has no `VersionChange`, so `None` stands for it.
     let (number, change) = match step {
         Step::Rotate(_) => {
             key.rotate(hours);
@@ -510,7 +519,7 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
     {
         return result;
     }
-    let encrypting = key.encrypting();
+    let active_number = key.active_number();
     let known = key.versions.get_mut(number - 1);
     let Some(stage) = known.filter(|stage| **stage != KeyVersionStage::LeftOut) else {
         return StepResult::NotFound;
@@ -520,7 +529,7 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
         (None, KeyVersionStage::Erased) => KeyVersionStage::Erased,
         (None, _) => return StepResult::Refused,
         (_, KeyVersionStage::Erased) => return StepResult::NotFound,
-        (Some(VersionChange::Disable), KeyVersionStage::Enabled) if number == encrypting => {
+        (Some(VersionChange::Disable), KeyVersionStage::Enabled) if number == active_number => {
             return StepResult::Refused;
         }
         (Some(VersionChange::Restore), KeyVersionStage::Disabled | KeyVersionStage::Removed(_))

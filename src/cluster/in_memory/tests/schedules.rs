@@ -11,7 +11,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// Starts a keystore with a key that is rotated at this interval. Also returns the times of the
 /// rotations.
-async fn rotating(rotate_every: u32) -> (InMemoryKeyStore, mpsc::Receiver<Instant>) {
+async fn start_rotating_key(rotate_every: u32) -> (InMemoryKeyStore, mpsc::Receiver<Instant>) {
     let store = InMemoryKeyStore::new(KeyLifecycleSettings {
         rotate_every,
         ..RULES
@@ -32,7 +32,8 @@ async fn rotating(rotate_every: u32) -> (InMemoryKeyStore, mpsc::Receiver<Instan
 #[ignore = "slow: .ci/run runs it"]
 async fn rotations_keep_their_interval() {
     for hours in [365 * 24, 1] {
-        let (start, (_store, mut rotations)) = (Instant::now(), rotating(hours).await);
+        let start = Instant::now();
+        let (_store, mut rotations) = start_rotating_key(hours).await;
         for number in 1..=2 {
             let delay = (rotations.recv().await.expect("a rotation") - start)
                 .checked_sub(HOUR * hours * number);
@@ -47,7 +48,7 @@ async fn rotations_keep_their_interval() {
 #[tokio::test(start_paused = true)]
 async fn no_removed_key_is_purged_early() {
     for seconds in [0, 1, 1800, 3599, 3600, 3601, 7199] {
-        let (store, _rotations) = rotating(1000).await;
+        let (store, _rotations) = start_rotating_key(1000).await;
         sleep(Duration::from_secs(seconds)).await;
         store.delete(name("k")).await.expect("removed");
         let is_kept = || {

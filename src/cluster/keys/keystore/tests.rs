@@ -65,8 +65,8 @@ impl SingleNodeCluster {
 
     fn open_on(path: &Path, hooks: Arc<dyn DiskHooks>) -> Self {
         let path = path.to_owned();
-        let (tell, told) = mpsc::channel();
-        let (stop, stopped) = oneshot::channel();
+        let (store_sender, store_receiver) = mpsc::channel();
+        let (stop, stop_receiver) = oneshot::channel();
         let thread = std::thread::spawn(move || {
             let runtime = || {
                 let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -76,9 +76,14 @@ impl SingleNodeCluster {
                     .build()
                     .expect("a runtime")
             };
-            actix::System::with_tokio_rt(runtime).block_on(run(path, hooks, tell, stopped));
+            actix::System::with_tokio_rt(runtime).block_on(run(
+                path,
+                hooks,
+                store_sender,
+                stop_receiver,
+            ));
         });
-        let store = told.recv().expect("a store");
+        let store = store_receiver.recv().expect("a store");
         Self {
             store,
             stop: Some(stop),
@@ -90,8 +95,8 @@ impl SingleNodeCluster {
 async fn run(
     path: PathBuf,
     hooks: Arc<dyn DiskHooks>,
-    tell: mpsc::Sender<RaftKeyStore>,
-    stopped: oneshot::Receiver<()>,
+    store_sender: mpsc::Sender<RaftKeyStore>,
+    stop_receiver: oneshot::Receiver<()>,
 ) {
     let storage = Storage::open(&path, hooks).expect("a data directory");
     let keyring = Keyring::new(vec![root_key(1)]).expect("a keyring");
@@ -109,15 +114,15 @@ async fn run(
         can_migrate: Published::new(false),
         found: Arc::new(move || founder.bootstrap_op(false)),
     };
-    let watch = |name| ActorExitGuard::new(name, |_| {});
-    let node = ClusterNode::start(parts, &Handle::current(), watch)
+    let exit_guard = |name| ActorExitGuard::new(name, |_| {});
+    let node = ClusterNode::start(parts, &Handle::current(), exit_guard)
         .await
         .expect("a node");
     node.until_bootstrapped().await;
     let store = RaftKeyStore::new(node.handle().clone(), seals);
-    tell.send(store).expect("a test");
+    store_sender.send(store).expect("a test");
     // Ignore the error: dropping the sender, as in a panic, also stops the node.
-    let _ = stopped.await;
+    let _ = stop_receiver.await;
     node.stop().await;
 }
 
@@ -242,8 +247,8 @@ async fn no_plaintext_key_is_on_the_disk() {
         bytes += content.len();
         has_name |= content.windows(6).any(|window| window == b"my-key");
         for part in [&secret[..12], &secret[20..], &[1; 32][..]] {
-            let is_there = content.windows(part.len()).any(|window| window == part);
-            assert!(!is_there, "{} holds a part of the key", path.display());
+            let contains_part = content.windows(part.len()).any(|window| window == part);
+            assert!(!contains_part, "{} holds a part of the key", path.display());
         }
     }
 
@@ -305,21 +310,21 @@ impl DiskHooks for BadDisk {
     }
 }
 
-/// Creates keys with new names until the result satisfies `is_it`.
+/// Creates keys with new names until the result satisfies `is_expected`.
 async fn create_until(
     store: &SingleNodeCluster,
-    what: &str,
-    is_it: impl Fn(&Result<(), StoreError>) -> bool,
+    prefix: &str,
+    is_expected: impl Fn(&Result<(), StoreError>) -> bool,
 ) {
     let deadline = Instant::now() + polling::WAIT_TIMEOUT;
     for number in 0.. {
-        let name = format!("{what}-{number}");
+        let name = format!("{prefix}-{number}");
         let name = KeyName::parse(&name).expect("a name");
-        let answer = store.create(name, SecretBytes::new(vec![1; 8])).await;
-        if is_it(&answer) {
+        let result = store.create(name, SecretBytes::new(vec![1; 8])).await;
+        if is_expected(&result) {
             return;
         }
-        assert!(Instant::now() < deadline, "{what}: {answer:?}");
+        assert!(Instant::now() < deadline, "{prefix}: {result:?}");
     }
 }
 
@@ -333,11 +338,14 @@ async fn a_full_disk_rejects_changes_and_serves_reads_until_space_is_freed() {
     store.create(name, value()).await.expect("created");
 
     disk.is_full.store(true, Ordering::SeqCst);
-    create_until(&store, "full", |answer| {
-        matches!(answer, Err(StoreError::Full { .. }))
+    create_until(&store, "full", |result| {
+        matches!(result, Err(StoreError::Full { .. }))
     })
     .await;
-    let refused = store.delete(name).await.expect_err("it needs the log");
+    let refused = store
+        .delete(name)
+        .await
+        .expect_err("a deletion needs space in the log");
     let text = refused.to_string();
     assert!(
         text.contains("disk of node 'node1' is nearly full"),
@@ -347,7 +355,10 @@ async fn a_full_disk_rejects_changes_and_serves_reads_until_space_is_freed() {
     assert_eq!(store.get(name).await.expect("a key").expose(), [7; 8]);
     let absent = KeyName::parse("absent").expect("a name");
     assert!(matches!(store.get(absent).await, Err(StoreError::NotFound)));
-    store.status().await.expect("it is a member all the same");
+    store
+        .status()
+        .await
+        .expect("the status needs no disk space");
 
     disk.is_full.store(false, Ordering::SeqCst);
     create_until(&store, "room", Result::is_ok).await;
@@ -381,10 +392,10 @@ async fn timed_a_slow_disk_causes_no_timeouts_and_does_not_delay_reads() {
 
     let (mut reads, mut slow_reads) = (0, 0);
     while !creates.iter().all(tokio::task::JoinHandle::is_finished) {
-        let asked = Instant::now();
+        let started_at = Instant::now();
         assert_eq!(store.get(name).await.expect("a key").expose(), [7; 8]);
         reads += 1;
-        slow_reads += usize::from(asked.elapsed() > Duration::from_millis(900));
+        slow_reads += usize::from(started_at.elapsed() > Duration::from_millis(900));
         tokio::task::yield_now().await;
     }
 

@@ -9,8 +9,8 @@ const POLICIES: [&str; 4] = ["app", "backup", "ops", "reader"];
 const IDENTITIES: [&str; 6] = ["amy", "bob", "dan", "eve", "root", "zoe"];
 const PATHS: [&str; 3] = ["/v1/key/create/x", "/v1/metrics", "/v1/status"];
 
-fn one_of<'a>(random: &mut fastrand::Rng, all: &[&'a str]) -> &'a str {
-    all[random.usize(..all.len())]
+fn one_of<'a>(random: &mut fastrand::Rng, choices: &[&'a str]) -> &'a str {
+    choices[random.usize(..choices.len())]
 }
 
 /// Returns a configuration that assigns its own policy, `ops`, to `identity`.
@@ -43,10 +43,10 @@ impl Node {
         let command = Command {
             proposals: proposals.collect(),
         };
-        let was_hidden = self.state.restore_in_progress().is_some();
+        let was_restoring = self.state.restore_in_progress().is_some();
         let (_, changes) = self.state.apply(&command);
         self.revision += 1;
-        if was_hidden == self.state.restore_in_progress().is_some() {
+        if was_restoring == self.state.restore_in_progress().is_some() {
             self.changes.record_changes(self.revision, &changes);
         } else {
             self.changes = PolicyChanges::unknown_until(self.revision);
@@ -168,7 +168,7 @@ fn apply_update(set: &PolicySet, update: ReplicatedUpdate) -> PolicySet {
 
 #[test]
 fn incremental_updates_match_a_full_rebuild() {
-    let (mut steps, mut builds) = (0, 0);
+    let (mut incremental_updates, mut full_updates) = (0, 0);
     for seed in 0..200 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut node = Node {
@@ -179,7 +179,7 @@ fn incremental_updates_match_a_full_rebuild() {
         };
         let mut configured_identity = "bob";
         let mut set = configured(configured_identity);
-        let mut known = None;
+        let mut known_revision = None;
 
         for _ in 0..100 {
             let ops = node.random_ops(&mut random);
@@ -196,19 +196,19 @@ fn incremental_updates_match_a_full_rebuild() {
                 _ => {}
             }
 
-            let update = update_since(known, &node.state, &node.changes);
+            let update = update_since(known_revision, &node.state, &node.changes);
             match update {
-                ReplicatedUpdate::Changes(_) => steps += 1,
-                ReplicatedUpdate::All(_) => builds += 1,
+                ReplicatedUpdate::Changes(_) => incremental_updates += 1,
+                ReplicatedUpdate::All(_) => full_updates += 1,
             }
             set = apply_update(&set, update);
-            known = Some(node.changes.revision());
+            known_revision = Some(node.changes.revision());
 
-            let anew =
+            let rebuilt =
                 configured(configured_identity).with_replicated(replicated_policies(&node.state));
-            assert_eq!(set.replicated(), anew.replicated(), "seed {seed}");
+            assert_eq!(set.replicated(), rebuilt.replicated(), "seed {seed}");
             assert!(
-                set.identities("").eq(anew.identities("")),
+                set.identities("").eq(rebuilt.identities("")),
                 "seed {seed}: {set:?}"
             );
 
@@ -222,5 +222,8 @@ fn incremental_updates_match_a_full_rebuild() {
             }
         }
     }
-    assert!(steps > builds && builds > 1000, "{steps} {builds}");
+    assert!(
+        incremental_updates > full_updates && full_updates > 1000,
+        "{incremental_updates} {full_updates}"
+    );
 }

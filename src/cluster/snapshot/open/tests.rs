@@ -19,10 +19,10 @@ fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
 
 #[test]
 fn a_backup_restores_what_was_backed_up() {
-    let of_old = seals(&[1]);
-    let old = cluster(&of_old, 500, 200);
-    let opened = open(&backup(&of_old, &old), &of_old).expect("a backup");
-    let mut new = bootstrapped(&of_old);
+    let old_seals = seals(&[1]);
+    let old = cluster(&old_seals, 500, 200);
+    let opened = open(&backup(&old_seals, &old), &old_seals).expect("a backup");
+    let mut new = bootstrapped(&old_seals);
     assert_ne!(new.content_digest(), old.content_digest());
     for batch in opened.batches(5) {
         assert!(batch.len() <= BATCH_PROPOSALS_MAX);
@@ -108,15 +108,15 @@ fn a_truncated_or_modified_backup_is_rejected() {
         );
     }
 
-    for place in (0..header).chain([header, header + chunk, content.len() - 1]) {
+    for offset in (0..header).chain([header, header + chunk, content.len() - 1]) {
         let mut flipped = content.clone();
-        flipped[place] ^= 0x80;
+        flipped[offset] ^= 0x80;
         let error = open(&flipped);
-        let is_named = matches!(
+        let is_expected = matches!(
             error,
             OpenSnapshotError::Sealed(_) | OpenSnapshotError::UnknownRootKey { .. }
         );
-        assert!(is_named, "{place}: {error}");
+        assert!(is_expected, "{offset}: {error}");
     }
 
     // Swap two chunks, and leave one out.
@@ -136,8 +136,8 @@ fn a_truncated_or_modified_backup_is_rejected() {
 
 #[test]
 fn the_error_for_a_missing_root_key_includes_its_id() {
-    let of_old = seals(&[1]);
-    let content = backup(&of_old, &cluster(&of_old, 1, 10));
+    let old_seals = seals(&[1]);
+    let content = backup(&old_seals, &cluster(&old_seals, 1, 10));
     let error = open(&content, &seals(&[2]))
         .err()
         .expect("refused")
@@ -149,19 +149,19 @@ fn the_error_for_a_missing_root_key_includes_its_id() {
 /// During a root key rotation, records are encrypted with both the old and the new key.
 #[test]
 fn a_backup_needs_the_root_keys_of_all_its_records() {
-    let both = seals(&[2, 1]);
+    let both_seals = seals(&[2, 1]);
     let mut state = cluster(&seals(&[1]), 3, 10);
-    let next = both
+    let next = both_seals
         .next_root_key_op(&state, root_key(2).id())
         .expect("a proposal");
     apply(&mut state, 4, next);
-    let content = backup(&both, &state);
+    let content = backup(&both_seals, &state);
     let error = open(&content, &seals(&[2])).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Seal(_))),
         "{error:?}"
     );
-    assert!(open(&content, &both).is_ok());
+    assert!(open(&content, &both_seals).is_ok());
 }
 
 /// A snapshot file can be authentic and still have content that no cluster may restore.
@@ -179,8 +179,8 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
 
     let mut image = Vec::new();
     image::write(&bootstrapped(&seals), &mut image).expect("an image");
-    let of_another = sealed(&sealer, &image);
-    let error = open(&of_another, &seals).err();
+    let from_another_cluster = sealed(&sealer, &image);
+    let error = open(&from_another_cluster, &seals).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Contradiction)),
         "{error:?}"

@@ -1,7 +1,8 @@
 //! Decides whether a merge may add a record of a change to the secrets of AWS KMS clients.
 //!
 //! The record with the highest number decides which secrets are valid. A record from another
-//! history would end the secrets that the clients have, and could make revoked secrets valid again.
+//! history would invalidate the secrets that the clients have, and could make revoked secrets valid
+//! again.
 
 use keswick_crypto::aws_secret_record::{Salts, name_of, parse_name};
 use keswick_state_machine::State;
@@ -42,16 +43,16 @@ fn is_same_key(
     seals: &RecordSealer,
     name: &str,
 ) -> Result<bool, SealError> {
-    let (Some(key), Some(own)) = (snapshot.key(name), cluster.key(name)) else {
+    let (Some(key), Some(cluster_key)) = (snapshot.key(name), cluster.key(name)) else {
         return Ok(false);
     };
-    if key.request_id == own.request_id {
+    if key.request_id == cluster_key.request_id {
         return Ok(true);
     }
 
     // A migration changes the ID of a key, but nothing changes its HMAC key.
     let hmac_key =
         |state, key| decode_first_version(seals, state, name, key).map(|first| first?.hmac);
-    let keys = hmac_key(snapshot, key)?.zip(hmac_key(cluster, own)?);
-    Ok(keys.is_some_and(|(key, own)| key.bytes() == own.bytes()))
+    let keys = hmac_key(snapshot, key)?.zip(hmac_key(cluster, cluster_key)?);
+    Ok(keys.is_some_and(|(key, cluster_key)| key.bytes() == cluster_key.bytes()))
 }

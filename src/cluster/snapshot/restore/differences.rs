@@ -82,13 +82,13 @@ pub fn compare_former_snapshot(
     cluster: &State,
     seals: &RecordSealer,
 ) -> FormerSnapshot {
-    let compared = compare_file(file, cluster, seals).unwrap_or_else(|error| FormerSnapshot {
+    let summary = compare_file(file, cluster, seals).unwrap_or_else(|error| FormerSnapshot {
         error: Some(error.to_string()),
         ..FormerSnapshot::default()
     });
     FormerSnapshot {
         file: file.display().to_string(),
-        ..compared
+        ..summary
     }
 }
 
@@ -104,7 +104,7 @@ fn compare_file(
     )?;
     let old = old.state();
 
-    let mut found = FormerSnapshot::default();
+    let mut summary = FormerSnapshot::default();
     let mut differences = access_differences(old, cluster);
 
     if !cluster.keys_elsewhere() {
@@ -114,8 +114,8 @@ fn compare_file(
             .removed
             .difference(&report.missing)
             .filter(|_| cluster.awaits_merge());
-        found.missing = report.missing.len() + removed.count();
-        found.differing_secrets = report
+        summary.missing = report.missing.len() + removed.count();
+        summary.differing_secrets = report
             .deleted
             .union(&report.conflicts)
             .filter(|name| StoredName::decode(name).is_secret())
@@ -126,7 +126,7 @@ fn compare_file(
             .iter()
             .any(|reason| *reason != MergeConflict::OtherAwsSecrets);
         if has_key_conflicts {
-            found.conflicts = report.conflicts.len();
+            summary.conflicts = report.conflicts.len();
             for name in &report.conflicts {
                 differences.push(Difference::Key(name.clone(), KeyDifference::Conflict));
             }
@@ -140,8 +140,8 @@ fn compare_file(
         }
     }
 
-    found.differences = wording::describe_all(&differences);
-    Ok(found)
+    summary.differences = wording::describe_all(&differences);
+    Ok(summary)
 }
 
 /// Returns the differences of the identities and of the policies.

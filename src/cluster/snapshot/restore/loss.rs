@@ -57,10 +57,13 @@ pub(crate) fn loss_since(
         has_lost_settings |= plan.has_unknown_settings;
     }
 
+    if has_lost_settings {
+        return Ok(Some(Loss::Settings));
+    }
+
     // The cluster doesn't remember which keys it has purged, so it can't tell them from removed
     // keys that it has lost.
-    let undecided = has_unknown_removed_key.then_some(Loss::Undecided);
-    Ok(has_lost_settings.then_some(Loss::Settings).or(undecided))
+    Ok(has_unknown_removed_key.then_some(Loss::Undecided))
 }
 
 /// Returns whether the state `other` of another cluster has keys that `current` lacks. With an

@@ -96,7 +96,7 @@ impl RestoreCoordinator {
     /// [`RestoreError`] if the snapshot is invalid or the cluster is unavailable. The upload is
     /// discarded, except after `Busy`.
     pub async fn compare(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
-        let _turn = self.acquire_permit()?;
+        let _permit = self.acquire_permit()?;
         let (snapshot, report) = self.open_and_compare(id).await?;
 
         let cluster = self.raft.local().state();
@@ -104,7 +104,7 @@ impl RestoreCoordinator {
         let loss =
             move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?);
         Ok(MergeReport {
-            may_be_needed: Some(self.blocking(loss).await?.is_some()),
+            may_be_needed: Some(self.run_blocking(loss).await?.is_some()),
             ..report
         })
     }
@@ -124,18 +124,18 @@ impl RestoreCoordinator {
         id: RestoreId,
         recorder: &OwnChangeRecorder,
     ) -> Result<MergeReport, RestoreError> {
-        let _turn = self.acquire_permit()?;
-        let (snapshot, mut merged) = self.open_and_compare(id).await?;
+        let _permit = self.acquire_permit()?;
+        let (snapshot, mut report) = self.open_and_compare(id).await?;
         self.check_level(&snapshot)?;
 
         // Clear these lists, so that the final report shows only the changes that succeeded.
-        let mut names = std::mem::take(&mut merged.missing);
-        names.append(&mut merged.removed);
+        let mut names = std::mem::take(&mut report.missing);
+        names.append(&mut report.removed);
         let mut names: Vec<_> = names.into_iter().collect();
 
         for _ in 0..MERGE_ROUNDS + SEAL_ATTEMPTS_MAX {
             if names.is_empty() {
-                return Ok(merged);
+                return Ok(report);
             }
 
             // Wait for the other members, because all of them must have a key version before it is
@@ -146,17 +146,17 @@ impl RestoreCoordinator {
             for names in names.chunks(RESEAL_BATCH) {
                 let untouched = names
                     .iter()
-                    .filter(|name| !merged.has_changed(name))
+                    .filter(|name| !report.has_changed(name))
                     .collect::<Vec<_>>();
-                let step = self.merge_step(&snapshot, names, &mut merged).await;
+                let step_result = self.merge_step(&snapshot, names, &mut report).await;
 
                 let changes = untouched
                     .into_iter()
-                    .filter(|name| merged.has_changed(name))
-                    .map(|name| merge_of(name))
+                    .filter(|name| report.has_changed(name))
+                    .map(|name| audit_change(name))
                     .collect::<Vec<_>>();
                 recorder.record_all(changes).await;
-                unfinished.extend(step?);
+                unfinished.extend(step_result?);
             }
             names = unfinished;
         }
@@ -171,9 +171,9 @@ impl RestoreCoordinator {
 
         let cluster = self.raft.local().state();
         let seals = Arc::clone(&self.seals);
-        self.blocking(move || {
-            let merged = compare(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?;
-            Ok((snapshot, merged))
+        self.run_blocking(move || {
+            let report = compare(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?;
+            Ok((snapshot, report))
         })
         .await
     }
@@ -204,14 +204,14 @@ impl RestoreCoordinator {
         &self,
         snapshot: &State,
         names: &[String],
-        merged: &mut MergeReport,
+        report: &mut MergeReport,
     ) -> Result<Vec<String>, RestoreError> {
         let snapshot = snapshot.clone();
         let cluster = self.raft.local().state();
         let seals = Arc::clone(&self.seals);
-        let planned = names.to_vec();
-        let plans = self.blocking(move || {
-            let plans: Result<Vec<Plan>, SealError> = planned
+        let names_to_plan = names.to_vec();
+        let plans = self.run_blocking(move || {
+            let plans: Result<Vec<Plan>, SealError> = names_to_plan
                 .iter()
                 .map(|name| plan(&snapshot, &cluster, &seals, name))
                 .collect();
@@ -221,7 +221,7 @@ impl RestoreCoordinator {
         let mut steps = Vec::new();
         let mut unfinished = Vec::new();
         for (name, plan) in names.iter().zip(plans.await?) {
-            merged.add_omissions(name, &plan);
+            report.add_omissions(name, &plan);
             if !plan.steps.is_empty() {
                 unfinished.push(name.clone());
             }
@@ -260,7 +260,7 @@ impl RestoreCoordinator {
                         | Rejection::WrongEpoch,
                     ) => {}
                     Outcome::Rejected(other) => return Err(ProposeError::Rejected(other).into()),
-                    _ => merged.add_change(name, step),
+                    _ => report.add_change(name, step),
                 }
             }
         }
@@ -270,7 +270,7 @@ impl RestoreCoordinator {
 }
 
 /// Describes a merge into the keys named `key`, for the audit log.
-fn merge_of(key: &str) -> OwnChange<'_> {
+fn audit_change(key: &str) -> OwnChange<'_> {
     let name = StoredName::decode(key);
     OwnChange {
         route: match name {
@@ -289,20 +289,20 @@ pub(super) fn compare(
     cluster: &State,
     seals: &RecordSealer,
 ) -> Result<MergeReport, SealError> {
-    let mut merged = MergeReport::default();
+    let mut report = MergeReport::default();
     for name in snapshot.key_names() {
         let plan = plan(snapshot, cluster, seals, name)?;
-        merged.add_omissions(name, &plan);
+        report.add_omissions(name, &plan);
         for step in &plan.steps {
-            merged.add_change(name, step);
+            report.add_change(name, step);
         }
 
         let differs =
-            plan.is_deleted || !plan.conflicts.is_empty() || merged.missing.contains(name);
-        merged.same += usize::from(snapshot.key(name).is_some() && !differs);
-        merged.has_lost_keys |= plan.has_unknown_material;
+            plan.is_deleted || !plan.conflicts.is_empty() || report.missing.contains(name);
+        report.same += usize::from(snapshot.key(name).is_some() && !differs);
+        report.has_lost_keys |= plan.has_unknown_material;
     }
 
-    merged.has_lost_keys &= cluster.remembers_deletions_since(snapshot);
-    Ok(merged)
+    report.has_lost_keys &= cluster.remembers_deletions_since(snapshot);
+    Ok(report)
 }

@@ -16,23 +16,23 @@ fn slot(id: RestoreId) -> Arc<UploadSlot> {
 #[tokio::test(start_paused = true)]
 async fn an_idle_upload_is_discarded() {
     let slot = slot(1);
-    let began = Instant::now();
-    let watch = task::spawn(discard_upload_when_idle(Arc::downgrade(&slot), 1));
-    let most = RESTORE_IDLE_TIMEOUT / 3 * 2;
+    let started_at = Instant::now();
+    let idle_timer = task::spawn(discard_upload_when_idle(Arc::downgrade(&slot), 1));
+    let pause = RESTORE_IDLE_TIMEOUT / 3 * 2;
     // Each chunk resets the timeout.
     tokio::task::yield_now().await;
-    tokio::time::advance(most).await;
-    let taken = slot
+    tokio::time::advance(pause).await;
+    let result = slot
         .lock()
         .await
         .as_mut()
         .map(|upload| upload.write_chunk(0, b"piece"));
-    assert!(matches!(taken, Some(Ok(()))));
-    watch.await.expect("an end");
+    assert!(matches!(result, Some(Ok(()))));
+    idle_timer.await.expect("no panic");
     assert!(slot.lock().await.is_none());
     assert_eq!(
-        began.elapsed().as_secs(),
-        (most + RESTORE_IDLE_TIMEOUT).as_secs()
+        started_at.elapsed().as_secs(),
+        (pause + RESTORE_IDLE_TIMEOUT).as_secs()
     );
 }
 
@@ -41,7 +41,7 @@ async fn the_idle_timer_of_an_upload_does_not_discard_the_next_upload() {
     let slot = slot(2);
     discard_upload_when_idle(Arc::downgrade(&slot), 1).await;
     assert!(slot.lock().await.is_some());
-    let gone = Arc::downgrade(&slot);
+    let dropped_slot = Arc::downgrade(&slot);
     drop(slot);
-    discard_upload_when_idle(gone, 2).await;
+    discard_upload_when_idle(dropped_slot, 2).await;
 }

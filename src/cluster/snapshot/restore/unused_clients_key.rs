@@ -30,10 +30,11 @@ impl UnusedClientsKey {
         let is_unused =
             cluster.counts() == one_key && key.last_uses.is_empty() && key.attributes.is_none();
 
-        let creator = decode_first_version(seals, cluster, name, &key.record)
-            .ok()??
-            .created_by;
-        (is_unused && creator == CLIENTS_KEY_CREATOR).then(|| Self {
+        let Ok(Some(first_version)) = decode_first_version(seals, cluster, name, &key.record)
+        else {
+            return None;
+        };
+        (is_unused && first_version.created_by == CLIENTS_KEY_CREATOR).then(|| Self {
             name: name.to_owned(),
             record: key.record,
         })

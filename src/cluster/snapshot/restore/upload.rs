@@ -42,7 +42,7 @@ pub(super) struct Upload {
     file: File,
     budget: DiskBudget,
     bytes: u64,
-    touched: Instant,
+    last_chunk_at: Instant,
 }
 
 impl Upload {
@@ -53,7 +53,7 @@ impl Upload {
             file,
             budget,
             bytes: 0,
-            touched: Instant::now(),
+            last_chunk_at: Instant::now(),
         }
     }
 
@@ -63,7 +63,7 @@ impl Upload {
 
     /// Returns when the last chunk arrived.
     pub(super) fn last_chunk_at(&self) -> Instant {
-        self.touched
+        self.last_chunk_at
     }
 
     /// Stores the chunk at `offset`, which must be the next chunk or repeat an earlier one. Blocks.
@@ -72,14 +72,14 @@ impl Upload {
     ///
     /// [`UploadError`] if the chunk is out of order, differs from earlier data, exceeds a limit or
     /// cannot be written.
-    pub(super) fn write_chunk(&mut self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
-        self.touched = Instant::now();
+    pub(super) fn write_chunk(&mut self, offset: u64, chunk: &[u8]) -> Result<(), UploadError> {
+        self.last_chunk_at = Instant::now();
 
         let expected = self.bytes;
-        let end = offset.saturating_add(piece.len() as u64);
+        let end = offset.saturating_add(chunk.len() as u64);
         if offset != expected {
             return if end <= expected {
-                self.check_repeated_chunk(offset, piece)
+                self.check_repeated_chunk(offset, chunk)
             } else {
                 Err(UploadError::OutOfOrder { expected })
             };
@@ -92,21 +92,21 @@ impl Upload {
         let free_bytes = system::disk_space_of_file(&self.file)?.free_bytes;
         if !self
             .budget
-            .allows(DiskUse::Upload, piece.len() as u64, free_bytes)
+            .allows(DiskUse::Upload, chunk.len() as u64, free_bytes)
         {
             return Err(UploadError::InsufficientSpace);
         }
 
         // If the write fails partway, a retry overwrites the partial data.
-        self.file.write_all_at(piece, offset)?;
+        self.file.write_all_at(chunk, offset)?;
         self.bytes = end;
         Ok(())
     }
 
-    fn check_repeated_chunk(&self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
-        let mut known = vec![0; piece.len()];
-        self.file.read_exact_at(&mut known, offset)?;
-        if known == piece {
+    fn check_repeated_chunk(&self, offset: u64, chunk: &[u8]) -> Result<(), UploadError> {
+        let mut stored_chunk = vec![0; chunk.len()];
+        self.file.read_exact_at(&mut stored_chunk, offset)?;
+        if stored_chunk == chunk {
             Ok(())
         } else {
             Err(UploadError::Differs)
@@ -148,8 +148,10 @@ mod tests {
         let mut upload = upload();
         upload.write_chunk(0, b"abcd").expect("the first");
         upload.write_chunk(4, b"ef").expect("the second");
-        upload.write_chunk(0, b"abcd").expect("again");
-        upload.write_chunk(2, b"cde").expect("a part that is there");
+        upload.write_chunk(0, b"abcd").expect("a repeated chunk");
+        upload
+            .write_chunk(2, b"cde")
+            .expect("a part of earlier chunks");
         upload.write_chunk(6, b"g").expect("the third");
         assert_eq!(content(upload), b"abcdefg");
     }
@@ -165,11 +167,14 @@ mod tests {
                 "{offset}: {refused:?}"
             );
         }
-        let differs = upload.write_chunk(1, b"bx");
-        assert!(matches!(differs, Err(UploadError::Differs)), "{differs:?}");
+        let result = upload.write_chunk(1, b"bx");
+        assert!(matches!(result, Err(UploadError::Differs)), "{result:?}");
         upload.bytes = RESTORE_BYTES_MAX;
-        let large = upload.write_chunk(RESTORE_BYTES_MAX, b"x");
-        assert!(matches!(large, Err(UploadError::TooLarge)), "{large:?}");
+        let oversized_result = upload.write_chunk(RESTORE_BYTES_MAX, b"x");
+        assert!(
+            matches!(oversized_result, Err(UploadError::TooLarge)),
+            "{oversized_result:?}"
+        );
         upload.bytes = 4;
         assert_eq!(content(upload), b"abcd");
     }

@@ -25,12 +25,12 @@ async fn the_concatenated_chunks_form_the_backup() {
     let permits = Arc::new(Semaphore::new(1));
     let mut stream = begin(state.clone(), &seals, &permits);
     let mut content = Vec::new();
-    let mut pieces = 0;
-    while let Some(piece) = stream.next().await {
-        content.extend_from_slice(&piece.expect("a piece"));
-        pieces += 1;
+    let mut chunk_count = 0;
+    while let Some(chunk) = stream.next().await {
+        content.extend_from_slice(&chunk.expect("a piece"));
+        chunk_count += 1;
     }
-    assert!(pieces >= 4, "{pieces}");
+    assert!(chunk_count >= 4, "{chunk_count}");
     assert_eq!(stream.next().await, None);
     let opened =
         OpenedSnapshot::open(content.as_slice(), &State::default(), &seals).expect("a backup");
@@ -44,11 +44,11 @@ async fn dropping_the_stream_stops_the_writer() {
     let seals = seals(&[1]);
     let permits = Arc::new(Semaphore::new(1));
     let mut stream = begin(cluster(&seals, 1000, 10_000), &seals, &permits);
-    assert!(stream.next().await.is_some_and(|piece| piece.is_ok()));
+    assert!(stream.next().await.is_some_and(|chunk| chunk.is_ok()));
     assert_eq!(
         permits.available_permits(),
         0,
-        "it runs ahead of the client"
+        "the writer ran ahead of the client"
     );
     drop(stream);
     let _permit = permits.acquire().await.expect("a permit");
@@ -56,17 +56,17 @@ async fn dropping_the_stream_stops_the_writer() {
 
 #[tokio::test]
 async fn a_closed_channel_is_reported_as_truncation() {
-    let (sender, pieces) = mpsc::channel(2);
+    let (sender, messages) = mpsc::channel(2);
     let mut stream = SnapshotStream {
         completed_at: Published::new(None),
         coverage: BackupCoverage::default(),
-        pieces,
+        messages,
         has_ended: false,
     };
-    let piece = SnapshotMessage::Bytes(Bytes::from_static(b"part"));
-    assert!(sender.try_send(piece).is_ok());
+    let chunk = SnapshotMessage::Bytes(Bytes::from_static(b"part"));
+    assert!(sender.try_send(chunk).is_ok());
     drop(sender);
-    assert!(stream.next().await.is_some_and(|piece| piece.is_ok()));
+    assert!(stream.next().await.is_some_and(|chunk| chunk.is_ok()));
     assert_eq!(stream.next().await, Some(Err(SnapshotTruncated)));
     assert_eq!(stream.next().await, None);
 }

@@ -36,11 +36,14 @@ impl SnapshotBucket {
     }
 
     fn upload(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
-        let mut output = BlockingWriter(self, ObjectWriter::new(&*self.bucket, name));
+        let mut output = BlockingWriter {
+            bucket: self,
+            writer: ObjectWriter::new(&*self.bucket, name),
+        };
         write_snapshot(state, Keyring::clone(&seals.keyring()), &mut output)
             .map_err(StorageError::from)
-            .and_then(|()| Ok(self.run(output.1.finish())?))
-            .inspect_err(|_| self.runtime.block_on(output.1.abort()))
+            .and_then(|()| Ok(self.run(output.writer.finish())?))
+            .inspect_err(|_| self.runtime.block_on(output.writer.abort()))
     }
 }
 
@@ -96,18 +99,25 @@ impl SnapshotStorage for SnapshotBucket {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        // Delete the marker first, because only a snapshot is found again after an interruption.
+        // Delete the marker first, because after an interruption the next cleanup would find a
+        // leftover snapshot, but not a leftover marker.
         let marker = snapshot_marker(name, SnapshotState::Verified);
         self.run(self.bucket.delete(&marker))?;
         self.run(self.bucket.delete(name))
     }
 }
 
-struct BlockingWriter<'a>(&'a SnapshotBucket, ObjectWriter<'a>);
+/// Adapts an [`ObjectWriter`] to [`Write`].
+struct BlockingWriter<'a> {
+    bucket: &'a SnapshotBucket,
+    writer: ObjectWriter<'a>,
+}
 
 impl Write for BlockingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.run(self.1.write(bytes)).map(|()| bytes.len())
+        self.bucket
+            .run(self.writer.write(bytes))
+            .map(|()| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -67,7 +67,7 @@ impl SnapshotDirectory {
 
     /// Returns the budget of the data directory, or `None` if the files are on another disk.
     fn budget(&self) -> io::Result<Option<DiskBudget>> {
-        let device = |path: &PathBuf| fs::metadata(path).map(|found| system::device(&found));
+        let device = |path: &PathBuf| fs::metadata(path).map(|metadata| system::device(&metadata));
         let is_on_data_disk = device(&self.path)? == device(&self.data)?;
         Ok(is_on_data_disk.then(|| DiskBudget::of(&self.data)))
     }
@@ -114,11 +114,11 @@ impl SnapshotStorage for SnapshotDirectory {
 
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
         let temporary = format!(".kes-{:016x}.tmp", self.node);
-        let renamed = self
+        let result = self
             .write_verified(&temporary, state, seals)
             .and_then(|()| Ok(self.rename(&temporary, name)?));
         // Ignore the error of the removal: the next attempt removes the file.
-        renamed.inspect_err(|_| drop(self.remove(&temporary)))
+        result.inspect_err(|_| drop(self.remove(&temporary)))
     }
 
     fn open(
@@ -136,8 +136,8 @@ impl SnapshotStorage for SnapshotDirectory {
     }
 
     fn keep(&self, name: &str, state: SnapshotState) -> io::Result<String> {
-        let kept = format!("{name}.{}", state.name());
-        self.rename(name, &kept).map(|()| kept)
+        let new_name = format!("{name}.{}", state.name());
+        self.rename(name, &new_name).map(|()| new_name)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {

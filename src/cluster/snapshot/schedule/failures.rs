@@ -17,26 +17,28 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         if self
             .failure
             .as_ref()
-            .is_none_or(|(_, logged)| *logged != message)
+            .is_none_or(|(_, last_message)| *last_message != message)
         {
             tracing::warn!("this node cannot write scheduled snapshots, and will retry: {message}");
         }
 
-        let known = Option::clone(&self.overview.load());
-        self.overview.publish(known.map(|known| ScheduledSnapshots {
-            error: Some(message.clone()),
-            ..known
-        }));
+        let overview = Option::clone(&self.overview.load());
+        self.overview
+            .publish(overview.map(|overview| ScheduledSnapshots {
+                error: Some(message.clone()),
+                ..overview
+            }));
 
         self.failure = Some((self.node.now(), message));
         self.announce(false, false);
     }
 
+    /// Returns whether the last failure is so recent that this node must not try again yet.
     pub(super) fn is_pausing(&self, schedule: &SnapshotSchedule) -> bool {
         let pause = schedule.interval.min(RETRY_PAUSE_MAX).as_secs();
         self.failure
             .as_ref()
-            .is_some_and(|(at, _)| self.node.now().abs_diff(*at) < pause)
+            .is_some_and(|(failed_at, _)| self.node.now().abs_diff(*failed_at) < pause)
     }
 
     /// Ends the failures that the listed `files` show to be over. `latest` is the time of the
@@ -58,8 +60,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             self.unlisted_file.as_deref().and_then(state_of) == Some(SnapshotState::Verified);
         // Any newer file ends a failure, because this node may never get another turn in a shared
         // directory.
-        let has_ended =
-            |(at, _): &mut (i64, String)| is_readable_again || is_listed_now || latest > Some(*at);
+        let has_ended = |(failed_at, _): &mut (i64, String)| {
+            is_readable_again || is_listed_now || latest > Some(*failed_at)
+        };
         if self.failure.take_if(has_ended).is_some() {
             self.unlisted_file = None;
             tracing::info!("scheduled snapshots are written again");

@@ -30,7 +30,7 @@ const CHUNK_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of files in a listing, which must fit into one message between nodes.
 const OFFERED_FILES_MAX: usize = 10_000;
 
-/// Maximum number of threads that read chunks. They stay while a disk hangs.
+/// Maximum number of threads that read chunks. Such a thread stays blocked while a disk hangs.
 const READS_MAX: usize = 2;
 
 /// Time limit for reading one chunk.
@@ -59,15 +59,15 @@ pub(super) struct Offer {
 pub(super) struct NewestFile {
     file: SnapshotFile,
     content: Arc<SavedKeys>,
-    known: Mutex<Completeness>,
+    completeness: Mutex<Completeness>,
 }
 
 #[derive(Clone, Copy)]
 struct Completeness {
-    /// Latest time on the [`BootClock`] at which the file lacked nothing, if one is known.
+    /// Latest time on the [`BootClock`] at which the file was complete, if one is known.
     as_of: Option<Duration>,
     /// Log index and result of the last comparison.
-    compared: Option<(Option<u64>, bool)>,
+    last_comparison: Option<(Option<u64>, bool)>,
 }
 
 impl NewestFile {
@@ -78,32 +78,32 @@ impl NewestFile {
         content: Arc<SavedKeys>,
         as_of: Option<Duration>,
     ) -> Self {
-        let known = Completeness {
+        let completeness = Completeness {
             as_of,
-            compared: None,
+            last_comparison: None,
         };
         Self {
             file,
             content,
-            known: Mutex::new(known),
+            completeness: Mutex::new(completeness),
         }
     }
 
-    /// Returns the time since the file last lacked nothing, or `None` if that is unknown.
+    /// Returns the time since the file was last complete, or `None` if that is unknown.
     async fn lag(&self, confirmed: ConfirmedState) -> Option<Duration> {
-        let compared = lock(&self.known).compared;
-        let is_complete = match compared {
+        let last_comparison = lock(&self.completeness).last_comparison;
+        let is_complete = match last_comparison {
             Some((index, result)) if index == confirmed.index => result,
             _ => Arc::clone(&self.content).covers(confirmed.state).await,
         };
 
-        let mut known = lock(&self.known);
-        known.compared = Some((confirmed.index, is_complete));
+        let mut completeness = lock(&self.completeness);
+        completeness.last_comparison = Some((confirmed.index, is_complete));
         if is_complete {
-            known.as_of = known.as_of.max(Some(confirmed.as_of));
+            completeness.as_of = completeness.as_of.max(Some(confirmed.as_of));
             return Some(Duration::ZERO);
         }
-        Some(BootClock.elapsed().saturating_sub(known.as_of?))
+        Some(BootClock.elapsed().saturating_sub(completeness.as_of?))
     }
 }
 
@@ -206,8 +206,8 @@ impl OfferedSnapshots {
 
     /// Reads the chunk at `offset` of the file `name`. Blocks.
     fn read_chunk(&self, name: String, offset: u64) -> io::Result<Bytes> {
-        let continued = lock(&self.open).take_if(|open| offset > 0 && open.name == name);
-        let mut source = match continued {
+        let open_file = lock(&self.open).take_if(|open| offset > 0 && open.name == name);
+        let mut source = match open_file {
             Some(open) => open.source,
             None => self.open_listed(&name)?,
         };
@@ -265,12 +265,12 @@ impl SnapshotFileSource for OfferedSnapshots {
     }
 
     fn read(&self, name: String, offset: u64) -> BoxFuture<'_, Result<Bytes, SnapshotReadError>> {
-        let this = self.clone();
+        let snapshots = self.clone();
         let reading = async move {
-            let permit = Arc::clone(&this.reads).acquire_owned().await.ok()?;
+            let permit = Arc::clone(&snapshots.reads).acquire_owned().await.ok()?;
             let mut work = DetachedWork::start("snapshots", move || {
                 let _permit = permit;
-                this.read_chunk(name, offset)
+                snapshots.read_chunk(name, offset)
             });
             work.result_by(READ_TIMEOUT).await?.ok()
         };

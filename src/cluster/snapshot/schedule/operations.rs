@@ -63,17 +63,17 @@ impl FileOperations {
         limit: Duration,
         list: impl FnOnce() -> Result<Vec<SnapshotFile>, SnapshotFileError> + Send + 'static,
     ) -> Result<Vec<SnapshotFile>, SnapshotFileError> {
-        let mut running = match self.late_listing.take() {
-            Some((listed, running)) if listed == cluster => running,
+        let mut listing = match self.late_listing.take() {
+            Some((listed_cluster, listing)) if listed_cluster == cluster => listing,
             _ => self.start(|| {
-                let began = Instant::now();
-                (list(), began.elapsed())
+                let started_at = Instant::now();
+                (list(), started_at.elapsed())
             })?,
         };
 
         let wait = limit.max((2 * self.listing_time).min(SLOW_LISTING_WAIT_MAX));
-        let Some(result) = running.result_by(running.age() + wait).await else {
-            self.late_listing = Some((cluster, running));
+        let Some(result) = listing.result_by(listing.age() + wait).await else {
+            self.late_listing = Some((cluster, listing));
             return Err(self.timed_out());
         };
 
@@ -122,7 +122,7 @@ mod tests {
         operations.set_place("a".to_owned());
         let hung = operations.run(Duration::ZERO, move || Ok(released.recv()));
         assert_eq!(
-            hung.await.expect_err("late").to_string(),
+            hung.await.expect_err("a timeout").to_string(),
             "a does not respond"
         );
 

@@ -68,11 +68,11 @@ fn latest_of_other_clusters(
             && let Some(cluster) = file.name.split('-').nth(1)
             && state
                 .cluster_id()
-                .is_some_and(|own| own.to_string() != cluster)
+                .is_some_and(|own_id| own_id.to_string() != cluster)
         {
-            let known: &mut (i64, String) = latest.entry(cluster.to_owned()).or_default();
-            if time > known.0 {
-                *known = (time, file.name);
+            let newest_file: &mut (i64, String) = latest.entry(cluster.to_owned()).or_default();
+            if time > newest_file.0 {
+                *newest_file = (time, file.name);
             }
         }
     }

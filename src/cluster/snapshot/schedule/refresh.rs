@@ -37,8 +37,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let files = self.list(schedule, snapshots).await;
         let now = self.node.now();
         let correction = self.clock_correction;
-        let is_readable_again =
-            std::mem::replace(&mut self.is_unreadable, files.is_none()) && files.is_some();
+        let is_readable_again = self.is_unreadable && files.is_some();
+        self.is_unreadable = files.is_none();
         let mut files = files.unwrap_or_default();
 
         let newest = newest_verified(&files, now + correction).cloned();
@@ -96,7 +96,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             since: (**self.overview.load())
                 .as_ref()
                 .filter(|_| !self.is_unused && self.root_key == former_root_key)
-                .map_or(now, |known| known.since),
+                .map_or(now, |overview| overview.since),
             directory: match &schedule.destination {
                 SnapshotDestination::Directory(path) => path.display().to_string(),
                 SnapshotDestination::Bucket(bucket) => bucket.url().to_owned(),
@@ -137,7 +137,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         let snapshots = snapshots.clone();
         let now = self.node.now();
-        let is_recent = |(at, _): &(i64, _)| now.abs_diff(*at) < age_max.as_secs();
+        let is_recent = |(listed_at, _): &(i64, _)| now.abs_diff(*listed_at) < age_max.as_secs();
         if !self.listing.as_ref().is_some_and(is_recent) {
             let cluster = snapshots.cluster;
             let files = self
@@ -188,9 +188,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let path_and_size =
             newest.map(|(snapshots, file)| (snapshots.storage.path_of(&file.name), file.bytes));
         let root_key = sole_root_key(&self.node.local_state());
-        if std::mem::replace(&mut self.root_key, root_key) == root_key
-            && self.covered_file == path_and_size
-        {
+        let former_root_key = std::mem::replace(&mut self.root_key, root_key);
+        if former_root_key == root_key && self.covered_file == path_and_size {
             return;
         }
 
@@ -208,14 +207,18 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             None => Some(LatestFile::default()),
         };
 
-        self.covered_file = path_and_size.filter(|_| latest.is_some());
+        self.covered_file = if latest.is_some() {
+            path_and_size
+        } else {
+            None
+        };
         let LatestFile {
             keys,
             encryption,
-            root_key: needed,
+            root_key: file_root_key,
         } = latest.unwrap_or_default();
 
-        self.is_covered_file_outdated = root_key.is_some() && needed != root_key;
+        self.is_covered_file_outdated = root_key.is_some() && file_root_key != root_key;
         self.is_covered_file_unusable = newest.is_some() && keys.is_none();
         self.coverage.set_scheduled(
             keys.filter(|_| !self.is_covered_file_outdated)

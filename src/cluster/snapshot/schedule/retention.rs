@@ -123,7 +123,9 @@ pub(super) fn plausible_time(file: &SnapshotFile, now: i64) -> Option<i64> {
 /// Returns the Unix time in the `name` of a scheduled snapshot, or `None` if the name has another
 /// form.
 pub fn scheduled_snapshot_time(name: &str) -> Option<i64> {
-    parse_time(split_at_suffix(name)?.0.rsplit_once('-')?.1)
+    let (stem, _) = split_at_suffix(name)?;
+    let (_, time) = stem.rsplit_once('-')?;
+    parse_time(time)
 }
 
 /// Returns the parts of `name` before and after the suffix of a snapshot, or `None` if it has none.
@@ -180,7 +182,7 @@ impl ClusterSnapshots {
             })
             .collect::<Vec<_>>();
 
-        files.sort_by(|one, other| other.name.cmp(&one.name));
+        files.sort_by(|left, right| right.name.cmp(&left.name));
         Ok(files)
     }
 
@@ -227,11 +229,11 @@ impl ClusterSnapshots {
         Ok(self.clean_up(kind, older, state, seals, now))
     }
 
-    /// Removes the expired ones of the `older` files after a file of the kind `added` was written.
-    /// Returns the last failure, if any.
+    /// Removes the expired ones of the `older` files after a file of the kind `added_kind` was
+    /// written. Returns the last failure, if any.
     fn clean_up(
         &self,
-        added: FileKind,
+        added_kind: FileKind,
         mut older: Vec<SnapshotFile>,
         state: &State,
         seals: &RecordSealer,
@@ -244,11 +246,13 @@ impl ClusterSnapshots {
         let regular_files = older
             .iter()
             .filter(|file| FileKind::of(file) == FileKind::Regular);
-        let mut newer_regular = usize::from(added == FileKind::Regular);
+        let mut newer_regular = usize::from(added_kind == FileKind::Regular);
         let exceeds_keep = regular_files.count() + newer_regular > self.keep;
 
         let mut has_seen_previous = false;
-        let [mut previous_early, mut regular, mut early] = [const { Vec::new() }; 3];
+        let mut previous_early = Vec::new();
+        let mut regular = Vec::new();
+        let mut early = Vec::new();
         for file in older {
             let is_verified = file.state == SnapshotState::Verified;
             let is_early = FileKind::of(&file) == FileKind::Early;
@@ -302,14 +306,14 @@ impl ClusterSnapshots {
             let opened = inspect_in_parts(&*self.storage, &file.name, state, seals, loss);
             let was_read = opened.is_ok();
             let mut is_needed = true;
-            let reviewed = opened.and_then(|losses| {
+            let result = opened.and_then(|losses| {
                 let reason = losses.and_then(reason_to_keep);
                 is_needed = !matches!(reason, Ok(None));
                 self.remove_or_keep(&file.name, reason, is_previous, is_expired)
             });
 
             // Another node that shares the storage may have removed the file.
-            if let Err(error) = reviewed
+            if let Err(error) = result
                 && error.kind() != io::ErrorKind::NotFound
             {
                 if !is_needed && !must_be_removable {
@@ -346,7 +350,7 @@ impl ClusterSnapshots {
         is_previous: bool,
         is_expired: bool,
     ) -> io::Result<()> {
-        let (kept, reason) = match reason {
+        let (kept_state, reason) = match reason {
             Ok(None) if is_expired => return self.storage.remove(name),
             Ok(None) => return Ok(()),
             // A restore makes the cluster forget the deletions before the restored snapshot.
@@ -354,7 +358,7 @@ impl ClusterSnapshots {
                 SnapshotState::Unverified,
                 FORGOTTEN_DELETIONS_REASON.to_owned(),
             ),
-            Ok(Some((kept, reason))) => (kept, reason.to_owned()),
+            Ok(Some((kept_state, reason))) => (kept_state, reason.to_owned()),
             Err(_) if !is_expired => return Ok(()),
             Err(OpenSnapshotError::UnknownRootKey { key_id, .. }) => (
                 SnapshotState::Unverified,
@@ -363,13 +367,13 @@ impl ClusterSnapshots {
             Err(error) => (SnapshotState::Unverified, error.to_string()),
         };
 
-        let path = self.storage.path_of(&self.storage.keep(name, kept)?);
+        let path = self.storage.path_of(&self.storage.keep(name, kept_state)?);
         tracing::warn!(file = %path, "this snapshot is kept until you move it: {reason}");
         Ok(())
     }
 
-    /// Reads the latest file, which is called `name`. Records that `similar` has too take no
-    /// memory.
+    /// Reads the latest file, which is called `name`. To save memory, it shares equal records with
+    /// the state `similar`.
     pub(super) fn inspect_latest(
         &self,
         name: &str,
@@ -409,7 +413,11 @@ impl ClusterSnapshots {
     fn time_in_name(&self, name: &str, state: SnapshotState) -> Option<i64> {
         let (time, rest) = split_at_suffix(name.strip_prefix(&self.prefix())?)?;
         let has_state_suffix = state.is_kept() && rest.strip_prefix('.') == Some(state.name());
-        parse_time(time).filter(|_| rest.is_empty() || has_state_suffix)
+        if rest.is_empty() || has_state_suffix {
+            parse_time(time)
+        } else {
+            None
+        }
     }
 
     fn error(&self, error: StorageError) -> SnapshotFileError {

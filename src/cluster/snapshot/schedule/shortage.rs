@@ -71,7 +71,7 @@ impl ClusterSnapshots {
     }
 
     /// Returns the sorted fingerprints of all key versions in `file`, or `None` if it can't be
-    /// read. Records that `similar` has too take no memory.
+    /// read. To save memory, it shares equal records with the state `similar`.
     fn versions_in(
         &self,
         file: &SnapshotFile,
@@ -89,15 +89,15 @@ impl ClusterSnapshots {
 
 /// Returns a hash for each version of a current or removed key or secret that has not been erased.
 fn fingerprints(state: &State) -> Vec<u64> {
-    let mut found = Vec::new();
+    let mut hashes = Vec::new();
     for name in state.key_names() {
-        let named = state.named_keys(name);
-        let removed = named.removed.iter().map(|removed| &removed.key);
-        for key in named.current.iter().chain(removed) {
-            found.extend(version_fingerprints(key));
+        let keys = state.named_keys(name);
+        let removed = keys.removed.iter().map(|removed| &removed.key);
+        for key in keys.current.iter().chain(removed) {
+            hashes.extend(version_fingerprints(key));
         }
     }
-    found
+    hashes
 }
 
 fn version_fingerprints(key: &WholeKey) -> impl Iterator<Item = u64> {

@@ -50,8 +50,8 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
     /// back.
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError>;
 
-    /// Reads and decrypts the file `name`. Also returns how an object store has encrypted it.
-    /// Records that `similar` has too take no memory.
+    /// Reads and decrypts the file `name`. Also returns how an object store has encrypted it. To
+    /// save memory, it shares equal records with the state `similar`.
     fn open(
         &self,
         name: &str,

@@ -41,38 +41,41 @@ struct World {
     cut_off: Option<usize>,
 }
 
-struct TestNode(usize, Rc<RefCell<World>>);
+struct TestNode {
+    index: usize,
+    world: Rc<RefCell<World>>,
+}
 
 impl SnapshotNode for TestNode {
     fn id(&self) -> NodeId {
-        self.0 as u64
+        self.index as u64
     }
 
     fn now(&self) -> i64 {
-        let world = self.1.borrow();
-        world.now + world.clock_errors[self.0]
+        let world = self.world.borrow();
+        world.now + world.clock_errors[self.index]
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {
-        self.1.borrow().state.cluster_id()
+        self.world.borrow().state.cluster_id()
     }
 
     fn local_state(&self) -> State {
-        self.1.borrow().state.clone()
+        self.world.borrow().state.clone()
     }
 
     async fn confirmed_state(&self) -> Option<State> {
-        let world = self.1.borrow();
-        (world.cut_off != Some(self.0)).then(|| world.state.clone())
+        let world = self.world.borrow();
+        (world.cut_off != Some(self.index)).then(|| world.state.clone())
     }
 
     fn announce(&self, status: Option<SnapshotStatus>) {
-        self.1.borrow_mut().announced[self.0] = status;
+        self.world.borrow_mut().announced[self.index] = status;
     }
 
     async fn others(&self) -> Vec<(NodeId, SnapshotStatus)> {
         let others = (0..)
-            .zip(self.1.borrow().announced)
+            .zip(self.world.borrow().announced)
             .filter(|(id, _)| *id != self.id());
         let others = others
             .filter_map(|(id, status)| Some((id, status?)))
@@ -83,6 +86,7 @@ impl SnapshotNode for TestNode {
     }
 }
 
+/// Three nodes with their schedulers, and the directories or the bucket that they write to.
 struct Site {
     world: Rc<RefCell<World>>,
     seals: Arc<RecordSealer>,
@@ -123,6 +127,7 @@ impl Site {
         files.iter().map(|file| file.state).collect()
     }
 
+    /// Creates a cluster that has never stored anything.
     fn unused(directories: usize) -> Self {
         let seals = Arc::new(test_samples::seals(&[1]));
         let world = World {
@@ -173,7 +178,10 @@ impl Site {
 
     fn run_all_except(&mut self, stopped: Option<usize>) {
         for (index, scheduler) in self.nodes.iter_mut().enumerate() {
-            let node = TestNode(index, Rc::clone(&self.world));
+            let node = TestNode {
+                index,
+                world: Rc::clone(&self.world),
+            };
             if stopped == Some(index) {
                 node.announce(None);
                 *scheduler = None;
@@ -235,7 +243,7 @@ impl Site {
             .map(|entry| entry.expect("an entry").path())
             .collect::<Vec<_>>();
         files.retain(|file| file.extension().is_some_and(|found| found == extension));
-        files.sort_by(|one, other| one.file_name().cmp(&other.file_name()));
+        files.sort_by(|left, right| left.file_name().cmp(&right.file_name()));
         files
     }
 
@@ -276,9 +284,9 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
                 site.apply(deletion);
             }
 
-            let (away, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
-            site.run_all_except(away.filter(|_| is_stopped));
-            site.world.borrow_mut().cut_off = away;
+            let (faulty_node, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
+            site.run_all_except(faulty_node.filter(|_| is_stopped));
+            site.world.borrow_mut().cut_off = faulty_node;
             site.fail_writes_of(rng.bool().then(|| rng.usize(..3)).as_slice());
 
             let before = site.files("snapshot");

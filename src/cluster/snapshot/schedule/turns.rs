@@ -14,7 +14,7 @@ use super::{SnapshotScheduler, pause};
 /// Maximum number of early files in one place. They accumulate only if they can't be removed.
 const EARLY_FILES_MAX: usize = 100;
 
-/// Number of early files in one place from which only new keys cause another one.
+/// Once a directory or bucket has this many early files, only new keys cause another one.
 pub(super) const EARLY_FILES_MAX_WITHOUT_KEYS: usize = EARLY_FILES_MAX / 2;
 
 impl<N: SnapshotNode> SnapshotScheduler<N> {

@@ -35,14 +35,14 @@ fn open_with_progress(
     let records = RaftKeyStore::new(node.clone(), Arc::clone(seals));
     let store = Arc::new(store.clone());
     let progress = Arc::clone(progress);
-    let fronted = CoordinatedKeyStore::open_migratable(
+    let coordinated = CoordinatedKeyStore::open_migratable(
         records.clone(),
         store,
         None,
         progress,
         &Handle::current(),
     );
-    Arc::new(MigratableKeyStore::new(node.clone(), records, fronted))
+    Arc::new(MigratableKeyStore::new(node.clone(), records, coordinated))
 }
 
 async fn propose(node: &Node, op: Op) -> Result<(), ProposeError> {
@@ -50,12 +50,12 @@ async fn propose(node: &Node, op: Op) -> Result<(), ProposeError> {
     node.propose(id, op).await.map(drop)
 }
 
-fn place(node: &Node) -> KeyLocation {
+fn key_location(node: &Node) -> KeyLocation {
     node.with_state(State::key_location)
 }
 
 fn step(node: &Node) -> Option<MigrationStep> {
-    match place(node) {
+    match key_location(node) {
         KeyLocation::Migrating(migration) => Some(migration.step),
         KeyLocation::InCluster | KeyLocation::Elsewhere => None,
     }
@@ -68,7 +68,7 @@ async fn begin(node: &Node, into_cluster: bool) {
 }
 
 async fn end(node: &Node, cut_over: bool) {
-    let KeyLocation::Migrating(migration) = place(node) else {
+    let KeyLocation::Migrating(migration) = key_location(node) else {
         panic!("no migration");
     };
     let id = migration.id;
@@ -87,13 +87,13 @@ struct MigrationFixture {
 }
 
 impl MigrationFixture {
-    fn new(keys_elsewhere: bool, manner: StoreBehavior) -> Self {
+    fn new(keys_elsewhere: bool, behavior: StoreBehavior) -> Self {
         let random = Random::new(1);
         let seals = Arc::new(test_samples::seals(&[1]));
-        let bootstrapper = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
-        let cluster = Cluster::new(bootstrapper, random.clone(), Duration::ZERO);
-        let store = Store::new(manner, random);
-        let nodes = [true, false].map(|leads| cluster.node(leads));
+        let bootstrap_op = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
+        let cluster = Cluster::new(bootstrap_op, random.clone(), Duration::ZERO);
+        let store = Store::new(behavior, random);
+        let nodes = [true, false].map(|is_leader| cluster.node(is_leader));
         let progress = Arc::default();
         let stores = [
             open_migratable(&nodes[0], &seals, &store),
@@ -109,7 +109,7 @@ impl MigrationFixture {
 
     /// Requests a cut-over on the follower, and waits until it completes or is rejected.
     async fn cut_over(&self, force: bool) -> Result<(), CutOverError> {
-        let KeyLocation::Migrating(migration) = place(&self.nodes[1]) else {
+        let KeyLocation::Migrating(migration) = key_location(&self.nodes[1]) else {
             panic!("no migration");
         };
         self.progress.request_cut_over(migration.id, force);
@@ -141,15 +141,15 @@ async fn keeps_the_contract_in_every_key_location() {
     {
         for migrates in [false, true] {
             let make = async || {
-                let both = MigrationFixture::new(keys_elsewhere, SLOW);
-                test_samples::raise_level(&both.nodes[0]).await;
+                let fixture = MigrationFixture::new(keys_elsewhere, SLOW);
+                test_samples::raise_level(&fixture.nodes[0]).await;
                 if migrates {
-                    begin(&both.nodes[0], keys_elsewhere).await;
+                    begin(&fixture.nodes[0], keys_elsewhere).await;
                 }
                 if migrates && is_complete {
-                    both.until_complete().await;
+                    fixture.until_complete().await;
                 }
-                let [_, follower] = both.stores;
+                let [_, follower] = fixture.stores;
                 follower
             };
             contract::check_with(values, make).await;
@@ -160,15 +160,15 @@ async fn keeps_the_contract_in_every_key_location() {
 /// During and after a migration out of the cluster, a deleted key can't be restored.
 #[tokio::test(start_paused = true)]
 async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() {
-    let both = MigrationFixture::new(false, SLOW);
+    let fixture = MigrationFixture::new(false, SLOW);
     let level = KEY_VERSIONS_LEVEL;
-    propose(&both.nodes[0], Op::RaiseLevel { level })
+    propose(&fixture.nodes[0], Op::RaiseLevel { level })
         .await
         .expect("raised");
-    let (store, name) = (&both.stores[0], KeyName::parse("k").expect("a name"));
+    let (store, name) = (&fixture.stores[0], KeyName::parse("k").expect("a name"));
     store.create(name, value(b"value")).await.expect("created");
 
-    begin(&both.nodes[0], false).await;
+    begin(&fixture.nodes[0], false).await;
     let refused = store
         .change(&KeyCommand::new(name, Change::DeleteRestorably))
         .await;
@@ -177,8 +177,8 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
         "{refused:?}"
     );
 
-    both.until_complete().await;
-    end(&both.nodes[0], true).await;
+    fixture.until_complete().await;
+    end(&fixture.nodes[0], true).await;
     let refused = store
         .change(&KeyCommand::new(name, Change::DeleteRestorably))
         .await;
@@ -191,12 +191,12 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
 
 #[tokio::test(start_paused = true)]
 async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() {
-    let both = MigrationFixture::new(false, SLOW);
+    let fixture = MigrationFixture::new(false, SLOW);
     let level = KEPT_AFTER_MIGRATION_LEVEL;
-    propose(&both.nodes[0], Op::RaiseLevel { level })
+    propose(&fixture.nodes[0], Op::RaiseLevel { level })
         .await
         .expect("raised");
-    let store = &both.stores[0];
+    let store = &fixture.stores[0];
     let keys = ["before", "during", "lost", "rotated"];
     for key in keys {
         store
@@ -209,11 +209,11 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
     for key in ["before", "rotated"] {
         store.delete(name(key)).await.expect("removed");
     }
-    begin(&both.nodes[0], false).await;
+    begin(&fixture.nodes[0], false).await;
     store.delete(name("during")).await.expect("removed");
-    both.until_complete().await;
-    both.cut_over(false).await.expect("cut over");
-    both.store.delete(name("lost")).await.expect("lost");
+    fixture.until_complete().await;
+    fixture.cut_over(false).await.expect("cut over");
+    fixture.store.delete(name("lost")).await.expect("lost");
 
     let (removed, _) = store
         .list_deleted("", None, 10)
@@ -221,16 +221,16 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
         .expect("removed keys");
     let names: Vec<_> = removed.iter().map(|key| &*key.name).collect();
     assert_eq!(names, keys);
-    let change = async |at: usize, change: fn(Deleted) -> Change| {
-        let command = KeyCommand::new(name(keys[at]), change(Deleted::Key(removed[at].id)));
+    let change = async |index: usize, change: fn(Deleted) -> Change| {
+        let command = KeyCommand::new(name(keys[index]), change(Deleted::Key(removed[index].id)));
         store.change(&command).await
     };
     let restore = |key| Change::Restore(key, RestoreMode::OriginalName);
     // Restoring a key again has no effect.
-    for at in [0, 1, 2, 2] {
-        change(at, restore).await.expect("restored");
-        let stored = both.store.get(name(keys[at])).await.expect("a key");
-        assert!(stored == value(keys[at].as_bytes()), "{}", keys[at]);
+    for index in [0, 1, 2, 2] {
+        change(index, restore).await.expect("restored");
+        let stored = fixture.store.get(name(keys[index])).await.expect("a key");
+        assert!(stored == value(keys[index].as_bytes()), "{}", keys[index]);
     }
     assert!(matches!(
         change(3, restore).await,
@@ -254,23 +254,23 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
 
 #[tokio::test(start_paused = true)]
 async fn keys_migrate_into_the_cluster_and_back() {
-    let both = MigrationFixture::new(true, SLOW);
-    let [leader, follower] = &both.stores;
-    let names: Vec<String> = (0..600).map(|at| format!("k{at:03}")).collect();
-    let mut created = JoinSet::new();
+    let fixture = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &fixture.stores;
+    let names: Vec<String> = (0..600).map(|index| format!("k{index:03}")).collect();
+    let mut creations = JoinSet::new();
     for key in names.clone() {
         let store = Arc::clone(follower);
-        created.spawn(async move { store.create(name(&key), value(key.as_bytes())).await });
+        creations.spawn(async move { store.create(name(&key), value(key.as_bytes())).await });
     }
-    created.join_all().await;
+    creations.join_all().await;
 
-    begin(&both.nodes[1], true).await;
-    both.until_complete().await;
-    end(&both.nodes[1], true).await;
-    until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+    begin(&fixture.nodes[1], true).await;
+    fixture.until_complete().await;
+    end(&fixture.nodes[1], true).await;
+    until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
 
     // The external keystore is no longer used.
-    both.store.set_down(true);
+    fixture.store.set_down(true);
     for store in [leader, follower] {
         let listed = store.list("", None, 1000).await.expect("names").names;
         assert_eq!(listed, names);
@@ -282,20 +282,20 @@ async fn keys_migrate_into_the_cluster_and_back() {
         .await
         .expect("created");
 
-    both.store.set_down(false);
-    both.store.clear();
-    begin(&both.nodes[0], false).await;
-    both.until_complete().await;
-    end(&both.nodes[0], true).await;
-    until(|| place(&both.nodes[1]) == KeyLocation::Elsewhere).await;
+    fixture.store.set_down(false);
+    fixture.store.clear();
+    begin(&fixture.nodes[0], false).await;
+    fixture.until_complete().await;
+    end(&fixture.nodes[0], true).await;
+    until(|| key_location(&fixture.nodes[1]) == KeyLocation::Elsewhere).await;
 
-    assert_eq!(both.nodes[1].with_state(|state| state.counts().keys), 0);
+    assert_eq!(fixture.nodes[1].with_state(|state| state.counts().keys), 0);
     let gone = follower.get(name("k000")).await;
     assert!(matches!(gone, Err(StoreError::NotFound)));
     for key in names.iter().skip(1).map(String::as_str).chain(["new"]) {
         let found = leader.get(name(key)).await.expect("a key");
         assert!(found == value(key.as_bytes()));
-        let stored = both.store.get(name(key)).await.expect("a key");
+        let stored = fixture.store.get(name(key)).await.expect("a key");
         assert!(stored == value(key.as_bytes()));
     }
 }
@@ -303,31 +303,31 @@ async fn keys_migrate_into_the_cluster_and_back() {
 #[tokio::test(start_paused = true)]
 async fn keys_created_during_a_migration_survive_a_rollback() {
     for keys_elsewhere in [true, false] {
-        let both = MigrationFixture::new(keys_elsewhere, SLOW);
-        let [leader, follower] = &both.stores;
+        let fixture = MigrationFixture::new(keys_elsewhere, SLOW);
+        let [leader, follower] = &fixture.stores;
         leader
             .create(name("old"), value(b"old"))
             .await
             .expect("created");
 
-        begin(&both.nodes[0], keys_elsewhere).await;
-        both.until_complete().await;
+        begin(&fixture.nodes[0], keys_elsewhere).await;
+        fixture.until_complete().await;
         follower
             .create(name("new"), value(b"new"))
             .await
             .expect("created");
         leader.delete(name("old")).await.expect("deleted");
 
-        end(&both.nodes[0], false).await;
-        until(|| both.nodes.iter().all(|node| step(node).is_none())).await;
-        for store in &both.stores {
+        end(&fixture.nodes[0], false).await;
+        until(|| fixture.nodes.iter().all(|node| step(node).is_none())).await;
+        for store in &fixture.stores {
             let found = store.get(name("new")).await.expect("a key");
             assert!(found == value(b"new"));
             let gone = store.get(name("old")).await;
             assert!(matches!(gone, Err(StoreError::NotFound)));
         }
         if keys_elsewhere {
-            assert_eq!(both.nodes[0].with_state(|state| state.counts().keys), 0);
+            assert_eq!(fixture.nodes[0].with_state(|state| state.counts().keys), 0);
         }
     }
 }
@@ -336,17 +336,17 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
 /// cut-over.
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_listed_late_is_migrated() {
-    let both = MigrationFixture::new(true, SLOW);
-    let [leader, follower] = &both.stores;
+    let fixture = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &fixture.stores;
     leader
         .create(name("fresh"), value(b"fresh"))
         .await
         .expect("created");
-    both.store.list_late("fresh", Duration::from_secs(60));
-    begin(&both.nodes[0], true).await;
-    both.until_complete().await;
-    end(&both.nodes[0], true).await;
-    until(|| place(&both.nodes[1]) == KeyLocation::InCluster).await;
+    fixture.store.list_late("fresh", Duration::from_secs(60));
+    begin(&fixture.nodes[0], true).await;
+    fixture.until_complete().await;
+    end(&fixture.nodes[0], true).await;
+    until(|| key_location(&fixture.nodes[1]) == KeyLocation::InCluster).await;
     let found = follower.get(name("fresh")).await.expect("a key");
     assert!(found == value(b"fresh"));
 }
@@ -354,21 +354,22 @@ async fn a_key_that_is_listed_late_is_migrated() {
 /// GCP may list a key only hours after it was created.
 #[tokio::test(start_paused = true)]
 async fn an_unlisted_key_is_migrated_when_it_is_read() {
-    let both = MigrationFixture::new(true, SLOW);
-    let [leader, follower] = &both.stores;
+    let fixture = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &fixture.stores;
     leader
         .create(name("hidden"), value(b"hidden"))
         .await
         .expect("created");
-    both.store
+    fixture
+        .store
         .list_late("hidden", Duration::from_secs(12 * 3600));
-    both.store.set_lag(Duration::from_secs(60));
-    begin(&both.nodes[0], true).await;
-    until(|| step(&both.nodes[1]) == Some(MigrationStep::Copying)).await;
+    fixture.store.set_lag(Duration::from_secs(60));
+    begin(&fixture.nodes[0], true).await;
+    until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Copying)).await;
     follower.get(name("hidden")).await.expect("a key");
-    both.until_complete().await;
-    end(&both.nodes[0], true).await;
-    until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+    fixture.until_complete().await;
+    end(&fixture.nodes[0], true).await;
+    until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
     let found = leader.get(name("hidden")).await.expect("a key");
     assert!(found == value(b"hidden"));
 }
@@ -376,9 +377,9 @@ async fn an_unlisted_key_is_migrated_when_it_is_read() {
 /// The cluster is case-sensitive, and clients keep using their own spelling of a name.
 #[tokio::test(start_paused = true)]
 async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() {
-    let both = MigrationFixture::new(true, SLOW);
-    both.store.ignore_case();
-    let [leader, follower] = &both.stores;
+    let fixture = MigrationFixture::new(true, SLOW);
+    fixture.store.ignore_case();
+    let [leader, follower] = &fixture.stores;
     for key in ["kept", "gone"] {
         leader
             .create(name(key), value(key.as_bytes()))
@@ -386,16 +387,16 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
             .expect("created");
     }
 
-    begin(&both.nodes[0], true).await;
-    until(|| step(&both.nodes[1]) == Some(MigrationStep::Copying)).await;
+    begin(&fixture.nodes[0], true).await;
+    until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Copying)).await;
     for key in ["KEPT", "GONE"] {
         follower.get(name(key)).await.expect("a key");
     }
     leader.delete(name("Gone")).await.expect("deleted");
 
-    both.until_complete().await;
-    end(&both.nodes[0], true).await;
-    until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+    fixture.until_complete().await;
+    end(&fixture.nodes[0], true).await;
+    until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
 
     for key in ["kept", "KEPT"] {
         let found = leader.get(name(key)).await.expect("a key");
@@ -411,22 +412,24 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
 /// completing.
 #[tokio::test(start_paused = true)]
 async fn a_conflicting_key_in_the_target_is_not_replaced() {
-    let both = MigrationFixture::new(false, SLOW);
-    let [leader, follower] = &both.stores;
+    let fixture = MigrationFixture::new(false, SLOW);
+    let [leader, follower] = &fixture.stores;
     leader
         .create(name("k"), value(b"right"))
         .await
         .expect("created");
-    both.store
+    fixture
+        .store
         .create(name("k"), value(b"wrong"))
         .await
         .expect("created");
-    both.store
+    fixture
+        .store
         .create(name("only"), value(b"wrong"))
         .await
         .expect("created");
 
-    begin(&both.nodes[0], false).await;
+    begin(&fixture.nodes[0], false).await;
     let deadline = Instant::now() + Duration::from_secs(300);
     while Instant::now() < deadline {
         let found = follower.get(name("k")).await.expect("a key");
@@ -435,21 +438,21 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
         assert!(matches!(only, Err(StoreError::NotFound)));
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
-    assert_eq!(step(&both.nodes[0]), Some(MigrationStep::Copying));
+    assert_eq!(step(&fixture.nodes[0]), Some(MigrationStep::Copying));
 
     let refused = follower.create(name("only"), value(b"other")).await;
     assert!(refused.is_err());
     assert!(follower.get(name("only")).await.is_err(), "nothing is left");
 
     for key in ["k", "only"] {
-        let stored = both.store.get(name(key)).await.expect("a key");
+        let stored = fixture.store.get(name(key)).await.expect("a key");
         assert!(stored == value(b"wrong"));
         // An operator removes the conflicting key from the external keystore.
-        both.store.delete(name(key)).await.expect("deleted");
+        fixture.store.delete(name(key)).await.expect("deleted");
     }
 
-    both.until_complete().await;
-    let stored = both.store.get(name("k")).await.expect("a key");
+    fixture.until_complete().await;
+    let stored = fixture.store.get(name("k")).await.expect("a key");
     assert!(stored == value(b"right"));
 }
 
@@ -458,8 +461,8 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
 #[tokio::test(start_paused = true)]
 async fn all_keys_are_compared_before_a_cut_over() {
     for into_cluster in [true, false] {
-        let both = MigrationFixture::new(into_cluster, SLOW);
-        let [leader, follower] = &both.stores;
+        let fixture = MigrationFixture::new(into_cluster, SLOW);
+        let [leader, follower] = &fixture.stores;
         for key in ["kept", "lost", "replaced"] {
             leader
                 .create(name(key), value(key.as_bytes()))
@@ -467,43 +470,46 @@ async fn all_keys_are_compared_before_a_cut_over() {
                 .expect("created");
         }
 
-        begin(&both.nodes[0], into_cluster).await;
-        both.until_complete().await;
-        until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
+        begin(&fixture.nodes[0], into_cluster).await;
+        fixture.until_complete().await;
+        until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
 
-        both.store.allow_recreated_values();
+        fixture.store.allow_recreated_values();
         let replaced = name("replaced");
-        both.store.delete(replaced).await.expect("deleted");
-        both.store
+        fixture.store.delete(replaced).await.expect("deleted");
+        fixture
+            .store
             .create(replaced, value(b"other"))
             .await
             .expect("created");
 
-        let refused = both.cut_over(false).await.expect_err("refused");
+        let refused = fixture.cut_over(false).await.expect_err("refused");
         assert!(
             matches!(&refused, CutOverError::Differs(names) if *names == ["replaced"]),
             "{refused}"
         );
-        assert_eq!(step(&both.nodes[0]), Some(MigrationStep::Complete));
-        let told = both.progress.copying.get().expect("a report");
-        assert!(told.problem.contains("replaced"), "{told:?}");
+        assert_eq!(step(&fixture.nodes[0]), Some(MigrationStep::Complete));
+        let status = fixture.progress.copying.get().expect("a report");
+        assert!(status.problem.contains("replaced"), "{status:?}");
 
-        both.store.delete(replaced).await.expect("deleted");
-        both.store
+        fixture.store.delete(replaced).await.expect("deleted");
+        fixture
+            .store
             .create(replaced, value(b"replaced"))
             .await
             .expect("created");
         // A key that only the source has is copied to the target before the cut-over.
         if into_cluster {
-            both.store
+            fixture
+                .store
                 .create(name("added"), value(b"added"))
                 .await
                 .expect("created");
         } else {
-            both.store.delete(name("lost")).await.expect("deleted");
+            fixture.store.delete(name("lost")).await.expect("deleted");
         }
 
-        both.cut_over(false).await.expect("cut over");
+        fixture.cut_over(false).await.expect("cut over");
         let added = into_cluster.then_some("added");
         for key in ["kept", "lost", "replaced"].into_iter().chain(added) {
             for store in [leader, follower] {
@@ -518,17 +524,17 @@ async fn all_keys_are_compared_before_a_cut_over() {
 /// source.
 #[tokio::test(start_paused = true)]
 async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
-    let both = MigrationFixture::new(true, SLOW);
-    let [leader, follower] = &both.stores;
+    let fixture = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &fixture.stores;
     let k = name("k");
     leader.create(k, value(b"v")).await.expect("created");
-    begin(&both.nodes[0], true).await;
-    both.until_complete().await;
-    until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
-    both.store.set_down(true);
-    let refused = both.cut_over(false).await.expect_err("refused");
+    begin(&fixture.nodes[0], true).await;
+    fixture.until_complete().await;
+    until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
+    fixture.store.set_down(true);
+    let refused = fixture.cut_over(false).await.expect_err("refused");
     assert!(refused.to_string().contains("--force"), "{refused}");
-    both.cut_over(true).await.expect("cut over");
+    fixture.cut_over(true).await.expect("cut over");
     assert!(follower.get(k).await.expect("a key") == value(b"v"));
 }
 
@@ -537,9 +543,9 @@ async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
     for keys_elsewhere in [true, false] {
-        let both = MigrationFixture::new(keys_elsewhere, SLOW);
-        let [leader, follower] = &both.stores;
-        let names: Vec<String> = (0..60).map(|at| format!("k{at:02}")).collect();
+        let fixture = MigrationFixture::new(keys_elsewhere, SLOW);
+        let [leader, follower] = &fixture.stores;
+        let names: Vec<String> = (0..60).map(|index| format!("k{index:02}")).collect();
         for key in &names {
             leader
                 .create(name(key), value(b"v"))
@@ -550,24 +556,25 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
         // A conflicting key keeps the migration from completing.
         let obstacle = name("z");
         if !keys_elsewhere {
-            both.store
+            fixture
+                .store
                 .create(obstacle, value(b"wrong"))
                 .await
                 .expect("created");
         }
 
-        begin(&both.nodes[0], keys_elsewhere).await;
-        until(|| step(&both.nodes[0]) == Some(MigrationStep::Copying)).await;
-        for (at, key) in (1..).zip(&names) {
+        begin(&fixture.nodes[0], keys_elsewhere).await;
+        until(|| step(&fixture.nodes[0]) == Some(MigrationStep::Copying)).await;
+        for (index, key) in (1..).zip(&names) {
             let deleted = follower.delete(name(key));
-            let _ = timeout(at * Duration::from_millis(4), deleted).await;
+            let _ = timeout(index * Duration::from_millis(4), deleted).await;
         }
-        until(|| both.nodes[0].with_state(|state| state.counts().claims == 0)).await;
+        until(|| fixture.nodes[0].with_state(|state| state.counts().claims == 0)).await;
 
         if !keys_elsewhere {
-            both.store.delete(obstacle).await.expect("deleted");
+            fixture.store.delete(obstacle).await.expect("deleted");
         }
-        both.until_complete().await;
+        fixture.until_complete().await;
 
         let [mut kept, mut gone] = [0, 0];
         for key in &names {
@@ -584,15 +591,15 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
 /// While the source keystore is down, keys that were copied are served from the target.
 #[tokio::test(start_paused = true)]
 async fn copied_keys_are_served_while_the_source_keystore_is_down() {
-    let both = MigrationFixture::new(true, SLOW);
-    let [leader, follower] = &both.stores;
+    let fixture = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &fixture.stores;
     leader
         .create(name("k"), value(b"v"))
         .await
         .expect("created");
-    begin(&both.nodes[0], true).await;
-    both.until_complete().await;
-    both.store.set_down(true);
+    begin(&fixture.nodes[0], true).await;
+    fixture.until_complete().await;
+    fixture.store.set_down(true);
     let found = follower.get(name("k")).await.expect("a key");
     assert!(found == value(b"v"));
     // Without the source, the node can't be sure that a key doesn't exist.
@@ -603,35 +610,35 @@ async fn copied_keys_are_served_while_the_source_keystore_is_down() {
 /// The former keystore still has version 1 of the key, and a lagging node finds that version first.
 #[tokio::test(start_paused = true)]
 async fn a_missing_version_is_read_from_the_current_key_location() {
-    let both = MigrationFixture::new(true, SLOW);
-    let [leader, follower] = &both.stores;
+    let fixture = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &fixture.stores;
     leader
         .create(name("k"), value(b"1"))
         .await
         .expect("created");
 
-    begin(&both.nodes[0], true).await;
-    both.until_complete().await;
-    until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
+    begin(&fixture.nodes[0], true).await;
+    fixture.until_complete().await;
+    until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
 
-    both.nodes[1].set_lag(true);
-    end(&both.nodes[0], true).await;
-    until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+    fixture.nodes[1].set_lag(true);
+    end(&fixture.nodes[0], true).await;
+    until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
     let level = KEY_VERSIONS_LEVEL;
-    propose(&both.nodes[0], Op::RaiseLevel { level })
+    propose(&fixture.nodes[0], Op::RaiseLevel { level })
         .await
         .expect("raised");
     let rotated = leader.rotate(name("k"), value(b"2")).await;
     assert_eq!(rotated.expect("rotated"), 2);
 
-    let lagging = both.nodes[1].clone();
-    let caught_up = task::spawn(async move {
+    let lagging = fixture.nodes[1].clone();
+    let catch_up = task::spawn(async move {
         tokio::time::sleep(Duration::from_secs(1)).await;
         lagging.set_lag(false);
     });
     let found = follower.get_all(name("k"), 2).await.expect("a key");
     assert!(found.has_version(2));
-    caught_up.await.expect("no panic");
+    catch_up.await.expect("no panic");
 }
 
 proptest! {
@@ -650,7 +657,7 @@ proptest! {
             .start_paused(true)
             .build()
             .expect("a runtime");
-        let scenario = Scenario::new_at(seed, is_atomic, keys_elsewhere);
+        let scenario = Scenario::with_key_location(seed, is_atomic, keys_elsewhere);
         let history = runtime.block_on(run_migrating(scenario));
         if let Err(problem) = history {
             return Err(TestCaseError::fail(problem));
@@ -665,7 +672,7 @@ async fn operate(scenario: &Scenario, node: &Node) {
     if scenario.cluster.state().key_location() == KeyLocation::InCluster {
         scenario.store.clear();
     }
-    let op = match place(node) {
+    let op = match key_location(node) {
         KeyLocation::InCluster => Op::BeginMigration {
             into_cluster: false,
         },
@@ -675,14 +682,15 @@ async fn operate(scenario: &Scenario, node: &Node) {
             cut_over: migration.step == MigrationStep::Complete && !random.one_in(3),
         },
     };
-    let is_early = matches!(
+    // Skip most roll-backs, so that migrations have time to complete.
+    let skips_roll_back = matches!(
         op,
         Op::EndMigration {
             cut_over: false,
             ..
         }
     ) && !random.one_in(4);
-    if !is_early {
+    if !skips_roll_back {
         // Ignore the error: the proposal may be outdated, or its response may be lost.
         let _ = propose(node, op).await;
     }
@@ -691,7 +699,7 @@ async fn operate(scenario: &Scenario, node: &Node) {
 async fn run_migrating(scenario: Scenario) -> Result<(), String> {
     // Disable the keystore's check for resurrected keys. The responses to clients reveal those.
     scenario.store.allow_recreated_values();
-    let nodes = [true, false, false].map(|leads| scenario.cluster.node(leads));
+    let nodes = [true, false, false].map(|is_leader| scenario.cluster.node(is_leader));
     let open = |node: &Node| -> Arc<dyn KeyStore> {
         open_migratable(node, &scenario.seals, &scenario.store)
     };
@@ -699,27 +707,27 @@ async fn run_migrating(scenario: Scenario) -> Result<(), String> {
     let mut clients: Vec<Vec<JoinHandle<()>>> = vec![Vec::new(), Vec::new(), Vec::new()];
     for number in 0..40 {
         scenario.random.pause(Duration::from_secs(6)).await;
-        let at = usize::try_from(scenario.random.below(3)).expect("small");
+        let index = usize::try_from(scenario.random.below(3)).expect("small");
         match scenario.random.below(10) {
             0 => {
-                clients[at].drain(..).for_each(|client| client.abort());
-                stores[at] = open(&nodes[at]);
+                clients[index].drain(..).for_each(|client| client.abort());
+                stores[index] = open(&nodes[index]);
             }
-            1 | 2 => operate(&scenario, &nodes[at]).await,
-            _ => clients[at].push(scenario.client(&stores[at], number)),
+            1 | 2 => operate(&scenario, &nodes[index]).await,
+            _ => clients[index].push(scenario.client(&stores[index], number)),
         }
     }
     for client in clients.into_iter().flatten() {
         let _ = client.await;
     }
     // Wait for a quiet period, because earlier proposals may still be committed.
-    let (mut quiet, deadline) = (0, Instant::now() + Duration::from_secs(3600));
-    while quiet < 6 {
+    let (mut quiet_rounds, deadline) = (0, Instant::now() + Duration::from_secs(3600));
+    while quiet_rounds < 6 {
         let is_settled = |node: &Node| {
             step(node).is_none() && node.with_state(|state| state.counts().claims == 0)
         };
-        quiet = if nodes.iter().all(is_settled) {
-            quiet + 1
+        quiet_rounds = if nodes.iter().all(is_settled) {
+            quiet_rounds + 1
         } else {
             0
         };
@@ -728,7 +736,10 @@ async fn run_migrating(scenario: Scenario) -> Result<(), String> {
         }
         if Instant::now() > deadline {
             let claims = nodes[0].with_state(|state| state.counts().claims);
-            return Err(format!("no end: {:?}, {claims} claims", place(&nodes[0])));
+            return Err(format!(
+                "no end: {:?}, {claims} claims",
+                key_location(&nodes[0])
+            ));
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
     }

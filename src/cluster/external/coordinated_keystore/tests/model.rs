@@ -86,12 +86,12 @@ struct Applied {
 }
 
 impl Cluster {
-    /// Creates a cluster whose log starts with `bootstrapper`.
-    pub(super) fn new(bootstrapper: Op, random: Random, delay: Duration) -> Arc<Self> {
-        let (request_id, op) = (1, bootstrapper);
-        let bootstrapper = Proposal { request_id, op };
+    /// Creates a cluster whose log starts with `bootstrap_op`.
+    pub(super) fn new(bootstrap_op: Op, random: Random, delay: Duration) -> Arc<Self> {
+        let (request_id, op) = (1, bootstrap_op);
+        let bootstrap_op = Proposal { request_id, op };
         Arc::new(Self {
-            log: Mutex::new(vec![bootstrapper]),
+            log: Mutex::new(vec![bootstrap_op]),
             committed: watch::Sender::new(1),
             has_quorum: watch::Sender::new(true),
             is_refused: AtomicBool::new(false),
@@ -188,22 +188,27 @@ impl Node {
 
 impl Replica for Node {
     async fn propose(&self, request_id: RequestId, op: Op) -> Result<Outcome, ProposeError> {
-        let (tell, told) = oneshot::channel();
+        let (index_sender, index_receiver) = oneshot::channel();
         let cluster = Arc::clone(&self.cluster);
         task::spawn(async move {
             cluster.random.pause(cluster.delay).await;
             let mut quorum = cluster.has_quorum.subscribe();
-            drop(quorum.wait_for(|has| *has).await.expect("a cluster"));
+            drop(
+                quorum
+                    .wait_for(|has_quorum| *has_quorum)
+                    .await
+                    .expect("a cluster"),
+            );
             let index = cluster.commit(Proposal { request_id, op });
-            let _ = tell.send(index);
+            let _ = index_sender.send(index);
         });
-        let answered = async {
-            let index = told.await.expect("a proposal");
+        let round_trip = async {
+            let index = index_receiver.await.expect("a proposal");
             self.until_applied(index).await;
             self.cluster.random.pause(self.cluster.delay).await;
             index
         };
-        let index = tokio::time::timeout(Duration::from_secs(10), answered)
+        let index = tokio::time::timeout(Duration::from_secs(10), round_trip)
             .await
             .map_err(|_elapsed| ClusterError::TimedOut)?;
         match self.applied.borrow().outcomes[index - 1].clone() {
@@ -273,7 +278,7 @@ pub(super) struct StoreBehavior {
 /// reappears.
 #[derive(Clone)]
 pub(super) struct Store {
-    manner: StoreBehavior,
+    behavior: StoreBehavior,
     random: Random,
     values: Arc<Mutex<ModelStoreState>>,
     /// Values that a lagging replica still has. The replica serves reads of these names instead of
@@ -283,9 +288,9 @@ pub(super) struct Store {
 
 #[derive(Default)]
 struct ModelStoreState {
-    now: BTreeMap<String, Vec<u8>>,
+    current: BTreeMap<String, Vec<u8>>,
     removed: BTreeSet<Vec<u8>>,
-    has_copies: bool,
+    allows_recreated_values: bool,
     is_down: bool,
     /// A name that listings omit, and the time at which it appears. `lag` is the listing lag that
     /// the keystore reports.
@@ -322,9 +327,9 @@ impl ModelStoreState {
 }
 
 impl Store {
-    pub(super) fn new(manner: StoreBehavior, random: Random) -> Self {
+    pub(super) fn new(behavior: StoreBehavior, random: Random) -> Self {
         Self {
-            manner,
+            behavior,
             random,
             values: Arc::default(),
             replica: Arc::default(),
@@ -334,7 +339,7 @@ impl Store {
     /// Returns a view of this keystore through a replica that receives no further changes. Names
     /// that the replica lacks are read from the primary.
     pub(super) fn through_lagging_replica(&self) -> Self {
-        let values = self.values.lock().expect("a lock").now.clone();
+        let values = self.values.lock().expect("a lock").current.clone();
         Self {
             replica: Arc::new(values),
             ..self.clone()
@@ -365,13 +370,13 @@ impl Store {
 
     /// Removes all values, like an operator who cleans up.
     pub(super) fn clear(&self) {
-        self.values.lock().expect("a lock").now.clear();
+        self.values.lock().expect("a lock").current.clear();
     }
 
     /// Stops treating a deleted value that reappears as a violation, because a migration may copy
     /// it again.
     pub(super) fn allow_recreated_values(&self) {
-        self.values.lock().expect("a lock").has_copies = true;
+        self.values.lock().expect("a lock").allows_recreated_values = true;
     }
 
     /// Sets whether all calls fail without any effect.
@@ -389,25 +394,25 @@ impl Store {
         call: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> StoreFuture<'_, T> {
         Box::pin(async move {
-            let (store, failing) = (self.clone(), self.manner.fails_one_in);
-            let (fails_before, fails_after) = match failing {
+            let (store, fails_one_in) = (self.clone(), self.behavior.fails_one_in);
+            let (fails_before, fails_after) = match fails_one_in {
                 0 => (false, false),
                 one_in => (self.random.one_in(one_in), self.random.one_in(one_in)),
             };
             let task = task::spawn(async move {
-                store.random.pause(store.manner.delay / 3).await;
+                store.random.pause(store.behavior.delay / 3).await;
                 if fails_before || store.values.lock().expect("a lock").is_down {
                     return Err(unreachable());
                 }
-                let answer = call.await;
-                store.random.pause(store.manner.delay / 3).await;
-                answer
+                let response = call.await;
+                store.random.pause(store.behavior.delay / 3).await;
+                response
             });
-            let answer = task.await.expect("no panic");
+            let response = task.await.expect("no panic");
             if fails_after {
                 Err(unreachable())
             } else {
-                answer
+                response
             }
         })
     }
@@ -417,20 +422,20 @@ impl Store {
         let name = &values.spelling(name);
         values.check_free(name)?;
         let bytes = value.expose().to_vec();
-        let known = values.now.get(name).cloned();
-        match known {
-            Some(_) if self.manner.is_atomic => return Err(StoreError::Exists),
-            Some(known) if known != bytes => {
-                let text = format!("{name}: {known:?} was overwritten by {bytes:?}");
+        let old_bytes = values.current.get(name).cloned();
+        match old_bytes {
+            Some(_) if self.behavior.is_atomic => return Err(StoreError::Exists),
+            Some(old_bytes) if old_bytes != bytes => {
+                let text = format!("{name}: {old_bytes:?} was overwritten by {bytes:?}");
                 values.violations.push(text);
             }
             _ => {}
         }
-        if !values.has_copies && values.removed.contains(&bytes) {
+        if !values.allows_recreated_values && values.removed.contains(&bytes) {
             let text = format!("{name}: {bytes:?} came back");
             values.violations.push(text);
         }
-        values.now.insert(name.clone(), bytes);
+        values.current.insert(name.clone(), bytes);
         Ok(())
     }
 
@@ -439,7 +444,7 @@ impl Store {
         let name = &values.spelling(name);
         values.check_free(name)?;
         values
-            .now
+            .current
             .get(name)
             .cloned()
             .map(SecretBytes::new)
@@ -449,7 +454,7 @@ impl Store {
     fn remove(&self, name: &str) -> Result<(), StoreError> {
         let mut values = self.values.lock().expect("a lock");
         let name = &values.spelling(name);
-        let removed = values.now.remove(name).ok_or(StoreError::NotFound)?;
+        let removed = values.current.remove(name).ok_or(StoreError::NotFound)?;
         let until = Instant::now() + values.deletion_timeout;
         values.taken.insert(name.clone(), until);
         values.removed.insert(removed);
@@ -460,8 +465,8 @@ impl Store {
         if self.find(&name).is_ok() {
             return Err(StoreError::Exists);
         }
-        if !self.manner.is_atomic {
-            self.random.pause(self.manner.delay / 3).await;
+        if !self.behavior.is_atomic {
+            self.random.pause(self.behavior.delay / 3).await;
         }
         self.put(&name, &value)
     }
@@ -482,7 +487,7 @@ impl KeyStore for Store {
     fn properties(&self) -> KeystoreGuarantees {
         let values = self.values.lock().expect("a lock");
         KeystoreGuarantees {
-            has_atomic_create: self.manner.is_atomic,
+            has_atomic_create: self.behavior.is_atomic,
             ignores_case: values.ignores_case,
             listing_lag: values.lag,
         }
@@ -536,7 +541,7 @@ impl KeyStore for Store {
                     .as_ref()
                     .filter(|(_, until)| Instant::now() < *until);
                 let is_listed = |name: &&String| late.is_none_or(|(late, _)| late != *name);
-                values.now.keys().filter(is_listed).cloned().collect()
+                values.current.keys().filter(is_listed).cloned().collect()
             };
             Ok(listing::page(names, prefix, start, limit))
         })

@@ -27,7 +27,7 @@ pub(super) enum ClientResponse {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Call {
     pub(super) action: Action,
-    pub(super) answer: ClientResponse,
+    pub(super) response: ClientResponse,
     /// Logical time at which the call began. No two events have the same time.
     pub(super) began: u64,
     pub(super) ended: u64,
@@ -37,19 +37,19 @@ impl Call {
     /// Returns the register's value after applying this call to `value`, or `None` if that
     /// contradicts the recorded response.
     fn apply(&self, value: Option<u64>) -> Option<Option<u64>> {
-        let (answer, next) = match (self.action, value) {
+        let (response, next) = match (self.action, value) {
             (Action::Create(new), None) => (ClientResponse::Done, Some(new)),
             (Action::Create(_), Some(_)) => (ClientResponse::Exists, value),
             (Action::Get, Some(found)) => (ClientResponse::Found(found), value),
             (Action::Delete, Some(_)) => (ClientResponse::Done, None),
             (Action::Get | Action::Delete, None) => (ClientResponse::NotFound, None),
         };
-        (self.answer == answer || self.answer == ClientResponse::Unknown).then_some(next)
+        (self.response == response || self.response == ClientResponse::Unknown).then_some(next)
     }
 
     /// Returns the logical end time. A call with an unknown outcome never ends.
     fn end(&self) -> u64 {
-        match self.answer {
+        match self.response {
             ClientResponse::Unknown => u64::MAX,
             _ => self.ended,
         }
@@ -61,20 +61,25 @@ impl Call {
 pub(super) fn is_linearizable(calls: &[Call]) -> bool {
     assert!(calls.len() <= 64, "too many to look at all orders");
     let mut seen = HashSet::new();
-    let mut waiting = vec![(0_u64, None)];
-    while let Some((done, value)) = waiting.pop() {
+    // Depth-first search. Each entry has a bit set of the calls that are already ordered, and the
+    // value of the register after them.
+    let mut stack = vec![(0_u64, None)];
+    while let Some((done, value)) = stack.pop() {
         if !seen.insert((done, value)) {
             continue;
         }
-        let left = || (0..calls.len()).filter(move |at| done & (1 << at) == 0);
-        if left().all(|at| calls[at].answer == ClientResponse::Unknown) {
+        let remaining = || (0..calls.len()).filter(move |index| done & (1 << index) == 0);
+        if remaining().all(|index| calls[index].response == ClientResponse::Unknown) {
             return true;
         }
         // A call can't be ordered before a call that ended before it began.
-        let first_end = left().map(|at| calls[at].end()).min().unwrap_or(u64::MAX);
-        for at in left().filter(|at| calls[*at].began < first_end) {
-            if let Some(next) = calls[at].apply(value) {
-                waiting.push((done | (1 << at), next));
+        let first_end = remaining()
+            .map(|index| calls[index].end())
+            .min()
+            .unwrap_or(u64::MAX);
+        for index in remaining().filter(|index| calls[*index].began < first_end) {
+            if let Some(next) = calls[index].apply(value) {
+                stack.push((done | (1 << index), next));
             }
         }
     }
@@ -83,9 +88,9 @@ pub(super) fn is_linearizable(calls: &[Call]) -> bool {
 
 #[test]
 fn the_checker_accepts_only_linearizable_histories() {
-    let call = |action, answer, began, ended| Call {
+    let call = |action, response, began, ended| Call {
         action,
-        answer,
+        response,
         began,
         ended,
     };

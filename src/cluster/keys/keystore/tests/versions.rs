@@ -22,8 +22,8 @@ async fn rotate(store: &SingleNodeCluster, key: &str, text: &str) -> u32 {
         match store.store.rotate(name(key), value(text)).await {
             Ok(number) => return number,
             Err(StoreError::Unsupported { source, .. }) if Instant::now() < deadline => {
-                let told = source.to_string();
-                assert!(told.contains("release 0.3.0 or newer"), "{told}");
+                let message = source.to_string();
+                assert!(message.contains("release 0.3.0 or newer"), "{message}");
                 tokio::task::yield_now().await;
             }
             Err(error) => panic!("{error}"),
@@ -35,12 +35,17 @@ async fn get_all_versions(store: &SingleNodeCluster, key: &str) -> StoredKey {
     store.store.get_all(name(key), 1).await.expect("a key")
 }
 
-fn texts(key: &StoredKey) -> Vec<(u32, Vec<u8>, bool)> {
+/// Returns the number and the value of each version after the first, and whether it is enabled.
+fn later_versions(key: &StoredKey) -> Vec<(u32, Vec<u8>, bool)> {
     key.later
         .iter()
-        .map(|one| {
-            let value = one.value.as_ref().expect("a value").expose().to_vec();
-            (one.number, value, one.state == VersionState::Enabled)
+        .map(|version| {
+            let value = version.value.as_ref().expect("a value").expose().to_vec();
+            (
+                version.number,
+                value,
+                version.state == VersionState::Enabled,
+            )
         })
         .collect()
 }
@@ -65,12 +70,9 @@ async fn versions_are_durable_and_are_deleted_with_their_key() {
     let expected = [(2, b"two".to_vec(), true), (3, b"three".to_vec(), true)];
     let key = get_all_versions(&store, "key").await;
     assert!(key.value == value("one"));
-    assert_eq!(texts(&key), expected);
+    assert_eq!(later_versions(&key), expected);
     let first = store.get(name("key")).await.expect("a key");
-    assert!(
-        first == value("one"),
-        "who knows no versions gets the first"
-    );
+    assert!(first == value("one"), "`get` returns the first version");
 
     // Requesting the unknown version 4 makes the node catch up with the leader, but the version
     // still doesn't exist.
@@ -115,6 +117,6 @@ async fn concurrent_rotations_create_distinct_versions() {
     rotated.sort();
 
     assert!(!rotated.is_empty());
-    let known = texts(&get_all_versions(&store, "key").await);
-    assert_eq!(known[1..], rotated);
+    let versions = later_versions(&get_all_versions(&store, "key").await);
+    assert_eq!(versions[1..], rotated);
 }

@@ -16,7 +16,7 @@ pub(super) enum Counterpart<'a> {
     Absent,
 }
 
-/// The situation of a source that is no added key. An [`Entry`] is its counterpart.
+/// The situation of a source that is not an added key. An [`Entry`] is its counterpart.
 #[derive(Clone, Copy)]
 pub(super) enum Case<'a> {
     /// The cluster uses the source, whether or not the snapshot does.
@@ -56,7 +56,7 @@ pub(super) enum AddedCase<'a> {
     NoCapacity,
 }
 
-/// Returns each source that is no added key with its case. `find` looks for a counterpart.
+/// Returns each source that is not an added key with its case. `find` looks for a counterpart.
 pub(super) fn cases<'a>(
     sides: &'a Sides<'a>,
     find: fn(&'a Sides<'a>, &Entry) -> Result<Counterpart<'a>, SealError>,
@@ -72,10 +72,10 @@ pub(super) fn cases<'a>(
         let is_purged =
             cluster.state.has_deleted(source.id()) && cluster.find(source.id()).is_none();
         let case = match find(sides, source)? {
-            Counterpart::Same(same) if cluster.usage(same) == Usage::InUse => Case::InUse(same),
-            Counterpart::Same(same) if !source.is_current() => Case::RemovedOnBothSides(same),
-            Counterpart::Same(same) if cluster.current().is_some() => Case::Replaced(same),
-            Counterpart::Same(same) => Case::RemovedInCluster(same),
+            Counterpart::Same(entry) if cluster.usage(entry) == Usage::InUse => Case::InUse(entry),
+            Counterpart::Same(entry) if !source.is_current() => Case::RemovedOnBothSides(entry),
+            Counterpart::Same(entry) if cluster.current().is_some() => Case::Replaced(entry),
+            Counterpart::Same(entry) => Case::RemovedInCluster(entry),
             Counterpart::Different if is_purged => Case::PurgedAndReplaced,
             Counterpart::Different => Case::Conflicting,
             Counterpart::Absent if is_purged => Case::Purged,

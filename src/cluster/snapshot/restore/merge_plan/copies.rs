@@ -151,11 +151,11 @@ impl Sides<'_> {
     /// Converts an hour from the snapshot's cluster clock to this cluster's clock. The conversion
     /// never makes anything expire sooner.
     fn to_cluster_hour(&self, hour: u64) -> u64 {
-        let left = hour.saturating_sub(self.snapshot.state.hours());
+        let hours_left = hour.saturating_sub(self.snapshot.state.hours());
         self.cluster
             .state
             .hours()
-            .saturating_add(left)
+            .saturating_add(hours_left)
             .saturating_add(1)
     }
 

@@ -1,4 +1,5 @@
-//! The action for each case of a key.
+//! Plans the merge of a key, with one action for each of its [`Case`]s. The parent module explains
+//! the terms.
 
 use std::collections::BTreeSet;
 
@@ -37,14 +38,14 @@ impl Planner<'_> {
         let usage = self.sides.snapshot.usage(source);
         match case {
             Case::InUse(counterpart) | Case::RemovedOnBothSides(counterpart) => {
-                self.complete(source, counterpart)?;
+                self.merge_into_counterpart(source, counterpart)?;
             }
             Case::RemovedInCluster(counterpart) => {
-                self.complete(source, counterpart)?;
+                self.merge_into_counterpart(source, counterpart)?;
                 self.plan.is_deleted = true;
             }
             Case::Replaced(counterpart) => {
-                self.complete(source, counterpart)?;
+                self.merge_into_counterpart(source, counterpart)?;
                 self.plan.report(MergeConflict::NotAdded);
             }
             Case::Conflicting => self.plan.leave_out_material(MergeConflict::OtherKey, usage),
@@ -74,7 +75,11 @@ impl Planner<'_> {
     ///
     /// If both have different versions under one number, the counterpart keeps its own. Those of
     /// the source become one more added key, so that they decrypt too.
-    fn complete(&mut self, source: &Entry, counterpart: &Entry) -> Result<(), SealError> {
+    fn merge_into_counterpart(
+        &mut self,
+        source: &Entry,
+        counterpart: &Entry,
+    ) -> Result<(), SealError> {
         let sides = self.sides;
         let usage = sides.cluster.usage(counterpart);
 
@@ -169,8 +174,8 @@ impl Planner<'_> {
             return None;
         };
 
-        // The first version must be able to encrypt, which one from Vault is not. It is among
-        // `versions` only if it is disabled, removed or erased.
+        // The first version must be able to encrypt, and a version imported from Vault can't. The
+        // first version is among `versions` only if it is disabled, removed or erased.
         let is_first_enabled = key
             .versions
             .iter()
@@ -208,13 +213,13 @@ impl Planner<'_> {
         self.plan.is_deleted |= usage == Usage::InUse && has_removed_version(counterpart, source);
 
         for (number, version) in source.later_versions() {
-            let Some(known) = counterpart.key.version(number) else {
+            let Some(cluster_version) = counterpart.key.version(number) else {
                 self.add_version(counterpart, number, version, usage)?;
                 continue;
             };
 
             let awaits_activation =
-                version.stage == VersionStage::Used && known.stage == VersionStage::Added;
+                version.stage == VersionStage::Used && cluster_version.stage == VersionStage::Added;
             if awaits_activation && counterpart.is_current() {
                 let name = name.to_owned();
                 self.plan
@@ -286,11 +291,11 @@ impl Planner<'_> {
         let mut attributes = source.key.attributes.clone()?;
         self.plan.has_unknown_settings |= usage == Usage::InUse;
 
-        let wanted = attributes.aliases.len();
+        let alias_count = attributes.aliases.len();
         attributes
             .aliases
             .retain(|alias| !self.is_alias_taken(alias));
-        if attributes.aliases.len() < wanted {
+        if attributes.aliases.len() < alias_count {
             self.plan.report(MergeConflict::AliasTaken);
         }
 
@@ -326,11 +331,11 @@ impl Planner<'_> {
 fn has_removed_version(counterpart: &Entry, source: &Entry) -> bool {
     counterpart.key.versions.iter().any(|(number, version)| {
         // The first version has no record while it is enabled.
-        let stage_in_source = source
-            .key
-            .version(*number)
-            .map(|version| version.stage)
-            .or((*number == FIRST_VERSION).then_some(VersionStage::Used));
+        let stage_in_source = match source.key.version(*number) {
+            Some(version) => Some(version.stage),
+            None if *number == FIRST_VERSION => Some(VersionStage::Used),
+            None => None,
+        };
 
         match (stage_in_source, version.stage) {
             (None | Some(VersionStage::Erased), _) => false,

@@ -20,14 +20,14 @@ pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
         let usage = sides.snapshot.usage(source);
         match case {
             Case::InUse(counterpart) | Case::RemovedOnBothSides(counterpart) => {
-                complete(sides, source, counterpart, &mut plan)?;
+                merge_into_counterpart(sides, source, counterpart, &mut plan)?;
             }
             Case::RemovedInCluster(counterpart) => {
-                complete(sides, source, counterpart, &mut plan)?;
+                merge_into_counterpart(sides, source, counterpart, &mut plan)?;
                 plan.is_deleted = true;
             }
             Case::Replaced(counterpart) => {
-                complete(sides, source, counterpart, &mut plan)?;
+                merge_into_counterpart(sides, source, counterpart, &mut plan)?;
                 plan.report(MergeConflict::OtherSecret);
             }
             Case::Conflicting => plan.leave_out_material(MergeConflict::OtherSecret, usage),
@@ -46,7 +46,7 @@ pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
 }
 
 /// Gives `counterpart` the versions that only `source` has. Its deleted versions stay deleted.
-fn complete(
+fn merge_into_counterpart(
     sides: &Sides<'_>,
     source: &Entry,
     counterpart: &Entry,
@@ -96,10 +96,12 @@ fn is_same_secret(
     }
 
     // An erased first version keeps only its origin.
-    let firsts = sides.open_first_versions(source, counterpart)?;
-    let has_same_origin = decode(&firsts).is_some_and(|(one, other)| one.origin == other.origin);
+    let first_versions = sides.open_first_versions(source, counterpart)?;
+    let has_same_origin =
+        decode(&first_versions).is_some_and(|(left, right)| left.origin == right.origin);
     let is_erased = source.is_first_version_erased() || counterpart.is_first_version_erased();
-    let is_first_same = firsts[0] == firsts[1] || (is_erased && (has_same_id || has_same_origin));
+    let is_first_same =
+        first_versions[0] == first_versions[1] || (is_erased && (has_same_id || has_same_origin));
     if !is_first_same {
         return Ok(false);
     }
@@ -112,7 +114,7 @@ fn is_same_secret(
             }
             Some(other) => {
                 let values = sides.open_both(number, &version.sealed, &other.sealed)?;
-                decode(&values).is_some_and(|(one, other)| one.json == other.json)
+                decode(&values).is_some_and(|(left, right)| left.json == right.json)
             }
         };
         if !is_same {
@@ -122,8 +124,8 @@ fn is_same_secret(
     Ok(true)
 }
 
-fn decode([one, other]: &[SecretBytes; 2]) -> Option<(SecretValue<'_>, SecretValue<'_>)> {
-    SecretValue::decode(one.expose()).zip(SecretValue::decode(other.expose()))
+fn decode([left, right]: &[SecretBytes; 2]) -> Option<(SecretValue<'_>, SecretValue<'_>)> {
+    SecretValue::decode(left.expose()).zip(SecretValue::decode(right.expose()))
 }
 
 /// Returns whether `counterpart` has deleted or destroyed a version that is readable in `source`.

@@ -203,7 +203,7 @@ impl TestCluster {
                 key.settings
                     .schedule
                     .iter_mut()
-                    .for_each(|one| one.next = 0);
+                    .for_each(|schedule| schedule.next = 0);
                 let stage = removal.map(|(_, stage)| match stage {
                     RemovedStage::Kept { .. } => RemovedStage::Kept { until: 0 },
                     added @ (RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. }) => {
@@ -226,7 +226,7 @@ impl TestCluster {
     /// Merges `snapshot`, and calls `check` after each step. Applies each step twice, as after a
     /// lost response.
     fn merge_with(&mut self, snapshot: &Self, check: impl Fn(&Self, &str)) -> MergeReport {
-        let compared = self.compare(snapshot);
+        let report = self.compare(snapshot);
         for name in snapshot.state.key_names() {
             for _ in 0..3 {
                 for step in self.plan(snapshot, name).steps {
@@ -242,7 +242,7 @@ impl TestCluster {
             }
             assert!(self.plan(snapshot, name).steps.is_empty(), "{name}");
         }
-        compared
+        report
     }
 
     fn merge(&mut self, snapshot: &Self) -> MergeReport {
@@ -315,9 +315,9 @@ fn a_merged_version_is_activated_only_by_a_later_plan() {
         cluster.propose(step.request_id, step.op);
     }
     assert_eq!(cluster.state.encrypting_version("behind"), 1);
-    let merged = cluster.merge(&snapshot);
-    assert_eq!(merged.missing, names(&["behind"]));
-    assert_eq!(merged.conflicts, names(&["rotated"]));
+    let report = cluster.merge(&snapshot);
+    assert_eq!(report.missing, names(&["behind"]));
+    assert_eq!(report.conflicts, names(&["rotated"]));
     assert_eq!(cluster.comparable("behind"), snapshot.comparable("behind"));
 }
 
@@ -336,8 +336,8 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
     let removed = cluster.remove("removed");
     snapshot.rotate("removed");
     let before = ["enabled", "disabled"].map(|name| cluster.comparable(name));
-    let merged = cluster.merge(&snapshot);
-    assert_eq!((merged.same, merged.deleted), (2, names(&["removed"])));
+    let report = cluster.merge(&snapshot);
+    assert_eq!((report.same, report.deleted), (2, names(&["removed"])));
     assert_eq!(
         ["enabled", "disabled"].map(|name| cluster.comparable(name)),
         before
@@ -416,9 +416,9 @@ fn an_added_key_is_merged_or_reported() {
     );
     snapshot.add("key", first);
 
-    let merged = before_add.merge(&snapshot);
+    let report = before_add.merge(&snapshot);
     assert_eq!(
-        (merged.same, merged.reasons),
+        (report.same, report.reasons),
         (0, [MergeConflict::NotAdded].into())
     );
     before_add.add("key", first);
@@ -472,13 +472,13 @@ fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
     let mut cluster = snapshot.fork();
     snapshot.rotate("key");
     cluster.rotate("key");
-    let own = cluster.material("key");
-    let merged = cluster.merge(&snapshot);
+    let cluster_material = cluster.material("key");
+    let report = cluster.merge(&snapshot);
     assert_eq!(
-        (merged.missing, merged.conflicts),
+        (report.missing, report.conflicts),
         (names(&["key"]), names(&[]))
     );
-    assert_eq!(cluster.material("key"), own);
+    assert_eq!(cluster.material("key"), cluster_material);
     let second = |(key, _): &(WholeKey, _)| key.version(2).cloned();
     let (added, lost) = (
         cluster.comparable("key").remove(1),
@@ -493,7 +493,7 @@ fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
 }
 
 #[test]
-fn a_comparison_tells_lost_keys_from_deleted_keys() {
+fn a_comparison_distinguishes_lost_keys_from_deleted_keys() {
     let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
     snapshot.create("key");
     let mut cluster = snapshot.fork();
@@ -533,9 +533,9 @@ fn keys_that_need_level_3_are_left_out_below_it() {
     cluster.apply(Op::RaiseLevel {
         level: KEY_MERGES_LEVEL,
     });
-    let merged = cluster.merge(&snapshot);
+    let report = cluster.merge(&snapshot);
     assert_eq!(
-        (merged.missing.len(), merged.removed),
+        (report.missing.len(), report.removed),
         (2, names(&["removed"]))
     );
 }
@@ -547,11 +547,11 @@ fn a_merged_key_that_was_purged_does_not_return() {
     let in_use = snapshot.fork();
     let id = snapshot.remove("key");
     let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
-    let late = cluster.plan(&snapshot, "key").steps.remove(0).op;
+    let late_op = cluster.plan(&snapshot, "key").steps.remove(0).op;
     cluster.merge(&snapshot);
     cluster.purge("key", id);
     assert_eq!(
-        cluster.propose(None, late),
+        cluster.propose(None, late_op),
         Outcome::Rejected(Rejection::Changed)
     );
     assert_eq!(cluster.merge(&snapshot), MergeReport::default());
@@ -566,8 +566,8 @@ fn a_key_whose_merge_lost_a_race_for_its_name_can_be_merged_later() {
     let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
     let step = cluster.plan(&snapshot, "key").steps.remove(0);
     cluster.create("key");
-    let lost = cluster.propose(step.request_id, step.op);
-    assert_eq!(lost, Outcome::Rejected(Rejection::Exists));
+    let outcome = cluster.propose(step.request_id, step.op);
+    assert_eq!(outcome, Outcome::Rejected(Rejection::Exists));
     let name = "key".to_owned();
     cluster.apply(Op::DeleteKey { name });
     let step = cluster.plan(&snapshot, "key").steps.remove(0);
@@ -638,7 +638,10 @@ fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
         removed.key.versions[0].1.stage,
         VersionStage::Removed { until: 112 }
     );
-    assert_eq!(removed.key.settings.schedule.map(|one| one.next), Some(122));
+    assert_eq!(
+        removed.key.settings.schedule.map(|schedule| schedule.next),
+        Some(122)
+    );
 }
 
 #[test]

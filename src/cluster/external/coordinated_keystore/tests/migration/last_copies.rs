@@ -11,25 +11,26 @@ impl MigrationFixture {
     /// Returns a cluster that has copied [`KEYS`] from its keystore. Unless `is_complete`, a
     /// damaged key keeps the migration from completing.
     async fn with_copied_keys(is_complete: bool) -> Self {
-        let both = Self::new(true, SLOW);
-        both.store.allow_recreated_values();
+        let fixture = Self::new(true, SLOW);
+        fixture.store.allow_recreated_values();
         for key in KEYS {
-            both.put(key, value(key.as_bytes())).await;
+            fixture.put(key, value(key.as_bytes())).await;
         }
         if !is_complete {
-            both.put("damaged", SecretBytes::new(b"CiQKIAAA".to_vec()))
+            fixture
+                .put("damaged", SecretBytes::new(b"CiQKIAAA".to_vec()))
                 .await;
         }
 
-        begin(&both.nodes[0], true).await;
-        until(|| both.nodes[1].with_state(|state| state.counts().keys) == KEYS.len()).await;
-        let wanted = if is_complete {
+        begin(&fixture.nodes[0], true).await;
+        until(|| fixture.nodes[1].with_state(|state| state.counts().keys) == KEYS.len()).await;
+        let expected_step = if is_complete {
             MigrationStep::Complete
         } else {
             MigrationStep::Copying
         };
-        until(|| step(&both.nodes[1]) == Some(wanted)).await;
-        both
+        until(|| step(&fixture.nodes[1]) == Some(expected_step)).await;
+        fixture
     }
 
     /// Writes to the keystore as another program would.
@@ -43,7 +44,7 @@ impl MigrationFixture {
 
     /// Requests a roll-back on the follower, and waits until it has ended or is refused.
     async fn roll_back(&self, force: bool) -> Result<MigrationReport, RollBackError> {
-        let KeyLocation::Migrating(migration) = place(&self.nodes[1]) else {
+        let KeyLocation::Migrating(migration) = key_location(&self.nodes[1]) else {
             panic!("no migration");
         };
         let report = self.progress.roll_back(migration.id, force).await?;
@@ -60,82 +61,88 @@ impl MigrationFixture {
 #[tokio::test(start_paused = true)]
 async fn a_roll_back_writes_back_the_keys_that_only_the_cluster_has() {
     for is_complete in [true, false] {
-        let both = MigrationFixture::with_copied_keys(is_complete).await;
-        both.lose("a").await;
-        both.lose("c").await;
+        let fixture = MigrationFixture::with_copied_keys(is_complete).await;
+        fixture.lose("a").await;
+        fixture.lose("c").await;
 
-        let report = both.roll_back(false).await.expect("rolled back");
+        let report = fixture.roll_back(false).await.expect("rolled back");
 
         assert_eq!(report.written_back.names, ["a", "c"]);
         assert!(report.may_be_lost.is_empty());
         for key in KEYS {
-            both.assert_serves(key, key).await;
+            fixture.assert_serves(key, key).await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_name_with_two_values_prevents_a_roll_back_and_every_write() {
-    let both = MigrationFixture::with_copied_keys(true).await;
-    both.lose("a").await;
-    both.lose("b").await;
-    both.put("b", value(b"other")).await;
+    let fixture = MigrationFixture::with_copied_keys(true).await;
+    fixture.lose("a").await;
+    fixture.lose("b").await;
+    fixture.put("b", value(b"other")).await;
 
-    let refused = both.roll_back(false).await.expect_err("refused");
+    let refused = fixture.roll_back(false).await.expect_err("refused");
     assert!(matches!(&refused, RollBackError::Differs(names) if *names == ["b"]));
     assert!(matches!(
-        both.store.get(name("a")).await,
+        fixture.store.get(name("a")).await,
         Err(StoreError::NotFound)
     ));
-    assert_eq!(step(&both.nodes[0]), Some(MigrationStep::Complete));
-    let status = both
+    assert_eq!(step(&fixture.nodes[0]), Some(MigrationStep::Complete));
+    let status = fixture
         .progress
-        .status(place(&both.nodes[1]))
+        .status(key_location(&fixture.nodes[1]))
         .expect("a status");
     assert_eq!(status.problem, refused.to_string());
 
-    let report = both.roll_back(true).await.expect("rolled back");
+    let report = fixture.roll_back(true).await.expect("rolled back");
     assert_eq!(report.written_back.names, ["a"]);
     assert_eq!(report.may_be_lost.names, ["b"]);
-    both.assert_serves("a", "a").await;
-    both.assert_serves("b", "other").await;
+    fixture.assert_serves("a", "a").await;
+    fixture.assert_serves("b", "other").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_roll_back_without_the_keystore_requires_force_and_names_all_keys() {
-    let both = MigrationFixture::with_copied_keys(true).await;
-    both.store.set_down(true);
+    let fixture = MigrationFixture::with_copied_keys(true).await;
+    fixture.store.set_down(true);
 
-    let refused = both.roll_back(false).await.expect_err("refused");
+    let refused = fixture.roll_back(false).await.expect_err("refused");
     assert!(
         matches!(refused, RollBackError::NotVerified(_)),
         "{refused}"
     );
-    both.assert_serves("a", "a").await;
+    fixture.assert_serves("a", "a").await;
 
-    let report = both.roll_back(true).await.expect("rolled back");
+    let report = fixture.roll_back(true).await.expect("rolled back");
     assert_eq!(report.may_be_lost.names, KEYS);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deletion_does_not_begin_without_the_old_keystore() {
-    let both = MigrationFixture::with_copied_keys(true).await;
-    both.store.set_down(true);
+    let fixture = MigrationFixture::with_copied_keys(true).await;
+    fixture.store.set_down(true);
 
-    both.stores[0].delete(name("a")).await.expect_err("refused");
+    fixture.stores[0]
+        .delete(name("a"))
+        .await
+        .expect_err("refused");
 
-    assert_eq!(both.nodes[0].with_state(|state| state.counts().claims), 0);
+    assert_eq!(
+        fixture.nodes[0].with_state(|state| state.counts().claims),
+        0
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn changes_that_a_lost_keystore_has_interrupted_do_not_block_a_forced_cut_over() {
-    let both = MigrationFixture::with_copied_keys(true).await;
-    let follower = Arc::clone(&both.stores[1]);
+    let fixture = MigrationFixture::with_copied_keys(true).await;
+    let follower = Arc::clone(&fixture.stores[1]);
     let changes = task::spawn(async move {
         let created = follower.create(name("new"), value(b"new"));
         let _unknown = tokio::join!(created, follower.delete(name("a")));
     });
-    let node = &both.nodes[0];
+    let node = &fixture.nodes[0];
     let both_are_claimed = async {
         while node.with_state(|state| state.counts().claims) < 2 {
             node.wait_for_applied(node.applied_index() + 1).await;
@@ -144,13 +151,13 @@ async fn changes_that_a_lost_keystore_has_interrupted_do_not_block_a_forced_cut_
     timeout(Duration::from_secs(60), both_are_claimed)
         .await
         .expect("overlapping changes");
-    both.store.set_down(true);
+    fixture.store.set_down(true);
     changes.await.expect("no panic");
 
-    both.cut_over(true).await.expect("cut over");
+    fixture.cut_over(true).await.expect("cut over");
 
     for key in ["b", "c", "new"] {
-        both.assert_serves(key, key).await;
+        fixture.assert_serves(key, key).await;
     }
 }
 
@@ -158,15 +165,18 @@ async fn changes_that_a_lost_keystore_has_interrupted_do_not_block_a_forced_cut_
 async fn an_entry_of_another_program_is_named_and_left_alone() {
     let password = || SecretBytes::new(b"hunter2".to_vec());
     for into_cluster in [true, false] {
-        let both = MigrationFixture::new(into_cluster, SLOW);
-        both.put("password", password()).await;
+        let fixture = MigrationFixture::new(into_cluster, SLOW);
+        fixture.put("password", password()).await;
 
-        begin(&both.nodes[0], into_cluster).await;
-        until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
-        both.cut_over(false).await.expect("cut over");
+        begin(&fixture.nodes[0], into_cluster).await;
+        until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
+        fixture.cut_over(false).await.expect("cut over");
 
-        assert_eq!(both.progress.cut_over.skipped().foreign.names, ["password"]);
-        assert_eq!(both.nodes[1].with_state(|state| state.counts().keys), 0);
-        assert!(both.store.get(name("password")).await.expect("an entry") == password());
+        assert_eq!(
+            fixture.progress.cut_over.skipped().foreign.names,
+            ["password"]
+        );
+        assert_eq!(fixture.nodes[1].with_state(|state| state.counts().keys), 0);
+        assert!(fixture.store.get(name("password")).await.expect("an entry") == password());
     }
 }

@@ -11,7 +11,7 @@ use super::*;
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Create,
-    /// Adds a version. The versions of a secret are equal if this number is.
+    /// Adds a version. For a secret, the number determines the value.
     AddVersion(u8),
     WithdrawVersion {
         number: u32,
@@ -19,7 +19,7 @@ enum Action {
     },
     Set(SettingChange),
     Describe,
-    /// Gives the alias to the key, or else uses it as the name of another key.
+    /// With `true`, gives the alias to the key. With `false`, creates another key with that name.
     Alias(bool),
     Remove,
     Add(usize),
@@ -143,12 +143,12 @@ impl Histories {
     fn perform(&self, site: &mut TestCluster, action: Action) {
         let name = self.name();
         let key = site.id(name);
-        let removed = site
+        let removed_ids = site
             .state
             .removed_keys_of(name)
             .map(|(id, _)| id)
             .collect::<Vec<_>>();
-        let removed = |choice| removed.iter().cycle().nth(choice).copied().unwrap_or(0);
+        let removed_id = |choice| removed_ids.iter().cycle().nth(choice).copied().unwrap_or(0);
 
         match action {
             Action::Create => {
@@ -173,12 +173,12 @@ impl Histories {
             }),
             Action::Alias(false) => site.create("alias"),
             Action::Remove => drop(site.remove(name)),
-            Action::Add(choice) => site.add(name, removed(choice)),
+            Action::Add(choice) => site.add(name, removed_id(choice)),
             Action::Restore(choice) => site.apply(Op::RestoreKey {
                 name: name.to_owned(),
-                key: removed(choice),
+                key: removed_id(choice),
             }),
-            Action::Purge(choice) => site.purge(name, removed(choice)),
+            Action::Purge(choice) => site.purge(name, removed_id(choice)),
             Action::Replace => {
                 self.perform_all(site, &[Action::Remove, Action::Create]);
                 site.add(name, key);

@@ -64,7 +64,7 @@ proptest! {
         let (snapshot, _) = histories.states();
         let mut cluster = histories.empty_cluster();
 
-        let merged = cluster.merge_with(&snapshot, |cluster, name| {
+        let report = cluster.merge_with(&snapshot, |cluster, name| {
             assert!(usable_versions(cluster, name).is_subset(&usable_versions(&snapshot, name)));
 
             let state = &cluster.state;
@@ -77,7 +77,7 @@ proptest! {
         });
 
         let name = histories.name();
-        prop_assert!(merged.conflicts.is_empty() && merged.deleted.is_empty(), "{merged:?}");
+        prop_assert!(report.conflicts.is_empty() && report.deleted.is_empty(), "{report:?}");
         prop_assert_eq!(cluster.comparable(name), snapshot.comparable(name));
     }
 
@@ -87,7 +87,7 @@ proptest! {
         let (snapshot, mut cluster) = histories.states();
         let before = cluster.comparable(name);
 
-        let merged = cluster.merge(&snapshot);
+        let report = cluster.merge(&snapshot);
 
         let after = cluster.comparable(name);
         for (key, stage) in &before {
@@ -101,7 +101,7 @@ proptest! {
         }
 
         if lacks_material(&cluster, &snapshot, name) {
-            prop_assert!(merged.conflicts.contains(name), "{merged:?}");
+            prop_assert!(report.conflicts.contains(name), "{report:?}");
         }
     }
 }
