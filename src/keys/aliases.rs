@@ -18,9 +18,9 @@ use crate::handle::Keys;
 impl Keys {
     /// Returns the name of the key that `alias` refers to.
     ///
-    /// A node may not know yet that an alias has moved. Its own result is therefore used only if
-    /// the key exists and `is_usable` accepts the name. Any other result fails the request, so the
-    /// cluster must confirm it.
+    /// A node may not know yet that an alias has moved. The node's local result is therefore used
+    /// only if the key exists and `is_usable` accepts the name. Any other result would fail the
+    /// request, so the cluster must confirm it first.
     ///
     /// # Errors
     ///
@@ -59,8 +59,8 @@ impl Keys {
         freshness: Freshness,
     ) -> Result<String, KeyError> {
         let alias = KeyName::parse(alias).ok_or_else(not_found)?;
-        let owned = OwnedKeyName::from(alias);
-        let call = async move { central.resolve_alias(owned.as_str(), freshness).await };
+        let owned_alias = OwnedKeyName::from(alias);
+        let call = async move { central.resolve_alias(owned_alias.as_str(), freshness).await };
         self.gateway()
             .read(StoreCall::Use, "describe", Some(alias), call)
             .await
@@ -74,8 +74,8 @@ impl Keys {
         alias: &'a str,
         is_usable: impl Fn(&str) -> bool,
     ) -> Result<Option<Cow<'a, str>>, KeyError> {
-        let stored = self.find_alias(alias, Freshness::Local).await?;
-        let name = match &stored {
+        let stored_target = self.find_alias(alias, Freshness::Local).await?;
+        let name = match &stored_target {
             Some(target) if target.is_replaced => return Ok(None),
             Some(target) => &target.name,
             None => alias,
@@ -86,9 +86,9 @@ impl Keys {
 
         // Look up the alias again, because this node may have caught up with the leader to find the
         // key.
-        let is_valid =
-            self.exists(name).await? && self.find_alias(alias, Freshness::Local).await? == stored;
-        Ok(is_valid.then(|| stored.map_or(alias.into(), |target| target.name.into())))
+        let is_valid = self.exists(name).await?
+            && self.find_alias(alias, Freshness::Local).await? == stored_target;
+        Ok(is_valid.then(|| stored_target.map_or(alias.into(), |target| target.name.into())))
     }
 
     /// Resolves `alias` in the latest state of the cluster.
@@ -98,14 +98,14 @@ impl Keys {
     /// [`KeyError`] if the alias is neither stored nor a valid key name, or if the cluster is
     /// unavailable.
     pub async fn confirmed_alias_target(&self, alias: &str) -> Result<AliasTarget, KeyError> {
-        let stored = self.find_alias(alias, Freshness::Confirmed).await?;
+        let stored_target = self.find_alias(alias, Freshness::Confirmed).await?;
         let by_name = || {
             KeyName::parse(alias).map(|_| AliasTarget {
                 name: alias.to_owned(),
                 is_replaced: false,
             })
         };
-        stored.or_else(by_name).ok_or_else(not_found)
+        stored_target.or_else(by_name).ok_or_else(not_found)
     }
 
     /// Returns the key that `alias` refers to, or `None` if no such alias is stored.

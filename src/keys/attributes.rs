@@ -34,19 +34,20 @@ impl Keys {
                 log_ignored_attributes(name, &error);
                 Ok(())
             }
-            edited => edited.map(drop),
+            result => result.map(drop),
         }
     }
 }
 
 impl ChangeRequest for CreateWith {
     fn into_change(self, creator: &str) -> Result<Change, KeyError> {
-        let value = KeyVersion::generate_encoded_for(self.1, creator)
+        let Self(edit, cipher) = self;
+        let value = KeyVersion::generate_encoded_for(cipher, creator)
             .map_err(|_| KeyError::CreateFailed)?;
-        Ok(if self.0 == KeyEdit::default() {
+        Ok(if edit == KeyEdit::default() {
             Change::Create(value, KeyOrigin::Generated)
         } else {
-            Change::CreateWith(value, validated(self.0)?)
+            Change::CreateWith(value, validate_lengths(edit)?)
         })
     }
 }
@@ -59,17 +60,18 @@ impl ChangeRequest for CreateSigning {
             ));
         }
 
+        let Self(edit, key_type) = self;
         Ok(Change::CreateSigning {
-            key_type: self.1,
+            key_type,
             creator: creator.to_owned(),
-            edit: validated(self.0)?,
+            edit: validate_lengths(edit)?,
         })
     }
 }
 
 impl ChangeRequest for Edit {
     fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
-        validated(self.0).map(Change::Edit)
+        validate_lengths(self.0).map(Change::Edit)
     }
 }
 
@@ -104,7 +106,7 @@ impl ChangeRequest for ChangeAlias {
 }
 
 /// Checks the lengths in `edit` against the limits of AWS KMS.
-fn validated(edit: KeyEdit) -> Result<KeyEdit, KeyError> {
+fn validate_lengths(edit: KeyEdit) -> Result<KeyEdit, KeyError> {
     let length = |text: &String| text.chars().count();
     let mut names = edit.tags.keys().chain(&edit.removed_tags);
     let problem = if edit

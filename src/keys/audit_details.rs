@@ -1,4 +1,4 @@
-//! The fields by which the audit records of different changes to one key differ.
+//! Adds the details of a key change, such as the edited attributes, to its audit record.
 
 use keswick_access::Request;
 use keswick_access::audit::Detail;

@@ -1,8 +1,8 @@
 //! Replaces the secrets of all AWS KMS clients, and finds out which secrets are valid.
 //!
 //! Each change adds a [record](keswick_crypto::aws_secret_record) to the keystore, and the record
-//! with the highest number counts. Keystores can't report a new record, so a server looks for one
-//! if its knowledge is older than [`KNOWLEDGE_AGE_MAX`].
+//! with the highest number counts. Keystores can't report a new record, so a server searches for
+//! one if its last search is older than [`KNOWLEDGE_AGE_MAX`].
 
 mod history;
 mod protection;
@@ -30,11 +30,11 @@ use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
 
-/// Time after a change from which every server that can read the keystore knows the change.
+/// Time within which every server that can read the keystore learns of a change.
 pub const KNOWLEDGE_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Age from which a server reads the records again in the background, so that frequent requests
-/// never wait.
+/// Age of the last search at which a server reads the records again in the background, so that
+/// frequent requests never wait.
 const REFRESH_AGE: Duration = Duration::from_secs(3);
 
 /// Longest time for which a request waits for the records if the server has read them before.
@@ -55,7 +55,8 @@ pub struct AwsSecrets {
 /// A requested change to the secrets of all AWS KMS clients.
 #[derive(Clone, Copy)]
 pub struct AwsSecretsChange {
-    /// Whether all clients get new secrets. Otherwise only the end of the old secrets changes.
+    /// Whether all clients get new secrets. Otherwise only the expiry time of the old secrets
+    /// changes.
     pub replaces: bool,
     /// Number of seconds from now for which the old secrets still work.
     pub keep_old_seconds: u32,
@@ -69,9 +70,10 @@ pub(crate) struct KnownAwsSecrets {
     has_logged_denial: AtomicBool,
 }
 
+/// The result of one search for records.
 #[derive(Clone)]
 struct Search {
-    started: Instant,
+    started_at: Instant,
     record: LastRecord,
     /// Whether this search or an earlier one has reached the end of the records.
     has_completed: bool,
@@ -100,18 +102,20 @@ impl KnownAwsSecrets {
     /// Stores `search`, unless a search that started later has ended first. Returns the stored
     /// search.
     fn set(&self, clients_key: KeyName<'_>, search: Search) -> Search {
-        let later = self
-            .get(clients_key)
-            .filter(|known| known.started > search.started && known.error.is_none());
-        later.unwrap_or_else(|| {
-            self.last
-                .publish(Some((clients_key.into(), search.clone())));
-            search
-        })
+        if let Some(last_search) = self.get(clients_key)
+            && last_search.started_at > search.started_at
+            && last_search.error.is_none()
+        {
+            return last_search;
+        }
+
+        self.last
+            .publish(Some((clients_key.into(), search.clone())));
+        search
     }
 
     /// Returns the number of the last known record, or `None` if no search has been completed.
-    fn seen(&self, clients_key: KeyName<'_>) -> Option<u32> {
+    fn last_record_number(&self, clients_key: KeyName<'_>) -> Option<u32> {
         let search = self.get(clients_key)?;
         search.has_completed.then_some(search.record.number)
     }
@@ -141,7 +145,10 @@ impl AwsSecrets {
     ///
     /// [`KeyError`] if the keystore has not responded to the last search for them.
     pub fn check_confirmed(&self) -> Result<(), KeyError> {
-        self.error.clone().map_or(Ok(()), Err)
+        match &self.error {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 }
 
@@ -169,39 +176,39 @@ impl Keys {
     }
 
     async fn recent_search(&self, clients_key: KeyName<'_>) -> Result<Search, KeyError> {
-        let Some(known) = self.aws_secrets.get(clients_key) else {
+        let Some(last_search) = self.aws_secrets.get(clients_key) else {
             // A node that can't read any key must not conclude that there are no records.
             self.load_for_server(clients_key).await?;
             return self.refresh_aws_secrets(clients_key).await;
         };
 
-        let age = known.started.elapsed();
-        let started = Instant::now();
+        let age = last_search.started_at.elapsed();
+        let started_at = Instant::now();
         if age >= REFRESH_AGE {
             self.refresh_in_background(clients_key);
         }
 
-        if age < KNOWLEDGE_AGE_MAX || (known.error.is_some() && age < FAILED_SEARCH_AGE_MAX) {
-            return Ok(known);
+        if age < KNOWLEDGE_AGE_MAX || (last_search.error.is_some() && age < FAILED_SEARCH_AGE_MAX) {
+            return Ok(last_search);
         }
 
-        let refreshed = self.refresh_aws_secrets(clients_key);
-        tokio::time::timeout(REFRESH_WAIT_MAX, refreshed)
+        let refresh = self.refresh_aws_secrets(clients_key);
+        tokio::time::timeout(REFRESH_WAIT_MAX, refresh)
             .await
             .unwrap_or_else(|_elapsed| {
                 // Later requests don't wait. The search in the background replaces this result.
                 let search = Search {
-                    started,
+                    started_at,
                     error: Some(KeyError::Overloaded),
-                    ..known
+                    ..last_search
                 };
                 Ok(self.aws_secrets.set(clients_key, search))
             })
     }
 
     fn refresh_in_background(&self, clients_key: KeyName<'_>) {
-        let known = Arc::clone(&self.aws_secrets);
-        if known.is_refreshing.swap(true, Ordering::Relaxed) {
+        let shared = Arc::clone(&self.aws_secrets);
+        if shared.is_refreshing.swap(true, Ordering::Relaxed) {
             return;
         }
 
@@ -210,34 +217,36 @@ impl Keys {
         drop(task::spawn_on(self.gateway().runtime(), async move {
             // Ignore the error: a later request searches again.
             let _ = keys.refresh_aws_secrets(clients_key.borrowed()).await;
-            known.is_refreshing.store(false, Ordering::Relaxed);
+            shared.is_refreshing.store(false, Ordering::Relaxed);
         }));
     }
 
     async fn refresh_aws_secrets(&self, clients_key: KeyName<'_>) -> Result<Search, KeyError> {
-        let started = Instant::now();
-        let seen = self.aws_secrets.seen(clients_key);
+        let started_at = Instant::now();
+        let last_known_number = self.aws_secrets.last_record_number(clients_key);
         let mut entries = Vec::new();
         let error = self
-            .read_records(clients_key, seen, &mut entries)
+            .read_records(clients_key, last_known_number, &mut entries)
             .await
             .err();
 
-        let found = LastRecord::of(&entries);
+        let last_read = LastRecord::of(&entries);
         let record = match (&error, self.aws_secrets.get(clients_key)) {
-            (None, _) => found.or_lost(seen),
-            (Some(_), Some(known)) if known.record.number > found.number => known.record,
-            (Some(_), Some(_)) => found,
+            (None, _) => last_read.or_lost(last_known_number),
+            (Some(_), Some(last_search)) if last_search.record.number > last_read.number => {
+                last_search.record
+            }
+            (Some(_), Some(_)) => last_read,
             // A cluster serves existing keys without a quorum, but can't prove their absence.
-            (Some(KeyError::Store(_, cause)), None) if is_cluster_outage(cause) => found,
+            (Some(KeyError::Store(_, cause)), None) if is_cluster_outage(cause) => last_read,
             (Some(error), None) => return Err(error.clone()),
         };
 
-        let has_completed = seen.is_some() || error.is_none();
+        let has_completed = last_known_number.is_some() || error.is_none();
         Ok(self.aws_secrets.set(
             clients_key,
             Search {
-                started,
+                started_at,
                 record,
                 has_completed,
                 error,
@@ -245,13 +254,13 @@ impl Keys {
         ))
     }
 
-    /// Changes the secrets of all AWS KMS clients, and returns when the old secrets end. Servers
-    /// notice the change within [`KNOWLEDGE_AGE_MAX`]. The caller must have checked that the client
-    /// is the admin.
+    /// Changes the secrets of all AWS KMS clients, and returns the time at which the old secrets
+    /// expire. Servers notice the change within [`KNOWLEDGE_AGE_MAX`]. The caller must have checked
+    /// that the client is the admin.
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the keystore fails, or if the change would lock clients out or make ended
+    /// [`KeyError`] if the keystore fails, or if the change would lock clients out or make expired
     /// secrets valid again.
     pub async fn change_aws_secrets(
         &self,
@@ -266,10 +275,11 @@ impl Keys {
         }
 
         self.cache.load(clients_key).await?;
-        let seen = self.aws_secrets.seen(clients_key);
+        let last_known_number = self.aws_secrets.last_record_number(clients_key);
         let mut entries = Vec::new();
-        self.read_records(clients_key, seen, &mut entries).await?;
-        let last = LastRecord::of(&entries).or_lost(seen);
+        self.read_records(clients_key, last_known_number, &mut entries)
+            .await?;
+        let last = LastRecord::of(&entries).or_lost(last_known_number);
 
         let next = match last.salts {
             Some(salts) => match next_salts(salts, change)? {
@@ -288,8 +298,8 @@ impl Keys {
         if entries.last() != Some(&RecordEntry::Absent) {
             entries.push(RecordEntry::Absent);
         }
-        // Also use the numbers of lost records, because a server that starts would end its search
-        // there.
+        // Also fill the numbers of lost records, because a starting server would end its search at
+        // such a gap.
         for (number, entry) in (1..).zip(entries) {
             if entry == RecordEntry::Absent {
                 self.write_record(clients_key, number, next).await?;

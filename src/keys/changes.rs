@@ -80,11 +80,11 @@ impl Keys {
 
         if let Change::Alias(_, AliasChange::MoveFrom(former)) = &command.change
             && let Some(former) = KeyName::parse(former)
-            && let (Some(signs), Some(signed)) = (
+            && let (Some(target_is_signing), Some(former_is_signing)) = (
                 self.is_signing_key(name).await?,
                 self.is_signing_key(former).await?,
             )
-            && signs != signed
+            && target_is_signing != former_is_signing
         {
             return Err(KeyError::InvalidAttribute(
                 "an alias cannot move between a signing key and an encryption key",
@@ -93,15 +93,16 @@ impl Keys {
 
         let cache = self.cache.clone();
         let work = async move {
-            match execute_or_reduce(&cache, &mut command).await {
-                Ok(changed) => Ok((command, changed)),
+            match execute_with_fallback(&cache, &mut command).await {
+                Ok(outcome) => Ok((command, outcome)),
                 Err(error) => Err(KeyError::store(call, error)),
             }
         };
-        let audited = self
+        let (_command, outcome) = self
             .guard
-            .run_audited(permission.request, event_message, work);
-        Ok(audited.await?.1)
+            .run_audited(permission.request, event_message, work)
+            .await?;
+        Ok(outcome)
     }
 }
 
@@ -117,7 +118,7 @@ fn other_names(change: &Change) -> Vec<&str> {
 
 /// Executes `command`. If the keystore can't store the description and the tags of a new key,
 /// creates the key without them.
-async fn execute_or_reduce(
+async fn execute_with_fallback(
     cache: &KeyCache,
     command: &mut KeyCommand,
 ) -> Result<ChangeOutcome, StoreError> {
@@ -128,9 +129,9 @@ async fn execute_or_reduce(
                 && edit.rotate_every.is_none() =>
         {
             command.change = Change::Create(value.clone(), KeyOrigin::Generated);
-            let created = execute(cache, command).await?;
+            let outcome = execute(cache, command).await?;
             log_ignored_attributes(command.name(), &error);
-            Ok(created)
+            Ok(outcome)
         }
         (result, _) => result,
     }
@@ -155,7 +156,7 @@ async fn execute(cache: &KeyCache, command: &KeyCommand) -> Result<ChangeOutcome
 }
 
 /// Returns the message of the audit event for a command that succeeded.
-fn event_message((command, changed): &(KeyCommand, ChangeOutcome)) -> String {
+fn event_message((command, outcome): &(KeyCommand, ChangeOutcome)) -> String {
     let key = format!("secret key '{}'", command.name());
     let subject = |version: &Option<u32>| match version {
         Some(version) => format!("version {version} of {key}"),
@@ -175,7 +176,7 @@ fn event_message((command, changed): &(KeyCommand, ChangeOutcome)) -> String {
         },
         Change::Alias(alias, AliasChange::Delete) => format!("alias '{alias}' of {key} deleted"),
         Change::Alias(alias, _) => format!("alias '{alias}' refers to {key}"),
-        Change::Rotate(_) => format!("{key} rotated to version {}", changed.version),
+        Change::Rotate(_) => format!("{key} rotated to version {}", outcome.version),
         Change::Delete | Change::DeleteRestorably => format!("{key} deleted"),
         Change::Schedule(0) => format!("scheduled rotation of {key} ended"),
         Change::Schedule(every) => format!("{key} is rotated every {every} hours"),

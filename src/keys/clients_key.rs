@@ -72,9 +72,9 @@ impl Keys {
             return Ok(());
         }
 
-        let unreadable = match self.gateway().central() {
+        let read_error = match self.gateway().central() {
             Some(central) => match self.describe_on_central(central, name, false).await {
-                Ok(known) => return self.check_creator(&known.created_by, client),
+                Ok(description) => return self.check_creator(&description.created_by, client),
                 Err(error) => error,
             },
             None => match self.cache.load(name).await {
@@ -86,7 +86,7 @@ impl Keys {
             },
         };
 
-        match unreadable {
+        match read_error {
             KeyError::Store(_, error) if is_transient(&error) => Err(KeyError::Store(call, error)),
             _ => Ok(()),
         }
@@ -131,7 +131,7 @@ impl UseRequest for HmacWithCreator {
         let mac = self.0.run_on_central(central, name).await?;
         let created_by = match central.describe_key(name, false).await {
             Err(StoreError::RejectedByCentral { .. }) => String::new(),
-            described => described?.created_by,
+            result => result?.created_by,
         };
         Ok(MacWithCreator { mac, created_by })
     }

@@ -23,7 +23,7 @@ use crate::handle::Keys;
 use crate::listing::last_removed;
 use crate::operation::{Configure, Describe, Operation};
 use crate::permission::Permission;
-use crate::without_quorum::uncertain;
+use crate::without_quorum::to_retryable_error;
 
 impl Keys {
     /// Returns a key's metadata. If `with_versions` is set, it includes the key's state, rotation
@@ -39,13 +39,13 @@ impl Keys {
     ) -> Result<KeyDescription, KeyError> {
         let name = permission.target;
         let gateway = self.gateway();
-        let describe = |cached: &CachedKey| first_version(name, cached.key().first());
+        let describe = |cached: &CachedKey| describe_first_version(name, cached.key().first());
 
         if let Some(stored) = self.key_without_quorum(permission.request, Operation::Describe, name)
         {
-            let described = stored.and_then(|stored| {
+            let result = stored.and_then(|stored| {
                 if with_versions {
-                    all_versions(name, &stored)
+                    describe_all_versions(name, &stored)
                         .map_err(|error| KeyError::Corrupt(error.to_string()))
                 } else {
                     Ok(describe(&*CachedKey::uncached(&stored)?))
@@ -56,7 +56,7 @@ impl Keys {
                 self.check_creator(&key.created_by, permission.identity())
                     .map(|()| key)
             };
-            return described.and_then(check).map_err(uncertain);
+            return result.and_then(check).map_err(to_retryable_error);
         }
 
         let description = if with_versions && gateway.has_versions() {
@@ -64,7 +64,8 @@ impl Keys {
                 .get_from(gateway.current(), name, FIRST_VERSION)
                 .await
                 .map_err(|error| KeyError::store(StoreCall::Get, error))?;
-            all_versions(name, &stored).map_err(|error| KeyError::Corrupt(error.to_string()))?
+            describe_all_versions(name, &stored)
+                .map_err(|error| KeyError::Corrupt(error.to_string()))?
         } else if let Some(description) = self.cache.with_cached(name, |cached| describe(cached)) {
             description
         } else if let Some(central) = gateway.central() {
@@ -91,7 +92,7 @@ impl Keys {
         let name = permission.target;
         let not_found = match self.describe(permission, true).await {
             Err(error) if error.is_not_found() && self.gateway().has_versions() => error,
-            described => return Ok((described?, None)),
+            result => return Ok((result?, None)),
         };
 
         let removed =
@@ -108,8 +109,8 @@ impl Keys {
         Ok((with_attributes(key, removed.attributes), removed.hours))
     }
 
-    /// Returns `wanted` without the settings that are turned off and that the key doesn't have.
-    /// Tools send these as defaults, also to keystores that can't store them. Returns `None` if
+    /// Returns `wanted` without the entries that turn off a setting which is already off. Tools
+    /// send such entries as defaults, also to keystores that can't store them. Returns `None` if
     /// this server may not describe the key at its central server.
     ///
     /// # Errors
@@ -152,7 +153,7 @@ impl Keys {
     }
 
     /// Passes the description of a key to `read`. Clients take a rejection as final, so if `read`
-    /// fails, it gets the latest state of the key as well.
+    /// fails, it is called again with the latest state of the key.
     ///
     /// # Errors
     ///
@@ -168,7 +169,7 @@ impl Keys {
                 read(self.describe_latest(name).await?.ok_or(error)?)
                     .map_err(|error| self.unless_incomplete(error))
             }
-            done => done,
+            result => result,
         }
     }
 
@@ -204,7 +205,8 @@ impl Keys {
             .get_from(gateway.current(), name, u32::MAX)
             .await
             .map_err(|error| KeyError::store(StoreCall::Get, error))?;
-        let key = all_versions(name, &key).map_err(|error| KeyError::Corrupt(error.to_string()))?;
+        let key = describe_all_versions(name, &key)
+            .map_err(|error| KeyError::Corrupt(error.to_string()))?;
         Ok(Some(key))
     }
 
@@ -224,7 +226,7 @@ impl Keys {
     }
 }
 
-fn first_version(name: KeyName<'_>, key: VersionSummary<'_>) -> KeyDescription {
+fn describe_first_version(name: KeyName<'_>, key: VersionSummary<'_>) -> KeyDescription {
     KeyDescription {
         name: name.as_str().to_owned(),
         algorithm: key.algorithm.to_owned(),
@@ -250,22 +252,26 @@ fn with_attributes(key: KeyDescription, attributes: KeyAttributes) -> KeyDescrip
     }
 }
 
-fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription, DecodeError> {
+fn describe_all_versions(
+    name: KeyName<'_>,
+    stored: &StoredKey,
+) -> Result<KeyDescription, DecodeError> {
     let first = AnyVersion::decode(stored.value.expose())?;
 
-    let later = stored.later.iter().filter_map(|version| version.last_use);
-    let last = stored
-        .first_use
-        .into_iter()
-        .chain(later)
-        .reduce(|one, other| match one.at.cmp(&other.at) {
-            Ordering::Less => other,
-            Ordering::Greater => one,
-            Ordering::Equal => LastUse {
-                operations: one.operations | other.operations,
-                ..one
-            },
-        });
+    let later_uses = stored.later.iter().filter_map(|version| version.last_use);
+    let latest_use =
+        stored
+            .first_use
+            .into_iter()
+            .chain(later_uses)
+            .reduce(|left, right| match left.at.cmp(&right.at) {
+                Ordering::Less => right,
+                Ordering::Greater => left,
+                Ordering::Equal => LastUse {
+                    operations: left.operations | right.operations,
+                    ..left
+                },
+            });
 
     let stored_first = StoredVersion {
         number: FIRST_VERSION,
@@ -274,6 +280,7 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
         created_at: first.summary().created_at,
         last_use: stored.first_use,
     };
+    // A key that has only its enabled first version is described without a list of versions.
     let is_simple = stored.later.is_empty() && stored.first == VersionState::Enabled;
     let versions = std::iter::once(&stored_first).chain(&stored.later);
 
@@ -281,7 +288,7 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
         AnyVersion::Encryption(first) => (first.key.vault_format(), Vec::new()),
         AnyVersion::Signing(_) => (None, public_keys(versions.clone())?),
     };
-    let versions = versions.filter(|_| !is_simple).map(version);
+    let versions = versions.filter(|_| !is_simple).map(describe_version);
 
     let mut attributes = stored.attributes.clone();
     for (added, _) in &stored.added {
@@ -298,7 +305,7 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
         },
         rotate_every_hours: stored.schedule.map(|schedule| schedule.every),
         rotate_in_hours: stored.schedule.map(|schedule| schedule.next),
-        last_use: last.map(last_use),
+        last_use: latest_use.map(describe_last_use),
         uses_recorded_hours: stored.uses_recorded_since.and_then(|time| {
             (Timestamp::now().seconds - time.seconds)
                 .div_euclid(3600)
@@ -313,7 +320,7 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
             last_version: format.last_version,
         }),
         versions: versions.collect::<Result<_, _>>()?,
-        ..with_attributes(first_version(name, first.summary()), attributes)
+        ..with_attributes(describe_first_version(name, first.summary()), attributes)
     })
 }
 
@@ -334,7 +341,7 @@ fn public_keys<'a>(
     Ok(keys)
 }
 
-fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError> {
+fn describe_version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError> {
     let value = version.value.as_ref();
     let decoded = value
         .map(|value| AnyVersion::decode(value.expose()))
@@ -360,16 +367,18 @@ fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError
         }),
         state,
         purge_in_hours,
-        last_use: version.last_use.map(last_use),
+        last_use: version.last_use.map(describe_last_use),
     })
 }
 
-fn last_use(last: LastUse) -> KeyLastUse {
-    let used = USES
+fn describe_last_use(last: LastUse) -> KeyLastUse {
+    let operations = USES
         .into_iter()
         .filter(|operation| last.operations & use_bit(*operation) != 0);
     KeyLastUse {
         at: last.at.to_rfc3339(),
-        operations: used.map(|operation| operation.name().to_owned()).collect(),
+        operations: operations
+            .map(|operation| operation.name().to_owned())
+            .collect(),
     }
 }

@@ -33,7 +33,7 @@ use crate::operation::{
     Rewrap,
 };
 use crate::permission::Permission;
-use crate::without_quorum::uncertain;
+use crate::without_quorum::to_retryable_error;
 
 /// A version number that no key has. Requesting it bypasses the cache and reloads the key from the
 /// keystore.
@@ -147,7 +147,7 @@ impl Keys {
     where
         R: UseRequest + KeyRequest<Target<'p> = KeyName<'p>>,
     {
-        let used = KeyUse {
+        let key_use = KeyUse {
             operation: R::OPERATION,
             name: permission.target,
             version: request.version(),
@@ -156,7 +156,7 @@ impl Keys {
 
         let client = permission.request;
         let name = permission.target;
-        self.use_cached_or_load(used, request, move || {
+        self.use_cached_or_load(key_use, request, move || {
             self.key_without_quorum(client, R::OPERATION, name)
         })
     }
@@ -172,13 +172,13 @@ impl Keys {
         name: KeyName<'_>,
         request: R,
     ) -> Result<R::Output, KeyError> {
-        let used = KeyUse {
+        let key_use = KeyUse {
             operation: Operation::Hmac,
             name,
             version: FIRST_VERSION,
             client: None,
         };
-        self.use_cached_or_load(used, request, || self.own_key_without_quorum(name))
+        self.use_cached_or_load(key_use, request, || self.own_key_without_quorum(name))
             .await
     }
 
@@ -189,7 +189,7 @@ impl Keys {
     ///
     /// [`KeyError`] if the state of the key is unknown, because the keystore fails.
     pub async fn gives_data_keys(&self, name: KeyName<'_>) -> Result<bool, KeyError> {
-        let used = KeyUse {
+        let key_use = KeyUse {
             operation: Operation::Generate,
             name,
             version: FIRST_VERSION,
@@ -199,65 +199,67 @@ impl Keys {
             context: Vec::new(),
         };
 
-        match self.use_cached_or_load(used, request, || None).await {
+        match self.use_cached_or_load(key_use, request, || None).await {
             Ok(_) => Ok(true),
             Err(error) if error.status_and_message().0 < 500 => Ok(false),
             Err(error) => Err(error),
         }
     }
 
+    /// Runs `request` at once if its key is cached, and otherwise returns a future that loads it.
     /// `without_quorum` returns the key, or `None` unless this node is in the phase `decrypt only`.
     fn use_cached_or_load<'a, R: UseRequest>(
         &'a self,
-        used: KeyUse<'a>,
+        key_use: KeyUse<'a>,
         request: R,
         without_quorum: impl FnOnce() -> Option<Result<StoredKey, KeyError>>,
     ) -> KeyUseFuture<'a, R::Output> {
+        // Returns `None` if the cached key may be outdated, and must be loaded again.
         let run_cached = |cached: &Arc<CachedKey>| {
-            let key = match self.check_use(cached.key(), used.client) {
-                Ok(key) if key.has_version(used.version) => key,
+            let key = match self.check_use(cached.key(), key_use.client) {
+                Ok(key) if key.has_version(key_use.version) => key,
                 Err(error) if self.is_definitive(&request, &error) => return Some(Err(error)),
                 _ => return None,
             };
 
-            let done = request.run(key);
-            match &done {
+            let result = request.run(key);
+            match &result {
                 Ok(_) => self.record_use(
-                    used.operation,
-                    used.name,
+                    key_use.operation,
+                    key_use.name,
                     cached,
-                    used.used_version(&request, key),
+                    key_use.used_version(&request, key),
                 ),
                 Err(error) if !self.is_definitive(&request, error) => return None,
                 Err(_) => {}
             }
-            Some(done)
+            Some(result)
         };
 
         if is_small(request.bytes())
-            && let Some(Some(done)) = self.cache.with_cached(used.name, run_cached)
+            && let Some(Some(result)) = self.cache.with_cached(key_use.name, run_cached)
         {
-            return Either::Left(ready(done));
+            return Either::Left(ready(result));
         }
 
         Either::Right(match without_quorum() {
-            None => Box::pin(self.load_and_use(used, request)),
+            None => Box::pin(self.load_and_use(key_use, request)),
             Some(stored) => Box::pin(
-                self.use_without_quorum(used, request, stored)
-                    .map_err(uncertain),
+                self.use_without_quorum(key_use, request, stored)
+                    .map_err(to_retryable_error),
             ),
         })
     }
 
     async fn use_without_quorum<R: UseRequest>(
         &self,
-        used: KeyUse<'_>,
+        key_use: KeyUse<'_>,
         request: R,
         stored: Result<StoredKey, KeyError>,
     ) -> Result<R::Output, KeyError> {
         let key = CachedKey::uncached(&stored?)?;
         let request = Arc::new(request);
-        self.run_with(&key, used, &request).await
+        self.run_with(&key, key_use, &request).await
     }
 
     /// Checks that the client may use `cached`, runs `request` and records the use. A large request
@@ -265,10 +267,10 @@ impl Keys {
     async fn run_with<R: UseRequest>(
         &self,
         cached: &Arc<CachedKey>,
-        used: KeyUse<'_>,
+        key_use: KeyUse<'_>,
         request: &Arc<R>,
     ) -> Result<R::Output, KeyError> {
-        let key = self.check_use(cached.key(), used.client)?;
+        let key = self.check_use(cached.key(), key_use.client)?;
         let output = if is_small(request.bytes()) {
             request.run(key)?
         } else {
@@ -278,10 +280,10 @@ impl Keys {
         };
 
         self.record_use(
-            used.operation,
-            used.name,
+            key_use.operation,
+            key_use.name,
             cached,
-            used.used_version(&**request, key),
+            key_use.used_version(&**request, key),
         );
         Ok(output)
     }
@@ -290,32 +292,38 @@ impl Keys {
     /// request is forwarded instead, because its keys are never cached.
     async fn load_and_use<R: UseRequest>(
         &self,
-        used: KeyUse<'_>,
+        key_use: KeyUse<'_>,
         request: R,
     ) -> Result<R::Output, KeyError> {
         if let Some(central) = self.gateway().central() {
             // Check the client's access only for HMACs, because no other operation can reveal AWS
             // KMS client secrets.
-            if let (Some(client), Operation::Hmac) = (used.client, used.operation) {
-                self.check_change(client, used.name, StoreCall::Use).await?;
+            if let (Some(client), Operation::Hmac) = (key_use.client, key_use.operation) {
+                self.check_change(client, key_use.name, StoreCall::Use)
+                    .await?;
             }
-            let call = Box::pin(request.run_on_central(&central, used.name.as_str()));
-            return self.use_on_central(used.operation, used.name, call).await;
+            let call = Box::pin(request.run_on_central(&central, key_use.name.as_str()));
+            return self
+                .use_on_central(key_use.operation, key_use.name, call)
+                .await;
         }
 
         let request = Arc::new(request);
-        let cached = self.cache.load_version(used.name, used.version).await?;
-        match self.run_with(&cached, used, &request).await {
+        let cached = self
+            .cache
+            .load_version(key_use.name, key_use.version)
+            .await?;
+        match self.run_with(&cached, key_use, &request).await {
             Err(error) if !self.is_definitive(&*request, &error) => {}
-            done => return done,
+            result => return result,
         }
 
-        let latest = self.cache.load_version(used.name, NO_VERSION).await?;
-        match self.run_with(&latest, used, &request).await {
+        let latest = self.cache.load_version(key_use.name, NO_VERSION).await?;
+        match self.run_with(&latest, key_use, &request).await {
             Err(error) if !self.is_definitive(&*request, &error) => {
                 Err(self.unless_incomplete(error))
             }
-            done => done,
+            result => result,
         }
     }
 
@@ -326,22 +334,22 @@ impl Keys {
         name: KeyName<'_>,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, KeyError> {
-        let done = self
+        let result = self
             .gateway()
             .forward(operation.name(), name, call)
             .await
             .map_err(KeyError::from_central_use)?;
         self.metrics.key_used(name.as_str());
-        Ok(done)
+        Ok(result)
     }
 
     /// Returns `error`, or a retryable error if the keystore may lack acknowledged changes, as
     /// after a takeover.
     pub(crate) fn unless_incomplete(&self, error: KeyError) -> KeyError {
-        self.gateway().store().check_complete().map_or_else(
-            |incomplete| KeyError::store(StoreCall::Use, incomplete),
-            |()| error,
-        )
+        match self.gateway().store().check_complete() {
+            Ok(()) => error,
+            Err(incomplete) => KeyError::store(StoreCall::Use, incomplete),
+        }
     }
 
     /// Returns whether `error` would also occur with a fresh copy of the cached key. Clients don't
@@ -391,12 +399,12 @@ impl Keys {
 /// Returns the bit that represents `operation` in a key's last-use record, or 0 if the operation is
 /// not in [`USES`].
 pub(crate) fn use_bit(operation: Operation) -> u8 {
-    let mut place = 0;
-    while place < USES.len() {
-        if USES[place] as u8 == operation as u8 {
-            return 1 << place;
+    let mut index = 0;
+    while index < USES.len() {
+        if USES[index] as u8 == operation as u8 {
+            return 1 << index;
         }
-        place += 1;
+        index += 1;
     }
     0
 }
@@ -502,7 +510,7 @@ impl UseRequest for Generate {
         let key = central.generate(name, &self.context).await?;
         let plaintext = Key256::from_slice(key.plaintext.expose());
         Ok(DataKey {
-            plaintext: plaintext.ok_or_else(wrong_length)?,
+            plaintext: plaintext.ok_or_else(wrong_length_error)?,
             ciphertext: key.ciphertext,
         })
     }
@@ -591,7 +599,7 @@ pub(crate) fn decryption_error(key: &VersionedKey, version: u32) -> KeyError {
     }
 }
 
-fn wrong_length() -> StoreError {
+fn wrong_length_error() -> StoreError {
     StoreError::Failed {
         store: "keystore.kes",
         source: "unexpected length of data in the central server's response".into(),

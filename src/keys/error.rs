@@ -332,7 +332,7 @@ impl Failure for KeyError {
         match self {
             Self::Refused(refusal) => refusal.is_denied(),
             Self::ClientsKey => true,
-            // At other edge servers than sidecars, the client sees a keystore failure.
+            // Only a sidecar forwards a denial. Other edge servers report a keystore failure.
             _ => self.is_forwarded_denial(),
         }
     }

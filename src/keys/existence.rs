@@ -23,7 +23,7 @@ impl Keys {
             return Ok(true);
         }
 
-        let found = match self.gateway().central() {
+        let lookup = match self.gateway().central() {
             Some(central) => self
                 .describe_on_central(central, name, false)
                 .await
@@ -35,7 +35,7 @@ impl Keys {
                 .map_err(KeyError::from),
         };
 
-        match found {
+        match lookup {
             Ok(()) | Err(KeyError::Corrupt(_)) => Ok(true),
             Err(error) if error.is_not_found() => Ok(false),
             Err(error) => Err(error),
@@ -82,7 +82,7 @@ impl Keys {
     ) -> Result<Vec<RemovedKeySummary>, KeyError> {
         match self.list_deleted_with_prefix(prefix).await {
             Err(KeyError::Store(_, error)) if error.is_unsupported() => Ok(Vec::new()),
-            listed => listed,
+            result => result,
         }
     }
 }

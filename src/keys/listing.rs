@@ -110,6 +110,7 @@ impl Keys {
             is_valid && !pattern.is_empty() && self.may_list(identity, pattern)
         });
 
+        // Sort each prefix directly before the patterns that it covers, and then drop those.
         patterns.sort_by_cached_key(|pattern| (pattern.replace('*', ""), !pattern.ends_with('*')));
         patterns.dedup_by(|later, earlier| {
             later == earlier
@@ -152,9 +153,9 @@ impl Keys {
                 });
             }
 
-            let whole = List::target(&rule)?;
-            let is_resumed = after > whole.prefix && after.starts_with(whole.prefix);
-            let token = is_resumed.then(|| whole.token(after));
+            let rule_pattern = List::target(&rule)?;
+            let is_resumed = after > rule_pattern.prefix && after.starts_with(rule_pattern.prefix);
+            let token = is_resumed.then(|| rule_pattern.token(after));
             let pattern = List::target(token.as_ref().unwrap_or(&rule))?;
             let is_wanted = |name: &str| {
                 name > after && (rule.ends_with('*') || name == rule) && is_allowed(name)
@@ -250,13 +251,13 @@ impl Keys {
         limit: usize,
     ) -> Result<RemovedKeyPage, KeyError> {
         let gateway = self.gateway();
-        let failed = |error| KeyError::store(StoreCall::List, error);
+        let to_key_error = |error| KeyError::store(StoreCall::List, error);
 
         let Some(central) = gateway.central() else {
             let (keys, next) = gateway
                 .list_deleted(pattern.prefix, pattern.start(), limit)
                 .await
-                .map_err(failed)?;
+                .map_err(to_key_error)?;
             let continue_at = next.map_or_else(String::new, |next| pattern.token(&next));
             let retention_hours = Some(gateway.store().retention_hours());
             return Ok(RemovedKeyPage {
@@ -271,7 +272,7 @@ impl Keys {
         let page = gateway
             .read(StoreCall::List, "list", None, call)
             .await
-            .map_err(failed)?;
+            .map_err(to_key_error)?;
 
         let keys = page.keys.into_iter().map(|deleted| RemovedKeySummary {
             name: deleted.name,
@@ -284,7 +285,7 @@ impl Keys {
             restorable_versions: deleted
                 .restorable_versions
                 .iter()
-                .map(|one| (one.version, one.purge_in_hours))
+                .map(|version| (version.version, version.purge_in_hours))
                 .collect(),
         });
 

@@ -271,8 +271,10 @@ pub struct Configure {
     pub is_protected: Option<bool>,
 }
 
-macro_rules! about_one_key {
-    ($($request:ident),*) => { about_one_key!($($request: $request),*); };
+/// Implements [`KeyRequest`] for requests that name one key. `Request: Operation` names the
+/// operation if it differs from the name of the type.
+macro_rules! impl_key_request {
+    ($($request:ident),*) => { impl_key_request!($($request: $request),*); };
     ($($request:ident: $operation:ident),*) => {$(
         impl KeyRequest for $request {
             const OPERATION: Operation = Operation::$operation;
@@ -286,11 +288,11 @@ macro_rules! about_one_key {
     )*};
 }
 
-about_one_key!(
+impl_key_request!(
     Create, Import, Describe, Delete, Generate, Encrypt, Decrypt, Hmac, Rotate, Rewrap, Schedule,
     Disable, Enable, Remove, Restore, Purge, Edit, Sign, Verify
 );
-about_one_key!(
+impl_key_request!(
     CreateWith: Create,
     CreateSigning: Create,
     ChangeAlias: Edit,
@@ -298,7 +300,8 @@ about_one_key!(
     ImportFromVault: Import
 );
 
-macro_rules! about_several_keys {
+/// Implements [`KeyRequest`] for requests whose target is a listing pattern.
+macro_rules! impl_listing_request {
     ($($request:ident),*) => {$(
         impl KeyRequest for $request {
             const OPERATION: Operation = Operation::$request;
@@ -313,7 +316,7 @@ macro_rules! about_several_keys {
     )*};
 }
 
-about_several_keys!(List, ListDeleted);
+impl_listing_request!(List, ListDeleted);
 
 /// A page of removed keys.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -58,7 +58,7 @@ impl<'r, R: KeyRequest> Permission<'r, R> {
         })
     }
 
-    /// Returns this permission for the same operation by the rules of the transit API.
+    /// Converts this permission into one for the transit API's form of the same operation.
     pub fn for_transit(self) -> Permission<'r, Transit<R>> {
         Permission {
             request: self.request,

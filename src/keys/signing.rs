@@ -46,7 +46,7 @@ impl Keys {
         let options = signature_options(&request)?;
         let client = permission.request;
 
-        let signed = if let Some(central) = self.gateway().central() {
+        let response = if let Some(central) = self.gateway().central() {
             let call = Box::pin(central.sign(permission.target.as_str(), &request));
             self.use_on_central(Sign::OPERATION, permission.target, call)
                 .await?
@@ -60,9 +60,9 @@ impl Keys {
         };
 
         if client.is_audited() {
-            client.add_detail("key_version", Detail::Text(signed.version.to_string()));
+            client.add_detail("key_version", Detail::Text(response.version.to_string()));
         }
-        Ok(signed)
+        Ok(response)
     }
 
     /// Returns whether a signature is valid for the key named in `permission`.
@@ -96,7 +96,7 @@ impl Keys {
             .await
         {
             Err(KeyError::Signature(SignatureError::Mismatch)) => Ok(false),
-            verified => verified.map(|_| true),
+            result => result.map(|_| true),
         }
     }
 
@@ -114,6 +114,7 @@ impl Keys {
         let mut cached = match self.cache.with_cached(name, Arc::clone) {
             Some(cached) => cached,
             None => {
+                // Signing needs a quorum, so this fails in the phase `decrypt only`.
                 self.key_without_quorum(permission.request, R::OPERATION, name)
                     .transpose()?;
                 Box::pin(self.cache.load(name)).await?
@@ -121,7 +122,7 @@ impl Keys {
         };
 
         let (version, output) = match run(&cached, &request, options, work).await {
-            Ok(done) => done,
+            Ok(output) => output,
             Err(KeyError::Overloaded) => return Err(KeyError::Overloaded),
             Err(_) => {
                 cached = Box::pin(self.cache.load_version(name, NO_VERSION)).await?;
@@ -180,7 +181,7 @@ fn enabled_signing_key(key: &AnyKey) -> Result<&VersionedSigningKey, KeyError> {
 ///
 /// [`KeyError::Signature`] if an option is invalid for every type of key.
 pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions, KeyError> {
-    fn option<T>(
+    fn parse_option<T>(
         text: Option<&str>,
         parse: fn(&str) -> Option<T>,
         message: &'static str,
@@ -201,7 +202,7 @@ pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions,
 
     Ok(SignatureOptions {
         has_no_hash,
-        hash: option(
+        hash: parse_option(
             request.hash_algorithm.as_deref().filter(|_| !has_no_hash),
             HashAlgorithm::parse,
             "invalid hash algorithm; use sha2- or sha3- with 224, 256, 384 or 512",
@@ -212,19 +213,19 @@ pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions,
             Some("pkcs1v15") => RsaPadding::Pkcs1,
             Some(_) => RsaPadding::Unknown,
         },
-        salt_length: option(
+        salt_length: parse_option(
             request.salt_length.as_deref(),
             salt_length,
             "invalid salt length; use auto or hash",
         )?
         .unwrap_or_default(),
-        is_jws: option(
+        is_jws: parse_option(
             request.marshaling_algorithm.as_deref(),
             is_jws,
             "invalid marshaling type; use asn1 or jws",
         )?
         .unwrap_or_default(),
-        aws_algorithm: option(
+        aws_algorithm: parse_option(
             request.aws_algorithm.as_deref(),
             AwsAlgorithm::parse,
             "this SigningAlgorithm is not supported",

@@ -61,9 +61,9 @@ impl TestFrontEnd {
         (Arc::clone(&store), Self::with_store(store, 10))
     }
 
-    /// Creates a front end for `store` with capacity for `room` audit events.
-    fn with_store(store: Arc<dyn KeyStore>, room: usize) -> Self {
-        let recorder = CapturingAuditSink::start(room);
+    /// Creates a front end for `store` that can queue `audit_capacity` audit events.
+    fn with_store(store: Arc<dyn KeyStore>, audit_capacity: usize) -> Self {
+        let recorder = CapturingAuditSink::start(audit_capacity);
         let allow = vec!["/v1/key/encrypt/key-*".to_owned()];
         let app = ("app".to_owned(), allow, Vec::new(), vec!["app".into()]);
         let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
@@ -85,11 +85,11 @@ impl TestFrontEnd {
 
     /// Creates a front end whose keystore has the key `key`, created by `root`.
     async fn with_key() -> (Arc<FaultStore>, Self) {
-        let (store, mut bench) = Self::new();
-        bench.create("key").await.expect("created");
+        let (store, mut front_end) = Self::new();
+        front_end.create("key").await.expect("created");
         let event = "secret key 'key' created, /v1/key/create/key, root";
-        assert_eq!(bench.recorder.event().await, event);
-        (store, bench)
+        assert_eq!(front_end.recorder.event().await, event);
+        (store, front_end)
     }
 
     /// Creates a request that has not been authorized yet.
@@ -108,25 +108,25 @@ impl TestFrontEnd {
         })
     }
 
-    /// Processes a request from the identity `who` the way a front end does.
+    /// Processes a request from `identity` the way a front end does.
     async fn send_request<R: KeyRequest, T>(
         &self,
-        who: &str,
+        identity: &str,
         name: &str,
         call: impl AsyncFnOnce(Permission<'_, R>) -> Result<T, KeyError>,
     ) -> Result<T, ClientResponse> {
-        let peer = peer(who);
+        let peer = peer(identity);
         let mut request = self.receive::<R>(&peer, name);
-        let done = match self.guard.check(&mut request, Access::Authorized) {
+        let result = match self.guard.check(&mut request, Access::Authorized) {
             Ok(()) => match Permission::of(&request) {
                 Ok(permission) => call(permission).await,
                 Err(error) => Err(error),
             },
             Err(refusal) => Err(refusal.into()),
         };
-        let error = match done {
-            Ok(done) => match request.succeeded(200).await {
-                Ok(()) => return Ok(done),
+        let error = match result {
+            Ok(output) => match request.succeeded(200).await {
+                Ok(()) => return Ok(output),
                 Err(error) => error.into(),
             },
             Err(error) => error,
@@ -209,7 +209,7 @@ impl TestFrontEnd {
 
     async fn encrypt_as(
         &self,
-        who: &str,
+        identity: &str,
         name: &str,
         text: &[u8],
         context: &[u8],
@@ -221,7 +221,7 @@ impl TestFrontEnd {
         let call = async |permission: Permission<'_, Encrypt>| {
             self.keys.use_key(permission, encrypt).await
         };
-        Ok(self.send_request(who, name, call).await?.ciphertext)
+        Ok(self.send_request(identity, name, call).await?.ciphertext)
     }
 
     async fn decrypt(
@@ -276,12 +276,12 @@ impl TestFrontEnd {
     }
 }
 
-fn peer(who: &str) -> Peer {
+fn peer(identity: &str) -> Peer {
     Peer {
         ip: Some([192, 0, 2, 7].into()),
-        identity: match who {
+        identity: match identity {
             "" => Err(AuthenticationError::NoCertificate),
-            who => Ok(Identity::from(who)),
+            identity => Ok(Identity::from(identity)),
         },
     }
 }
@@ -300,7 +300,7 @@ fn name(name: &str) -> KeyName<'_> {
 }
 
 /// Reads and decodes `key` directly from the keystore.
-async fn stored(store: &FaultStore, key: &str) -> KeyVersion {
+async fn stored_key(store: &FaultStore, key: &str) -> KeyVersion {
     let value = store.get(name(key)).await.expect("a value");
     KeyVersion::decode(value.expose()).expect("a key")
 }

@@ -1,7 +1,7 @@
-//! Key operations by the rules of the Vault transit API. A request names a version, and has two
-//! kinds of context.
+//! Key operations as the Vault transit API defines them. Unlike in the KES API, a request names a
+//! key version, and has both a `context` and `associated_data`.
 //!
-//! Hot path: a key that is not from Vault takes one more comparison.
+//! Hot path: for a key that is not from Vault, this costs one additional comparison.
 
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::signing_secret::requested_secret;
@@ -55,7 +55,7 @@ pub fn combine_context(context: Vec<u8>, associated_data: Vec<u8>) -> Vec<u8> {
 /// Reverses [`combine_context`]. Returns `None` if `query` doesn't fit `combined`.
 fn split_context(combined: &[u8], query: TransitQuery) -> Option<TransitContext<'_>> {
     let length = usize::try_from(query.context_bytes).ok()?;
-    let both = if length == 0 || length == combined.len() {
+    let fields = if length == 0 || length == combined.len() {
         combined
     } else {
         combined
@@ -63,7 +63,7 @@ fn split_context(combined: &[u8], query: TransitQuery) -> Option<TransitContext<
             .get(size_of::<u64>()..)?
     };
 
-    let (context, associated_data) = both.split_at_checked(length)?;
+    let (context, associated_data) = fields.split_at_checked(length)?;
     Some(TransitContext {
         context,
         associated_data,
@@ -77,12 +77,20 @@ impl<R> Transit<R> {
     }
 
     /// Returns the part of the `combined` context that `key` binds to a new ciphertext.
-    fn bound<'a>(&self, key: &VersionedKey, combined: &'a [u8]) -> Result<&'a [u8], KeyError> {
+    fn bound_context<'a>(
+        &self,
+        key: &VersionedKey,
+        combined: &'a [u8],
+    ) -> Result<&'a [u8], KeyError> {
         if !key.has_imported_versions() {
             return Ok(combined);
         }
-        let fields = split_context(combined, self.1).filter(|_| !self.lacks_context(key));
-        Ok(key.bound_context(fields.ok_or(KeyError::MissingContext)?))
+        if self.lacks_context(key) {
+            return Err(KeyError::MissingContext);
+        }
+
+        let fields = split_context(combined, self.1).ok_or(KeyError::MissingContext)?;
+        Ok(key.bound_context(fields))
     }
 
     /// Returns the version that the request names. In a ciphertext of Vault, 0 stands for the first
@@ -117,7 +125,7 @@ impl<R> Transit<R> {
 }
 
 /// Defines the methods of [`UseRequest`] that only pass the inner request on.
-macro_rules! like_inner_request {
+macro_rules! delegate_to_inner_request {
     () => {
         fn bytes(&self) -> usize {
             self.0.bytes()
@@ -138,13 +146,13 @@ macro_rules! like_inner_request {
 impl UseRequest for Transit<Encrypt> {
     type Output = Encrypted;
 
-    like_inner_request!();
+    delegate_to_inner_request!();
 
     fn run(&self, key: &VersionedKey) -> Result<Encrypted, KeyError> {
         seal(
             key,
             self.0.plaintext.expose(),
-            self.bound(key, &self.0.context)?,
+            self.bound_context(key, &self.0.context)?,
         )
     }
 }
@@ -152,17 +160,17 @@ impl UseRequest for Transit<Encrypt> {
 impl UseRequest for Transit<Generate> {
     type Output = DataKey;
 
-    like_inner_request!();
+    delegate_to_inner_request!();
 
     fn run(&self, key: &VersionedKey) -> Result<DataKey, KeyError> {
-        generate(key, self.bound(key, &self.0.context)?)
+        generate(key, self.bound_context(key, &self.0.context)?)
     }
 }
 
 impl UseRequest for Transit<Decrypt> {
     type Output = Decrypted;
 
-    like_inner_request!();
+    delegate_to_inner_request!();
 
     fn version(&self) -> u32 {
         self.named_version()
@@ -181,7 +189,7 @@ impl UseRequest for Transit<Decrypt> {
 impl UseRequest for Transit<Rewrap> {
     type Output = Encrypted;
 
-    like_inner_request!();
+    delegate_to_inner_request!();
 
     fn version(&self) -> u32 {
         self.named_version()
@@ -193,7 +201,11 @@ impl UseRequest for Transit<Rewrap> {
 
     fn run(&self, key: &VersionedKey) -> Result<Encrypted, KeyError> {
         let plaintext = self.open(key, &self.0.ciphertext, &self.0.context)?;
-        seal(key, plaintext.expose(), self.bound(key, &self.0.context)?)
+        seal(
+            key,
+            plaintext.expose(),
+            self.bound_context(key, &self.0.context)?,
+        )
     }
 }
 
@@ -267,7 +279,9 @@ impl UseRequest for Transit<Hmac> {
             .hmac(name, &self.0.message)
             .await?;
         // An older central server ignores the requested version.
-        Ok((version != 0 && [0, version].contains(&self.1.version)).then_some((version, sum)))
+        let requested = self.1.version;
+        let is_requested_version = version != 0 && (requested == 0 || requested == version);
+        Ok(is_requested_version.then_some((version, sum)))
     }
 }
 

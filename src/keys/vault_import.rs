@@ -189,8 +189,8 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
     Ok(())
 }
 
-fn has_same_secrets(one: &KeyVersion, other: &KeyVersion) -> bool {
-    let [one, other] = [one, other].map(|version| {
+fn has_same_secrets(left: &KeyVersion, right: &KeyVersion) -> bool {
+    let [left, right] = [left, right].map(|version| {
         let format = version
             .key
             .vault_format()
@@ -201,7 +201,7 @@ fn has_same_secrets(one: &KeyVersion, other: &KeyVersion) -> bool {
             format,
         )
     });
-    one == other
+    left == right
 }
 
 impl ChangeRequest for ImportFromVault {
@@ -221,7 +221,7 @@ fn stored_versions(
     key: &VaultKey,
     first: &AnyVersion,
 ) -> Result<Vec<StoredVersion>, KeyGenerationError> {
-    let own = match first {
+    let new_version = match first {
         AnyVersion::Encryption(first) => Some(AnyVersion::Encryption(KeyVersion::generate(
             first.key.cipher(),
             Timestamp::now(),
@@ -229,22 +229,25 @@ fn stored_versions(
         )?)),
         AnyVersion::Signing(_) => None,
     };
-    let last = key.kept.end() + u32::from(own.is_some());
+    let last_number = key.kept.end() + u32::from(new_version.is_some());
 
     let encode = |number| {
         let imported = key.version(number);
-        let kept = imported
-            .as_ref()
-            .or(own.as_ref().filter(|_| number == last));
-        let state = match kept {
+        let material = match &imported {
+            Some(imported) => Some(imported),
+            None if number == last_number => new_version.as_ref(),
+            None => None,
+        };
+        let state = match material {
             None => VersionState::Erased,
             Some(_) if number < key.first_usable => VersionState::Disabled,
             Some(_) => VersionState::Enabled,
         };
+        // The first version always has a value, even if it was trimmed.
         let version = if number == FIRST_VERSION {
             Some(first)
         } else {
-            kept
+            material
         };
 
         Ok(StoredVersion {
@@ -256,5 +259,5 @@ fn stored_versions(
         })
     };
 
-    (FIRST_VERSION..=last).map(encode).collect()
+    (FIRST_VERSION..=last_number).map(encode).collect()
 }

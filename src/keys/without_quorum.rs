@@ -39,21 +39,21 @@ impl Keys {
         operation: Operation,
         name: KeyName<'_>,
     ) -> Option<Result<StoredKey, KeyError>> {
-        let found = self.gateway().store().get_without_quorum(name)?;
+        let unconfirmed = self.gateway().store().get_without_quorum(name)?;
         request.add_detail("without_quorum", Detail::text("true"));
 
-        let usable = found.and_then(|found| match operation {
-            Operation::Describe if found.key.is_disabled => {
+        let result = unconfirmed.and_then(|unconfirmed| match operation {
+            Operation::Describe if unconfirmed.key.is_disabled => {
                 Err(no_quorum_for("the key may have been enabled"))
             }
-            Operation::Decrypt | Operation::Describe => Ok(found.key),
+            Operation::Decrypt | Operation::Describe => Ok(unconfirmed.key),
             _ if !operation.works_without_quorum() => {
                 Err(no_quorum_for("this operation needs a quorum"))
             }
-            _ if found.is_essential => Ok(found.key),
+            _ if unconfirmed.is_essential => Ok(unconfirmed.key),
             _ => Err(no_quorum_for("the key is not essential")),
         });
-        Some(usable.map_err(|error| KeyError::store(StoreCall::Get, error)))
+        Some(result.map_err(|error| KeyError::store(StoreCall::Get, error)))
     }
 
     /// Returns the key `name` for the server's own use, or `None` unless this node is in the phase
@@ -62,10 +62,10 @@ impl Keys {
         &self,
         name: KeyName<'_>,
     ) -> Option<Result<StoredKey, KeyError>> {
-        let found = self.gateway().store().get_without_quorum(name)?;
+        let unconfirmed = self.gateway().store().get_without_quorum(name)?;
         Some(
-            found
-                .map(|found| found.key)
+            unconfirmed
+                .map(|unconfirmed| unconfirmed.key)
                 .map_err(|error| KeyError::store(StoreCall::Get, error)),
         )
     }
@@ -76,14 +76,14 @@ impl Keys {
         name: KeyName<'_>,
     ) -> Result<Arc<CachedKey>, LoadError> {
         match self.gateway().store().get_without_quorum(name) {
-            Some(found) => CachedKey::uncached(&found?.key),
+            Some(unconfirmed) => CachedKey::uncached(&unconfirmed?.key),
             None => self.cache.load(name).await,
         }
     }
 }
 
 /// Replaces an error that a node without a quorum can't be sure of with a retryable one.
-pub(crate) fn uncertain(error: KeyError) -> KeyError {
+pub(crate) fn to_retryable_error(error: KeyError) -> KeyError {
     match error.status_and_message() {
         (503, _) => error,
         (_, message) => {

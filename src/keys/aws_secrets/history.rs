@@ -50,9 +50,10 @@ impl LastRecord {
         })
     }
 
-    /// Returns this record, or a lost one if this server has `seen` a record with a higher number.
-    pub(super) fn or_lost(self, seen: Option<u32>) -> Self {
-        match seen {
+    /// Returns this record, or a lost one if `last_known_number` shows that this server has seen a
+    /// record with a higher number.
+    pub(super) fn or_lost(self, last_known_number: Option<u32>) -> Self {
+        match last_known_number {
             Some(number) if number > self.number => Self {
                 number,
                 salts: None,
@@ -64,17 +65,18 @@ impl LastRecord {
 
 impl Keys {
     /// Adds the entries from number 1 on to `entries`, up to the first free number after all
-    /// records. `seen` is the number of the last record in this server's previous search, or `None`
-    /// if there was no complete search.
+    /// records. `last_known_number` is the number of the last record in this server's previous
+    /// search, or `None` if there was no complete search.
     pub(super) async fn read_records(
         &self,
         clients_key: KeyName<'_>,
-        seen: Option<u32>,
+        last_known_number: Option<u32>,
         entries: &mut Vec<RecordEntry>,
     ) -> Result<(), KeyError> {
         for number in 1..=RECORDS_MAX {
             let name = name_of(clients_key.as_str(), number);
-            let is_new = seen.is_none_or(|seen| number > seen);
+            let is_new =
+                last_known_number.is_none_or(|last_known_number| number > last_known_number);
             let entry = match self.read_entry(&name).await {
                 Err(error) if is_new && error.is_denied_by_keystore() => {
                     self.read_denied_entry(clients_key, &name).await?
@@ -84,12 +86,15 @@ impl Keys {
 
             let is_free = is_new && entry == RecordEntry::Absent;
             // The first search looks one number further, in case the missing record was lost.
-            if is_free && seen.is_none() && entries.last() == Some(&RecordEntry::Absent) {
+            if is_free
+                && last_known_number.is_none()
+                && entries.last() == Some(&RecordEntry::Absent)
+            {
                 break;
             }
 
             entries.push(entry);
-            if is_free && seen.is_some() {
+            if is_free && last_known_number.is_some() {
                 break;
             }
         }
@@ -126,10 +131,10 @@ impl Keys {
         name: &str,
     ) -> Result<RecordEntry, KeyError> {
         let gateway = self.gateway();
-        let other_call = gateway
+        gateway
             .get_from(gateway.current(), clients_key, FIRST_VERSION)
-            .await;
-        other_call.map_err(|error| KeyError::store(StoreCall::Get, error))?;
+            .await
+            .map_err(|error| KeyError::store(StoreCall::Get, error))?;
 
         match self.read_entry(name).await {
             Err(error) if error.is_denied_by_keystore() => {

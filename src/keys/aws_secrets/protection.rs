@@ -28,6 +28,7 @@ impl Keys {
         let is_allowed = match change {
             // The central server has the records, and repeats this check.
             _ if self.gateway().central().is_some() => !is_reserved,
+            // Ending a rotation schedule alters no record.
             Change::Schedule(0) => true,
             Change::Restore(Deleted::Key(id), RestoreMode::OriginalName) if is_reserved => {
                 let previous = name_of(clients_key, number - 1);
@@ -55,8 +56,8 @@ impl Keys {
     }
 
     async fn has_record_after(&self, clients_key: &str, number: u32) -> Result<bool, KeyError> {
-        for later in number + 1..=super::RECORDS_MAX {
-            match self.read_entry(&name_of(clients_key, later)).await? {
+        for later_number in number + 1..=super::RECORDS_MAX {
+            match self.read_entry(&name_of(clients_key, later_number)).await? {
                 RecordEntry::OrdinaryKey => {}
                 entry => return Ok(entry != RecordEntry::Absent),
             }

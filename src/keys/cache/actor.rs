@@ -27,27 +27,27 @@ pub struct KeyCacheActor {
     /// Timer that runs while the keystore is offline.
     offline_ticker: Option<SpawnHandle>,
     /// Whether an eviction is waiting for the result of a keystore probe.
-    is_asking: bool,
+    is_probing: bool,
     /// Whether a sweep for unused keys is running. A second, concurrent sweep would see all keys as
     /// unused.
     is_sweeping_unused: bool,
     /// Keystore generation at the last check. It changes when the keystore is replaced.
     generation: u64,
-    watch: ActorExitGuard,
+    exit_guard: ActorExitGuard,
 }
 
 impl KeyCacheActor {
     /// Creates the actor for `cache`. A cache must have only one actor.
-    pub fn new(cache: KeyCache, expiry: ExpirySettings, watch: ActorExitGuard) -> Self {
+    pub fn new(cache: KeyCache, expiry: ExpirySettings, exit_guard: ActorExitGuard) -> Self {
         Self {
             generation: cache.gateway().generation(),
             cache,
             expiry,
             tickers: Vec::new(),
             offline_ticker: None,
-            is_asking: false,
+            is_probing: false,
             is_sweeping_unused: false,
-            watch,
+            exit_guard,
         }
     }
 
@@ -84,22 +84,24 @@ impl KeyCacheActor {
         });
     }
 
+    /// Restarts the offline expiry timer whenever the keystore goes offline or comes back.
     fn watch_offline(
         &self,
         mut offline: watch::Receiver<Option<Instant>>,
         context: &mut Context<Self>,
     ) {
-        let changed = async move { offline.changed().await.map(|()| offline) };
-        let changed = changed.into_actor(self);
-        context.spawn(changed.map(|changed, actor: &mut Self, context| {
+        let next_change = async move { offline.changed().await.map(|()| offline) };
+        let next_change = next_change.into_actor(self);
+        context.spawn(next_change.map(|result, actor: &mut Self, context| {
             // The channel never closes, because the gateway lives as long as the cache.
-            if let Ok(offline) = changed {
+            if let Ok(offline) = result {
                 actor.start_offline_ticker(context);
                 actor.watch_offline(offline, context);
             }
         }));
     }
 
+    /// Evicts the keys for which `timer` has fired, after a probe of the keystore if one is needed.
     fn tick(&mut self, timer: Timer, context: &mut Context<Self>) {
         let is_offline = self.cache.gateway().status() == StoreStatus::Offline;
         if is_offline || !self.should_probe_before(timer) {
@@ -107,20 +109,21 @@ impl KeyCacheActor {
             return;
         }
 
-        if std::mem::replace(&mut self.is_asking, true) {
+        if self.is_probing {
             return;
         }
+        self.is_probing = true;
 
         let gateway = self.cache.gateway().clone();
-        let asked = async move {
+        let probe = async move {
             gateway
                 .check_serves_requests(gateway.current())
                 .await
                 .is_err()
         };
-        let asked = asked.into_actor(self);
-        context.spawn(asked.map(move |is_offline, actor: &mut Self, context| {
-            actor.is_asking = false;
+        let probe = probe.into_actor(self);
+        context.spawn(probe.map(move |is_offline, actor: &mut Self, context| {
+            actor.is_probing = false;
             actor.sweep(timer, is_offline, context);
         }));
     }
@@ -134,8 +137,8 @@ impl KeyCacheActor {
             && interval.is_some_and(|interval| interval >= STORE_REPROBE_INTERVAL_MIN)
     }
 
-    fn sweep(&mut self, timer: Timer, offline: bool, context: &mut Context<Self>) {
-        match decide(&self.expiry, offline, timer) {
+    fn sweep(&mut self, timer: Timer, is_offline: bool, context: &mut Context<Self>) {
+        match decide(&self.expiry, is_offline, timer) {
             EvictionScope::Nothing => {}
             EvictionScope::All => self.clear(context),
             EvictionScope::Unused => self.drop_unused(context),
@@ -223,7 +226,7 @@ impl Handler<Stop> for KeyCacheActor {
     type Result = ();
 
     fn handle(&mut self, _message: Stop, context: &mut Self::Context) {
-        self.watch.disarm();
+        self.exit_guard.disarm();
         context.stop();
     }
 }

@@ -54,7 +54,7 @@ impl VersionLastUses {
     fn for_version(&self, number: u32) -> Option<&AtomicU32> {
         match number.checked_sub(FIRST_VERSION)? {
             0 => Some(&self.first),
-            place => self.later.get(usize::try_from(place).ok()? - 1),
+            offset => self.later.get(usize::try_from(offset).ok()? - 1),
         }
     }
 }
@@ -113,18 +113,18 @@ impl CachedKey {
             return false;
         };
 
-        let known = mark.load(Ordering::Relaxed);
-        let noted = if known >> OPERATION_BITS == hour {
-            known | u32::from(operation)
+        let old_mark = mark.load(Ordering::Relaxed);
+        let new_mark = if old_mark >> OPERATION_BITS == hour {
+            old_mark | u32::from(operation)
         } else {
             hour << OPERATION_BITS | u32::from(operation)
         };
 
-        if noted != known {
+        if new_mark != old_mark {
             // Two concurrent calls may both return true, which is harmless.
-            mark.store(noted, Ordering::Relaxed);
+            mark.store(new_mark, Ordering::Relaxed);
         }
-        noted != known
+        new_mark != old_mark
     }
 
     /// Clears the used flag, and returns whether the key was used since the previous call.

@@ -66,13 +66,13 @@ struct CacheState {
     is_outdated: Option<IsOutdated>,
     /// In-flight key loads. This lock must also be held when inserting into `map` or removing a
     /// single key from it.
-    flights: Mutex<InFlightLoads>,
+    loads: Mutex<InFlightLoads>,
     hits: Counter,
     misses: Counter,
     created: Instant,
     /// When the first key was inserted after the cache was last cleared, in milliseconds since
     /// `created`, plus one. Zero means that no key has been inserted.
-    first_key: AtomicU64,
+    first_insertion_millis: AtomicU64,
     /// Recent key uses that are not yet reported to the cluster.
     uses: Arc<UnreportedKeyUses>,
     /// When the cached keys expire while the keystore is offline.
@@ -90,31 +90,32 @@ impl CacheState {
     /// Hot path.
     fn with_usable<R>(&self, name: &str, f: impl FnOnce(&Arc<CachedKey>) -> R) -> Option<R> {
         let generation = self.gateway.generation();
-        let used = self.map.with(name, generation, |entry| {
+        let result = self.map.with(name, generation, |entry| {
             (!self.is_outdated()).then(|| f(entry))
         });
-        used.flatten()
+        result.flatten()
     }
 
     fn is_outdated(&self) -> bool {
-        let is_outdated = self.is_outdated.as_ref();
-        is_outdated.is_some_and(|is_outdated| is_outdated())
+        self.is_outdated.as_ref().is_some_and(|check| check())
     }
 
     fn record_first_insertion(&self) {
-        let at = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX - 1);
+        let millis = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX - 1);
         let order = Ordering::Relaxed;
         // Ignore the error: another key was inserted first.
-        let _ = self.first_key.compare_exchange(0, at + 1, order, order);
+        let _ = self
+            .first_insertion_millis
+            .compare_exchange(0, millis + 1, order, order);
     }
 
     /// Marks in-flight loads of the key `name` as outdated, so that their results are not cached.
     /// Ignores case if the keystore is case-insensitive.
-    fn detach(&self, flights: &mut InFlightLoads, name: &str) {
+    fn detach(&self, loads: &mut InFlightLoads, name: &str) {
         if self.gateway.ignores_case() {
-            flights.detach_ignoring_case(name);
+            loads.detach_ignoring_case(name);
         } else {
-            flights.detach(name);
+            loads.detach(name);
         }
     }
 }
@@ -153,11 +154,11 @@ impl KeyCache {
             is_outdated,
             gateway,
             map: KeyMap::new(capacity),
-            flights: Mutex::default(),
+            loads: Mutex::default(),
             hits: Counter::default(),
             misses: Counter::default(),
             created: Instant::now(),
-            first_key: AtomicU64::new(0),
+            first_insertion_millis: AtomicU64::new(0),
             uses: Arc::default(),
             offline_until: Mutex::default(),
             failed_deletions: Mutex::default(),
@@ -282,10 +283,10 @@ impl KeyCache {
 
     /// Drops the key `name` from the cache, because it has changed in the keystore.
     pub fn invalidate(&self, name: &str) {
-        let mut flights = self.lock_loads();
-        self.shared.detach(&mut flights, name);
+        let mut loads = self.lock_loads();
+        self.shared.detach(&mut loads, name);
         self.shared.map.remove(name);
-        drop(flights);
+        drop(loads);
 
         // Remove names that differ only in case. This scans all keys, so do it without holding the
         // lock.
@@ -304,7 +305,9 @@ impl KeyCache {
         self.lock_loads().detach_all();
         // Reset the time of the first insertion before clearing, so that a concurrent insertion can
         // set it again.
-        self.shared.first_key.store(0, Ordering::Relaxed);
+        self.shared
+            .first_insertion_millis
+            .store(0, Ordering::Relaxed);
         self.shared.map.clear();
     }
 
@@ -321,11 +324,11 @@ impl KeyCache {
     /// Returns an upper bound on the age of any cached key. It is measured from the first insertion
     /// after the cache was last cleared.
     pub fn age(&self) -> Duration {
-        match self.shared.first_key.load(Ordering::Relaxed) {
+        match self.shared.first_insertion_millis.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            at => {
-                let at = Duration::from_millis(at - 1);
-                self.shared.created.elapsed().saturating_sub(at)
+            millis => {
+                let inserted_after = Duration::from_millis(millis - 1);
+                self.shared.created.elapsed().saturating_sub(inserted_after)
             }
         }
     }
@@ -380,7 +383,7 @@ impl KeyCache {
     /// Runs `f` while holding the lock that guards changes to the cache.
     #[cfg(test)]
     pub(super) fn with_loads_locked<R>(&self, f: impl FnOnce() -> R) -> R {
-        let _held = self.lock_loads();
+        let _guard = self.lock_loads();
         f()
     }
 
@@ -388,7 +391,7 @@ impl KeyCache {
         // Poisoning is harmless: the lock covers only a few map operations, none of which can leave
         // a partial change.
         self.shared
-            .flights
+            .loads
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }

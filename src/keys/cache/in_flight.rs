@@ -48,10 +48,10 @@ impl InFlightLoads {
         generation: u64,
         wanted: u32,
     ) -> Option<LoadResultReceiver> {
-        let flight = self.attached.get(name)?;
-        let is_alike = (flight.wanted == FIRST_VERSION) == (wanted == FIRST_VERSION);
-        let fits = flight.generation == generation && is_alike && flight.wanted >= wanted;
-        fits.then(|| flight.outcome.clone())
+        let load = self.attached.get(name)?;
+        let is_same_kind = (load.wanted == FIRST_VERSION) == (wanted == FIRST_VERSION);
+        let can_serve = load.generation == generation && is_same_kind && load.wanted >= wanted;
+        can_serve.then(|| load.outcome.clone())
     }
 
     /// Registers a new key load and returns its ID. It supersedes any earlier load of the same key,
@@ -67,13 +67,13 @@ impl InFlightLoads {
         self.next_id += 1;
         self.in_progress += 1;
 
-        let flight = InFlightLoad {
+        let load = InFlightLoad {
             id,
             generation,
             wanted,
             outcome,
         };
-        self.attached.insert(name.into(), flight);
+        self.attached.insert(name.into(), load);
         id
     }
 
@@ -81,10 +81,7 @@ impl InFlightLoads {
     /// case its result must not be cached.
     pub(super) fn end(&mut self, name: &str, id: u64) -> bool {
         self.in_progress = self.in_progress.saturating_sub(1);
-        let is_attached = self
-            .attached
-            .get(name)
-            .is_some_and(|flight| flight.id == id);
+        let is_attached = self.attached.get(name).is_some_and(|load| load.id == id);
         if is_attached {
             self.attached.remove(name);
         }
@@ -100,7 +97,7 @@ impl InFlightLoads {
     /// Marks in-flight loads as outdated if their key name matches `name`, ignoring case.
     pub(super) fn detach_ignoring_case(&mut self, name: &str) {
         self.attached
-            .retain(|known, _| !known.eq_ignore_ascii_case(name));
+            .retain(|key_name, _| !key_name.eq_ignore_ascii_case(name));
     }
 
     /// Marks all in-flight loads as outdated, so that their results are not cached.
@@ -120,11 +117,11 @@ mod tests {
 
     #[test]
     fn a_request_for_the_first_version_does_not_join_a_load_of_a_later_one() {
-        let mut flights = InFlightLoads::default();
-        let (_outcome, pending) = watch::channel(None);
-        flights.start("key", 0, 3, pending);
-        assert!(flights.join("key", 0, 1).is_none());
-        assert!(flights.join("key", 0, 2).is_some());
-        assert!(flights.join("key", 0, 4).is_none());
+        let mut loads = InFlightLoads::default();
+        let (_outcome, receiver) = watch::channel(None);
+        loads.start("key", 0, 3, receiver);
+        assert!(loads.join("key", 0, 1).is_none());
+        assert!(loads.join("key", 0, 2).is_some());
+        assert!(loads.join("key", 0, 4).is_none());
     }
 }

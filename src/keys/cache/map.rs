@@ -11,7 +11,7 @@ use papaya::{Guard as _, HashMap};
 
 use super::entry::CachedKey;
 
-/// Of this many unused keys, an eviction drops one.
+/// An eviction drops one in this many unused keys.
 const UNUSED_PER_EVICTED: usize = 4;
 
 /// Map from names to cached keys, with limits on their number and their memory.
@@ -149,8 +149,10 @@ impl KeyMap {
     /// Drops all keys whose names equal `name` when case is ignored. Scans the whole map.
     pub(super) fn remove_ignoring_case(&self, name: &str) {
         let guard = self.entries.guard();
-        self.entries
-            .retain(|known, _| !known.eq_ignore_ascii_case(name), &guard);
+        self.entries.retain(
+            |cached_name, _| !cached_name.eq_ignore_ascii_case(name),
+            &guard,
+        );
         guard.flush();
     }
 
@@ -158,8 +160,8 @@ impl KeyMap {
     /// keystore generation count. Scans the whole map.
     pub(super) fn contains_ignoring_case(&self, name: &str, generation: u64) -> bool {
         let entries = self.entries.pin();
-        entries.iter().any(|(known, entry)| {
-            entry.generation() == generation && known.eq_ignore_ascii_case(name)
+        entries.iter().any(|(cached_name, entry)| {
+            entry.generation() == generation && cached_name.eq_ignore_ascii_case(name)
         })
     }
 

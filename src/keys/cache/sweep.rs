@@ -67,26 +67,35 @@ mod tests {
 
     #[test]
     fn offline_mode_suspends_the_usual_expiry() {
-        let with = expiry(300, 30, 3600);
-        assert_eq!(decide(&with, false, Timer::Any), EvictionScope::All);
-        assert_eq!(decide(&with, false, Timer::Unused), EvictionScope::Unused);
-        assert_eq!(decide(&with, false, Timer::Offline), EvictionScope::Nothing);
-        assert_eq!(decide(&with, true, Timer::Any), EvictionScope::Nothing);
-        assert_eq!(decide(&with, true, Timer::Unused), EvictionScope::Nothing);
-        assert_eq!(decide(&with, true, Timer::Offline), EvictionScope::All);
+        let settings = expiry(300, 30, 3600);
+        assert_eq!(decide(&settings, false, Timer::Any), EvictionScope::All);
+        assert_eq!(
+            decide(&settings, false, Timer::Unused),
+            EvictionScope::Unused
+        );
+        assert_eq!(
+            decide(&settings, false, Timer::Offline),
+            EvictionScope::Nothing
+        );
+        assert_eq!(decide(&settings, true, Timer::Any), EvictionScope::Nothing);
+        assert_eq!(
+            decide(&settings, true, Timer::Unused),
+            EvictionScope::Nothing
+        );
+        assert_eq!(decide(&settings, true, Timer::Offline), EvictionScope::All);
     }
 
     #[test]
     fn without_offline_caching_an_unreachable_store_changes_nothing() {
-        let without = expiry(300, 30, 0);
+        let settings = expiry(300, 30, 0);
         for offline in [false, true] {
-            assert_eq!(decide(&without, offline, Timer::Any), EvictionScope::All);
+            assert_eq!(decide(&settings, offline, Timer::Any), EvictionScope::All);
             assert_eq!(
-                decide(&without, offline, Timer::Unused),
+                decide(&settings, offline, Timer::Unused),
                 EvictionScope::Unused
             );
             assert_eq!(
-                decide(&without, offline, Timer::Offline),
+                decide(&settings, offline, Timer::Offline),
                 EvictionScope::Nothing
             );
         }
@@ -97,15 +106,15 @@ mod tests {
         for timer in [Timer::Any, Timer::Unused, Timer::Offline] {
             assert_eq!(timer.interval(&expiry(0, 0, 0)), None);
         }
-        let all = expiry(300, 30, 3600);
-        let seconds = |timer: Timer| timer.interval(&all).map(|interval| interval.as_secs());
+        let settings = expiry(300, 30, 3600);
+        let seconds = |timer: Timer| timer.interval(&settings).map(|interval| interval.as_secs());
         assert_eq!(
             [Timer::Any, Timer::Unused, Timer::Offline].map(seconds),
             [Some(300), Some(15), Some(3600)]
         );
         let tiny = ExpirySettings {
             unused: Duration::from_nanos(1),
-            ..all
+            ..settings
         };
         assert_eq!(Timer::Unused.interval(&tiny), Some(INTERVAL_MIN));
     }

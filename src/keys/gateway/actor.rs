@@ -28,17 +28,17 @@ pub struct GatewayActor {
     /// Whether the latest outage began with an error of the cluster, and not of an external
     /// keystore.
     is_cluster_outage: bool,
-    watch: ActorExitGuard,
+    exit_guard: ActorExitGuard,
 }
 
 impl GatewayActor {
     /// Creates the actor for `gateway`. A gateway must have only one actor.
-    pub fn new(gateway: KeystoreHandle, watch: ActorExitGuard) -> Self {
+    pub fn new(gateway: KeystoreHandle, exit_guard: ActorExitGuard) -> Self {
         Self {
             gateway,
             is_probing: false,
             is_cluster_outage: false,
-            watch,
+            exit_guard,
         }
     }
 
@@ -68,8 +68,8 @@ impl GatewayActor {
     /// offline one. Runs at most once per `STORE_REPROBE_INTERVAL_MIN`.
     fn watch_probe_requests(&self, context: &mut Context<Self>) {
         let gateway = self.gateway.clone();
-        let doubted = async move { gateway.wait_for_probe_request().await }.into_actor(self);
-        context.spawn(doubted.map(|(), actor: &mut Self, context| {
+        let probe_request = async move { gateway.wait_for_probe_request().await }.into_actor(self);
+        context.spawn(probe_request.map(|(), actor: &mut Self, context| {
             actor.probe(context);
             context.run_later(STORE_REPROBE_INTERVAL_MIN, |actor, context| {
                 actor.watch_probe_requests(context);
@@ -81,15 +81,15 @@ impl GatewayActor {
     /// invalidates cached keys if so.
     fn watch_files(&self, context: &mut Context<Self>) {
         let gateway = self.gateway.clone();
-        let looked = async move {
-            let began = Instant::now();
+        let check = async move {
+            let started_at = Instant::now();
             gateway.check_for_lost_keys().await;
-            began.elapsed()
+            started_at.elapsed()
         };
-        let looked = looked.into_actor(self);
-        context.spawn(looked.map(|time, _actor: &mut Self, context| {
+        let check = check.into_actor(self);
+        context.spawn(check.map(|duration, _actor: &mut Self, context| {
             // Check less often if the file system is slow, so that the checks don't keep it busy.
-            let pause = KEY_FILES_CHECK_INTERVAL.max(time * 20);
+            let pause = KEY_FILES_CHECK_INTERVAL.max(duration * 20);
             context.run_later(pause, |actor, context| actor.watch_files(context));
         }));
     }
@@ -159,7 +159,7 @@ impl Handler<Stop> for GatewayActor {
     type Result = ();
 
     fn handle(&mut self, _message: Stop, context: &mut Self::Context) {
-        self.watch.disarm();
+        self.exit_guard.disarm();
         context.stop();
     }
 }

@@ -217,11 +217,12 @@ impl KeystoreHandle {
     ) -> Result<T, StoreError> {
         let gateway = self.clone();
         let call = async move { gateway.run(operation, &health, span, call).await };
-        let running = task::spawn_unsupervised_on(self.runtime(), with_current_request(call));
+        let handle = task::spawn_unsupervised_on(self.runtime(), with_current_request(call));
 
-        // A client that cancels its listings must not get more of them to run at the same time.
-        let _abort = (operation == StoreCall::List).then(|| AbortOnDrop(running.abort_handle()));
-        running
+        // Abort a listing when its caller is cancelled. Otherwise a client could pile up running
+        // listings by cancelling them.
+        let _abort = (operation == StoreCall::List).then(|| AbortOnDrop(handle.abort_handle()));
+        handle
             .await
             .unwrap_or_else(|cancelled| Err(failed(cancelled)))
     }
@@ -241,7 +242,7 @@ impl KeystoreHandle {
             _ => STORE_CALL_TIMEOUT,
         };
 
-        let began = Instant::now();
+        let started_at = Instant::now();
         let call = AssertUnwindSafe(call.instrument(span.clone())).catch_unwind();
         let result = match tokio::time::timeout(timeout, call).await {
             Ok(Ok(result)) => result,
@@ -253,7 +254,7 @@ impl KeystoreHandle {
             Err(_elapsed) => Err(timed_out(timeout)),
         };
 
-        let outcome = self.record_call_result(operation, health, &result, began.elapsed());
+        let outcome = self.record_call_result(operation, health, &result, started_at.elapsed());
         record_span_outcome(&span, outcome);
         result
     }
@@ -270,12 +271,12 @@ impl KeystoreHandle {
         let outcome = health.record_call(operation, result, time);
         self.shared.calls.count(operation, outcome, time);
 
-        let contradicts = match self.status() {
+        let contradicts_status = match self.status() {
             StoreStatus::Online => outcome.is_outage() || outcome == CallOutcome::Failed,
             StoreStatus::Offline => outcome == CallOutcome::Ok,
         };
-        if contradicts && operation != StoreCall::Status {
-            self.shared.doubted.notify_one();
+        if contradicts_status && operation != StoreCall::Status {
+            self.shared.probe_requested.notify_one();
         }
 
         outcome

@@ -12,7 +12,7 @@ use super::handle::{KeystoreHandle, StoreStatus};
 /// Counts requests that fail for the same reason, so that they can be logged as a summary.
 #[derive(Default)]
 pub(super) struct FailureLog {
-    episode: Mutex<Option<FailureSeries>>,
+    series: Mutex<Option<FailureSeries>>,
 }
 
 /// Maximum number of error responses of the keystore that are logged in full between two summaries.
@@ -22,8 +22,8 @@ const ERRORS_LOGGED_MAX: u64 = 20;
 /// A series of failed requests, which lasts until requests stop failing.
 struct FailureSeries {
     total: u64,
-    untold: u64,
-    last: String,
+    unlogged: u64,
+    last_cause: String,
     /// Whether a request has failed since the last summary.
     has_failed: bool,
 }
@@ -42,22 +42,22 @@ pub(super) enum Summary {
 impl FailureLog {
     /// Counts a failed request. Returns `true` if it is the first of a series and should be logged.
     pub(super) fn record(&self, cause: &str) -> bool {
-        let mut episode = self.lock_series();
-        match &mut *episode {
+        let mut current = self.lock_series();
+        match &mut *current {
             None => {
-                *episode = Some(FailureSeries {
+                *current = Some(FailureSeries {
                     total: 1,
-                    untold: 0,
-                    last: String::new(),
+                    unlogged: 0,
+                    last_cause: String::new(),
                     has_failed: true,
                 });
                 true
             }
-            Some(episode) => {
-                episode.total += 1;
-                episode.untold += 1;
-                episode.has_failed = true;
-                cause.clone_into(&mut episode.last);
+            Some(series) => {
+                series.total += 1;
+                series.unlogged += 1;
+                series.has_failed = true;
+                cause.clone_into(&mut series.last_cause);
                 false
             }
         }
@@ -66,34 +66,34 @@ impl FailureLog {
     /// Summarizes the requests that have failed since the previous summary.
     ///
     /// If none have failed, the failure series ends. It continues while the keystore is offline
-    /// (`is_away`), because there may simply have been no requests.
-    pub(super) fn summarize(&self, is_away: bool) -> Summary {
+    /// (`is_offline`), because there may simply have been no requests.
+    pub(super) fn summarize(&self, is_offline: bool) -> Summary {
         let mut current = self.lock_series();
-        let Some(episode) = &mut *current else {
+        let Some(series) = &mut *current else {
             return Summary::Nothing;
         };
 
-        let has_failed = std::mem::take(&mut episode.has_failed);
-        match std::mem::take(&mut episode.untold) {
-            0 if has_failed || is_away => Summary::Nothing,
+        let has_failed = std::mem::take(&mut series.has_failed);
+        match std::mem::take(&mut series.unlogged) {
+            0 if has_failed || is_offline => Summary::Nothing,
             0 => {
-                let total = episode.total;
+                let total = series.total;
                 *current = None;
                 Summary::Over(total)
             }
-            untold => Summary::More(untold, std::mem::take(&mut episode.last)),
+            unlogged => Summary::More(unlogged, std::mem::take(&mut series.last_cause)),
         }
     }
 
     /// Ends the series of failures because the keystore is online again. Returns the number of
     /// failed requests.
     pub(super) fn end(&self) -> u64 {
-        self.lock_series().take().map_or(0, |episode| episode.total)
+        self.lock_series().take().map_or(0, |series| series.total)
     }
 
     fn lock_series(&self) -> MutexGuard<'_, Option<FailureSeries>> {
         // Ignore poisoning: no update can be left half-done.
-        self.episode.lock().unwrap_or_else(PoisonError::into_inner)
+        self.series.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -112,8 +112,9 @@ impl KeystoreHandle {
             | StoreError::Full { .. }
             | StoreError::LimitReached(_) => self.record_refusal(&error.to_string()),
             StoreError::Failed { .. } => {
-                let earlier = self.shared.errors.fetch_add(1, Ordering::Relaxed);
-                earlier < ERRORS_LOGGED_MAX || self.shared.failures.record(&error.to_string())
+                let earlier_errors = self.shared.errors.fetch_add(1, Ordering::Relaxed);
+                earlier_errors < ERRORS_LOGGED_MAX
+                    || self.shared.failures.record(&error.to_string())
             }
             _ => true,
         }
@@ -129,14 +130,14 @@ impl KeystoreHandle {
     /// actor calls this.
     pub(super) fn log_failures(&self) {
         self.shared.errors.store(0, Ordering::Relaxed);
-        let is_away = self.status() == StoreStatus::Offline;
-        match self.shared.failures.summarize(is_away) {
+        let is_offline = self.status() == StoreStatus::Offline;
+        match self.shared.failures.summarize(is_offline) {
             Summary::Nothing => {}
-            Summary::More(requests, last) => {
+            Summary::More(requests, last_cause) => {
                 // Prefer the keystore's last error, which is more informative than "keystore is
                 // offline".
                 let failure = self.current().health.view().failure;
-                let cause = failure.map_or(last, |failure| failure.text);
+                let cause = failure.map_or(last_cause, |failure| failure.text);
                 tracing::error!(
                     requests,
                     "further requests failed because of keystore errors (see `requests`); last \
@@ -150,9 +151,9 @@ impl KeystoreHandle {
 
         match self.shared.refusals.summarize(false) {
             Summary::Nothing => {}
-            Summary::More(requests, last) => tracing::error!(
+            Summary::More(requests, cause) => tracing::error!(
                 requests,
-                "further requests were rejected or timed out (see `requests`); last error: {last}"
+                "further requests were rejected or timed out (see `requests`); last error: {cause}"
             ),
             Summary::Over(requests) => {
                 tracing::info!(
@@ -185,10 +186,18 @@ mod tests {
         assert_eq!(log.summarize(false), Summary::More(1000, "b".to_owned()));
         assert!(!log.record("c"));
         assert_eq!(log.summarize(true), Summary::More(1, "c".to_owned()));
-        assert_eq!(log.summarize(true), Summary::Nothing, "it is still away");
+        assert_eq!(
+            log.summarize(true),
+            Summary::Nothing,
+            "the keystore is still offline"
+        );
         assert_eq!(log.summarize(false), Summary::Over(1002));
-        assert!(log.record("d"), "another time");
-        assert_eq!(log.summarize(false), Summary::Nothing, "a moment ago");
+        assert!(log.record("d"), "a new series is logged again");
+        assert_eq!(
+            log.summarize(false),
+            Summary::Nothing,
+            "a request has just failed"
+        );
         assert_eq!(log.end(), 1);
         assert_eq!(log.end(), 0);
     }

@@ -49,7 +49,7 @@ pub(super) struct GatewayShared {
     offline_since: watch::Sender<Option<Instant>>,
     /// Triggers a status probe. Notified when a call suggests that the keystore has gone offline or
     /// come back.
-    pub(super) doubted: Notify,
+    pub(super) probe_requested: Notify,
     pub(super) calls: CallCounters,
     pub(super) failures: FailureLog,
     /// Number of requests to which the keystore has responded with an error since the last summary
@@ -119,8 +119,11 @@ impl KeystoreStatusSnapshot {
     /// `None` if the keystore has recovered and the breaker will let the next call through.
     pub fn circuit_open_for(&self) -> Option<Duration> {
         let circuit = self.circuit.as_ref()?;
-        let counts = circuit.refuses || self.health.failure.is_some();
-        circuit.open_for.filter(|_| counts)
+        if circuit.refuses || self.health.failure.is_some() {
+            circuit.open_for
+        } else {
+            None
+        }
     }
 }
 
@@ -142,7 +145,7 @@ impl KeystoreHandle {
             generation: AtomicU64::new(0),
             ignores_case,
             offline_since: watch::Sender::new(None),
-            doubted: Notify::new(),
+            probe_requested: Notify::new(),
             calls: CallCounters::default(),
             failures: FailureLog::default(),
             errors: AtomicU64::new(0),
@@ -262,7 +265,7 @@ impl KeystoreHandle {
     /// when they see the keystore respond.
     pub fn probe_if_offline(&self) {
         if self.status() == StoreStatus::Offline {
-            self.shared.doubted.notify_one();
+            self.shared.probe_requested.notify_one();
         }
     }
 
@@ -320,21 +323,21 @@ impl KeystoreHandle {
     /// Waits until a status probe is requested, because the keystore seems to have gone offline or
     /// come back. Only the gateway actor calls this.
     pub(super) async fn wait_for_probe_request(&self) {
-        self.shared.doubted.notified().await;
+        self.shared.probe_requested.notified().await;
     }
 
     /// Invalidates cached keys if another process has deleted or replaced key files. Only the
     /// gateway actor calls this.
     pub(super) async fn check_for_lost_keys(&self) {
         let current = self.current();
-        let look = async move {
+        let check = async move {
             match current.store.files() {
                 Some(files) => files.has_external_removals().await,
                 None => false,
             }
         };
 
-        if task::spawn_unsupervised_on(&self.shared.runtime, look)
+        if task::spawn_unsupervised_on(&self.shared.runtime, check)
             .await
             .unwrap_or(false)
         {
@@ -402,8 +405,9 @@ impl KeystoreHandle {
         });
         self.shared.generation.store(generation, Ordering::Release);
 
-        let order = Ordering::Release;
-        self.shared.ignores_case.store(ignores_case, order);
+        self.shared
+            .ignores_case
+            .store(ignores_case, Ordering::Release);
     }
 
     /// Returns the runtime on which keystore calls run.

@@ -191,10 +191,10 @@ impl Health {
         result: &Result<T, StoreError>,
         time: Duration,
     ) -> CallOutcome {
-        let outcome = result
-            .as_ref()
-            .err()
-            .map_or(CallOutcome::Ok, CallOutcome::of);
+        let outcome = match result {
+            Ok(_) => CallOutcome::Ok,
+            Err(error) => CallOutcome::of(error),
+        };
 
         let mut state = self.state();
         match (outcome, result) {
@@ -226,20 +226,21 @@ impl Health {
 
     /// Returns whether the keystore is reachable but has been responding with errors.
     pub(super) fn is_refusing(&self) -> bool {
-        let state = self.state();
-        let failing = state.failure.as_ref();
-        failing.is_some_and(|failing| failing.outcome == CallOutcome::Failed)
+        self.state()
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.outcome == CallOutcome::Failed)
     }
 
     /// Returns the current health.
     pub(super) fn view(&self) -> HealthView {
         let state = self.state();
         HealthView {
-            failure: state.failure.as_ref().map(|failing| Failure {
-                outcome: failing.outcome,
-                text: failing.text.clone(),
-                age: failing.at.elapsed(),
-                since: failing.since.elapsed(),
+            failure: state.failure.as_ref().map(|failure| Failure {
+                outcome: failure.outcome,
+                text: failure.text.clone(),
+                age: failure.at.elapsed(),
+                since: failure.since.elapsed(),
             }),
             last_success: state.last_success.map(|at| at.elapsed()),
             latency: state.latency,
@@ -260,7 +261,7 @@ impl HealthState {
             && self
                 .failure
                 .as_ref()
-                .is_some_and(|failing| failing.is_cluster_outage)
+                .is_some_and(|failure| failure.is_cluster_outage)
         {
             return;
         }
@@ -272,10 +273,10 @@ impl HealthState {
 
         // A successful status call doesn't clear the error of an ordinary call, because a service
         // may report itself healthy and still reject requests.
-        let is_over = |failing: &OngoingFailure| {
+        let is_over = |failure: &OngoingFailure| {
             operation != StoreCall::Status
-                || failing.operation == StoreCall::Status
-                || failing.outcome.is_outage()
+                || failure.operation == StoreCall::Status
+                || failure.outcome.is_outage()
         };
         if self.failure.as_ref().is_some_and(is_over) {
             self.failure = None;
@@ -284,7 +285,7 @@ impl HealthState {
 
     fn record_failure(&mut self, operation: StoreCall, outcome: CallOutcome, error: &StoreError) {
         let now = Instant::now();
-        let since = self.failure.as_ref().map_or(now, |failing| failing.since);
+        let since = self.failure.as_ref().map_or(now, |failure| failure.since);
         self.failure = Some(OngoingFailure {
             is_cluster_outage: is_cluster_outage(error),
             operation,

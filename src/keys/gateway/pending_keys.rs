@@ -42,23 +42,23 @@ impl KeystoreHandle {
         &self,
         store: &Arc<dyn KeyStore>,
         names: Vec<String>,
-        creator: KeyCreationSettings,
+        settings: KeyCreationSettings,
     ) {
         let store = Arc::downgrade(store);
         let names = Arc::new(names);
         self.shared.pending_keys.publish(Arc::downgrade(&names));
 
         drop(task::spawn(async move {
-            let mut logged = String::new();
+            let mut last_message = String::new();
             while let Some(store) = store.upgrade()
-                && let Err(error) = ensure_keys(&*store, &parse_key_names(&names), &creator).await
+                && let Err(error) = ensure_keys(&*store, &parse_key_names(&names), &settings).await
             {
                 drop(store);
 
                 let text = error.to_string();
-                if text != logged {
+                if text != last_message {
                     tracing::warn!("{text}; will retry");
-                    logged = text;
+                    last_message = text;
                 }
 
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -88,8 +88,8 @@ mod tests {
         let name = |name| KeyName::parse(name).expect("a name");
         let read = async |key| gateway.get_from(gateway.current(), name(key), 1).await;
         faults.set_failing(true);
-        let (names, creator) = (vec!["listed".to_owned()], KeyCreationSettings::default());
-        gateway.create_keys_when_possible(&store, names, creator);
+        let (names, settings) = (vec!["listed".to_owned()], KeyCreationSettings::default());
+        gateway.create_keys_when_possible(&store, names, settings);
         tokio::time::sleep(RETRY_PAUSE / 2).await;
         faults.set_failing(false);
         assert!(matches!(

@@ -75,13 +75,17 @@ impl KeyCreationSettings {
 /// Returns `None` if the admin or a server created the key, or if the key can't be read.
 pub async fn clients_key_warning(
     store: &dyn KeyStore,
-    creator: &KeyCreationSettings,
+    settings: &KeyCreationSettings,
 ) -> Option<String> {
-    let name = KeyName::parse(&creator.clients_key).filter(|_| creator.has_aws_clients)?;
+    if !settings.has_aws_clients {
+        return None;
+    }
+
+    let name = KeyName::parse(&settings.clients_key)?;
     let created_by = tokio::time::timeout(STORE_CALL_TIMEOUT, hmac_creator(store, name))
         .await
         .ok()??;
-    if created_by == creator.admin || is_created_by_server(&created_by) {
+    if created_by == settings.admin || is_created_by_server(&created_by) {
         return None;
     }
 
@@ -113,8 +117,8 @@ const REPLACEMENT_AT_CENTRAL_SERVER: &str = "Keep the key, which may encrypt dat
 /// Returns the creator of the named key's HMAC key, or `None` if the key can't be read.
 async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String> {
     if let Some(central) = store.central() {
-        let known = central.describe_key(name.as_str(), false).await;
-        return known.ok().map(|known| known.created_by);
+        let description = central.describe_key(name.as_str(), false).await.ok()?;
+        return Some(description.created_by);
     }
 
     let key = store
@@ -136,18 +140,18 @@ async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String>
 pub async fn ensure_keys(
     store: &dyn KeyStore,
     names: &[KeyName<'_>],
-    creator: &KeyCreationSettings,
+    settings: &KeyCreationSettings,
 ) -> Result<(), EnsureKeysError> {
     let was_empty = is_empty(store, names).await && !store.has_secrets();
 
     // Warn about a new keystore only if this node created a key. If another cluster node created
     // the keys first, that node logs the warning.
-    let mut is_first = names.is_empty();
+    let mut is_first_to_create = names.is_empty();
     for name in names {
-        let created_by = creator.creator_of(*name, store.properties().ignores_case);
+        let created_by = settings.creator_of(*name, store.properties().ignores_case);
         match ensure_key(store, *name, created_by).await {
             Ok(()) => {
-                is_first = true;
+                is_first_to_create = true;
                 tracing::info!("the predefined key '{name}' did not exist and was created");
                 if let Some(warning) = removed_key_warning(store, *name, created_by).await {
                     tracing::warn!("{warning}");
@@ -159,7 +163,7 @@ pub async fn ensure_keys(
                     version: None,
                     cause: "configuration",
                 };
-                creator.recorder.record(change).await;
+                settings.recorder.record(change).await;
             }
             Err(EnsureKeyCause::Store(StoreError::Exists)) => {}
             Err(EnsureKeyCause::Store(error @ StoreError::Deleted { .. })) => tracing::warn!(
@@ -174,13 +178,13 @@ pub async fn ensure_keys(
         }
     }
 
-    if let Some(warning) = clients_key_warning(store, creator).await {
+    if let Some(warning) = clients_key_warning(store, settings).await {
         tracing::warn!("{warning}");
     }
 
     let description = store.describe();
     // Skip the message for an in-memory keystore, which is always new.
-    let is_new = was_empty && is_first && !description.location.is_empty();
+    let is_new = was_empty && is_first_to_create && !description.location.is_empty();
     if is_new && names.is_empty() && description.is_cluster() {
         // Every cluster begins like this, and `cluster.id` guards it against a missing volume.
         tracing::info!("the keystore is new: there are no keys in {description} yet");
@@ -215,7 +219,9 @@ async fn removed_key_warning(
     );
     // Ignore errors: most keystores keep no removed keys.
     let (removed, _) = listing.await.ok()?.ok()?;
-    removed.iter().find(|key| key.name == name.as_str())?;
+    if !removed.iter().any(|key| key.name == name.as_str()) {
+        return None;
+    }
 
     let (effect, flags) = match created_by {
         CLIENTS_KEY_CREATOR => ("rejects the secrets of all AWS KMS clients", "--add --hmac"),
@@ -252,9 +258,9 @@ async fn exists_at_central_server(store: &dyn KeyStore, name: KeyName<'_>) -> bo
         return false;
     };
 
-    let described = central.describe_key(name.as_str(), false);
-    let described = tokio::time::timeout(STORE_CALL_TIMEOUT, described).await;
-    matches!(described, Ok(Ok(_)))
+    let describe = central.describe_key(name.as_str(), false);
+    let result = tokio::time::timeout(STORE_CALL_TIMEOUT, describe).await;
+    matches!(result, Ok(Ok(_)))
 }
 
 #[cfg(test)]

@@ -9,13 +9,13 @@ use keswick_keystore::testing::fault_store::{FaultStore, Operation};
 use keswick_keystore::{KeyStore as _, StoreError};
 use keswick_wire::key::KeyDescription;
 
-use super::{TestFrontEnd, name, peer, refused, stored};
+use super::{TestFrontEnd, name, peer, refused, stored_key};
 use crate::{Create, Permission};
 
 #[tokio::test]
 async fn a_key_is_created_once_and_described_as_it_is_stored() {
-    let (store, bench) = TestFrontEnd::with_key().await;
-    let key = stored(&store, "key").await;
+    let (store, front_end) = TestFrontEnd::with_key().await;
+    let key = stored_key(&store, "key").await;
     let expected = KeyDescription {
         name: "key".to_owned(),
         algorithm: Cipher::preferred().as_str().to_owned(),
@@ -24,21 +24,26 @@ async fn a_key_is_created_once_and_described_as_it_is_stored() {
         ..KeyDescription::default()
     };
 
-    // The first description comes from the keystore, the second from the cache.
+    // The first description comes from the keystore, the second from the cache, so there is only
+    // one miss.
     for misses in [1, 1] {
-        assert_eq!(bench.describe("key").await.as_ref(), Ok(&expected));
-        assert_eq!(bench.cache.misses(), misses);
+        assert_eq!(front_end.describe("key").await.as_ref(), Ok(&expected));
+        assert_eq!(front_end.cache.misses(), misses);
     }
 
-    let again = bench.create("key").await;
+    let again = front_end.create("key").await;
     assert_eq!(again, Err(refused(400, "key already exists")));
-    assert!(stored(&store, "key").await.key.bytes() == key.key.bytes());
+    assert!(stored_key(&store, "key").await.key.bytes() == key.key.bytes());
 
-    let absent = bench.describe("none").await;
+    let absent = front_end.describe("none").await;
     assert_eq!(absent, Err(refused(404, "key does not exist")));
 
-    assert!(!bench.recorder.has_event(), "only of what was changed");
-    assert_eq!(bench.uses("key"), None, "a look is no use");
+    assert!(!front_end.recorder.has_event(), "only changes cause events");
+    assert_eq!(
+        front_end.uses("key"),
+        None,
+        "a description does not count as a use"
+    );
     let requests = [
         "/v1/key/create/key key root allowed 200 sent",
         "/v1/key/describe/key key root allowed 200 sent",
@@ -46,25 +51,27 @@ async fn a_key_is_created_once_and_described_as_it_is_stored() {
         "/v1/key/create/key key root failed 400 sent",
         "/v1/key/describe/none none root failed 404 sent",
     ];
-    assert_eq!(bench.recorder.requests().await, requests);
+    assert_eq!(front_end.recorder.requests().await, requests);
 }
 
 #[tokio::test]
 async fn an_imported_key_is_the_one_that_was_sent() {
-    let (store, mut bench) = TestFrontEnd::new();
-    let sent = [7; 32];
-    let imported = bench.import("key", "XCHACHA20-POLY1305", &sent).await;
+    let (store, mut front_end) = TestFrontEnd::new();
+    let material = [7; 32];
+    let imported = front_end
+        .import("key", "XCHACHA20-POLY1305", &material)
+        .await;
     assert_eq!(imported, Ok(()));
-    let key = stored(&store, "key").await;
-    assert_eq!(**key.key.bytes(), sent);
+    let key = stored_key(&store, "key").await;
+    assert_eq!(**key.key.bytes(), material);
     assert_eq!(key.key.cipher(), Cipher::ChaCha20);
     assert_eq!(key.created_by, "root");
     let event = "secret key 'key' created, /v1/key/import/key, root";
-    assert_eq!(bench.recorder.event().await, event);
-    let unknown = bench.import("other", "DES", &sent).await;
+    assert_eq!(front_end.recorder.event().await, event);
+    let unknown = front_end.import("other", "DES", &material).await;
     let text = "algorithm 'DES' is not supported";
     assert_eq!(unknown, Err(refused(406, text)));
-    let short = bench.import("other", "AES256", &sent[1..]).await;
+    let short = front_end.import("other", "AES256", &material[1..]).await;
     let text = "invalid key size for 'AES256'";
     assert_eq!(short, Err(refused(406, text)));
     assert_eq!(store.calls(Operation::Create), 1);
@@ -73,24 +80,27 @@ async fn an_imported_key_is_the_one_that_was_sent() {
         "/v1/key/import/other other root failed 406 sent",
         "/v1/key/import/other other root failed 406 sent",
     ];
-    assert_eq!(bench.recorder.requests().await, requests);
+    assert_eq!(front_end.recorder.requests().await, requests);
 }
 
 #[tokio::test]
 async fn a_deleted_key_is_unusable_immediately() {
-    let (store, mut bench) = TestFrontEnd::with_key().await;
-    bench.encrypt("key", b"", b"").await.expect("cached");
-    assert_eq!(bench.delete("key").await, Ok(()));
+    let (store, mut front_end) = TestFrontEnd::with_key().await;
+    front_end.encrypt("key", b"", b"").await.expect("cached");
+    assert_eq!(front_end.delete("key").await, Ok(()));
     let event = "secret key 'key' deleted, /v1/key/delete/key, root";
-    assert_eq!(bench.recorder.event().await, event);
+    assert_eq!(front_end.recorder.event().await, event);
     let absent = refused(404, "key does not exist");
-    assert_eq!(bench.encrypt("key", b"", b"").await, Err(absent.clone()));
-    assert_eq!(bench.delete("key").await, Err(absent));
+    assert_eq!(
+        front_end.encrypt("key", b"", b"").await,
+        Err(absent.clone())
+    );
+    assert_eq!(front_end.delete("key").await, Err(absent));
     store.set_failing(true);
     let failed = refused(502, "failed to delete key");
-    assert_eq!(bench.delete("key").await, Err(failed));
+    assert_eq!(front_end.delete("key").await, Err(failed));
     let failed = refused(502, "failed to create key");
-    assert_eq!(bench.create("key").await, Err(failed));
+    assert_eq!(front_end.create("key").await, Err(failed));
     let requests = [
         "/v1/key/create/key key root allowed 200 sent",
         "/v1/key/encrypt/key key root allowed 200 sent",
@@ -100,58 +110,58 @@ async fn a_deleted_key_is_unusable_immediately() {
         "/v1/key/delete/key key root failed 502 sent",
         "/v1/key/create/key key root failed 502 sent",
     ];
-    assert_eq!(bench.recorder.requests().await, requests);
+    assert_eq!(front_end.recorder.requests().await, requests);
 }
 
 #[tokio::test]
 async fn a_legacy_key_is_described_with_its_available_metadata() {
-    let (store, bench) = TestFrontEnd::new();
+    let (store, front_end) = TestFrontEnd::new();
     store
         .create(name("old"), encoded_test_key("me"))
         .await
         .expect("created");
-    let known = bench.describe("old").await.expect("described");
-    assert_eq!(known.algorithm, "AES256");
-    assert_eq!(known.created_at, "0001-01-01T00:00:00Z");
-    assert_eq!(known.created_by, "me");
+    let description = front_end.describe("old").await.expect("described");
+    assert_eq!(description.algorithm, "AES256");
+    assert_eq!(description.created_at, "0001-01-01T00:00:00Z");
+    assert_eq!(description.created_by, "me");
 }
 
 /// If the client disconnects during the keystore call, the key is still created, and both the audit
 /// event and the audit log show that.
 #[tokio::test]
 async fn a_change_completes_after_the_client_disconnects() {
-    let (store, mut bench) = TestFrontEnd::new();
+    let (store, mut front_end) = TestFrontEnd::new();
     store.hold(true);
     {
         let peer = peer("root");
-        let mut request = bench.receive::<Create>(&peer, "key");
-        bench
+        let mut request = front_end.receive::<Create>(&peer, "key");
+        front_end
             .guard
             .check(&mut request, Access::Authorized)
             .expect("allowed");
         let permission = Permission::of(&request).expect("permitted");
         tokio::select! {
-            created = bench.keys.change(permission, Create) => panic!("{created:?}"),
+            created = front_end.keys.change(permission, Create) => panic!("{created:?}"),
             () = store.until_called(1) => {}
         }
     }
     store.hold(false);
     let event = "secret key 'key' created, /v1/key/create/key, root";
-    assert_eq!(bench.recorder.event().await, event);
-    assert_eq!(stored(&store, "key").await.created_by, "root");
+    assert_eq!(front_end.recorder.event().await, event);
+    assert_eq!(stored_key(&store, "key").await.created_by, "root");
     let requests = ["/v1/key/create/key key root allowed 200 lost"];
-    assert_eq!(bench.recorder.requests().await, requests);
+    assert_eq!(front_end.recorder.requests().await, requests);
 }
 
 #[tokio::test]
 async fn a_change_is_rejected_without_capacity_for_its_audit_event() {
     let store = FaultStore::new();
-    let bench = TestFrontEnd::with_store(Arc::clone(&store) as _, 1);
-    bench.create("first").await.expect("created");
+    let front_end = TestFrontEnd::with_store(Arc::clone(&store) as _, 1);
+    front_end.create("first").await.expect("created");
     let full = refused(503, "server is overloaded");
-    assert_eq!(bench.create("second").await, Err(full.clone()));
-    assert_eq!(bench.delete("first").await, Err(full));
-    stored(&store, "first").await;
+    assert_eq!(front_end.create("second").await, Err(full.clone()));
+    assert_eq!(front_end.delete("first").await, Err(full));
+    stored_key(&store, "first").await;
     let second = store.get(name("second")).await;
     assert!(matches!(second, Err(StoreError::NotFound)));
     let requests = [
@@ -159,43 +169,49 @@ async fn a_change_is_rejected_without_capacity_for_its_audit_event() {
         "/v1/key/create/second second root failed 503 sent",
         "/v1/key/delete/first first root failed 503 sent",
     ];
-    assert_eq!(bench.recorder.requests().await, requests);
+    assert_eq!(front_end.recorder.requests().await, requests);
 }
 
 /// The key is cached but missing from the keystore, as after a rollback of the keystore or a
 /// deletion by another server.
 #[tokio::test]
 async fn a_key_that_only_the_cache_has_is_not_replaced() {
-    let (store, bench) = TestFrontEnd::with_key().await;
-    let ciphertext = bench.encrypt("key", b"text", b"").await.expect("encrypted");
+    let (store, front_end) = TestFrontEnd::with_key().await;
+    let ciphertext = front_end
+        .encrypt("key", b"text", b"")
+        .await
+        .expect("encrypted");
     store.delete(name("key")).await.expect("deleted");
     assert_eq!(
-        bench.create("key").await,
+        front_end.create("key").await,
         Err(refused(400, "key already exists"))
     );
-    bench
+    front_end
         .decrypt("key", &ciphertext, b"")
         .await
         .expect("the cached key");
     assert!(store.get(name("key")).await.is_err());
     // An explicit delete on this server drops the cached copy, although the keystore no longer has
     // the key.
-    assert!(bench.delete("key").await.is_err());
-    bench.create("key").await.expect("created");
+    assert!(front_end.delete("key").await.is_err());
+    front_end.create("key").await.expect("created");
 }
 
 #[tokio::test]
 async fn a_key_leaves_the_cache_although_the_client_of_its_deletion_disconnects() {
-    let (store, mut bench) = TestFrontEnd::with_key().await;
-    bench.encrypt("key", b"text", b"").await.expect("encrypted");
+    let (store, mut front_end) = TestFrontEnd::with_key().await;
+    front_end
+        .encrypt("key", b"text", b"")
+        .await
+        .expect("encrypted");
     store.hold(true);
     let calls = store.total();
     tokio::select! {
-        deleted = bench.delete("key") => panic!("{deleted:?}"),
+        deleted = front_end.delete("key") => panic!("{deleted:?}"),
         () = store.until_called(calls + 1) => {}
     }
     store.hold(false);
     let event = "secret key 'key' deleted, /v1/key/delete/key, root";
-    assert_eq!(bench.recorder.event().await, event);
-    assert!(bench.cache.is_empty());
+    assert_eq!(front_end.recorder.event().await, event);
+    assert!(front_end.cache.is_empty());
 }

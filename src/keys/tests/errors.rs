@@ -25,8 +25,8 @@ type Case = (
     Option<Rejection>,
 );
 
-fn store(verb: StoreCall, error: StoreError) -> KeyError {
-    KeyError::store(verb, error)
+fn store(call: StoreCall, error: StoreError) -> KeyError {
+    KeyError::store(call, error)
 }
 
 fn unavailable(store: &'static str) -> StoreError {
@@ -62,7 +62,7 @@ fn errors_are_returned_and_logged_as_documented() {
         status: 413,
         message: "too large".to_owned(),
     };
-    let alone = RespondingVoterCount {
+    let voters = RespondingVoterCount {
         answering: 1,
         missing: vec!["node2".to_owned(), "node3".to_owned()],
     };
@@ -215,7 +215,7 @@ fn errors_are_returned_and_logged_as_documented() {
         (
             store(
                 StoreCall::Create,
-                cluster_unavailable(ClusterError::LostQuorum(alone)),
+                cluster_unavailable(ClusterError::LostQuorum(voters)),
             ),
             503,
             "cluster is temporarily unavailable: no quorum: 1 of 3 members answers (missing: \
@@ -241,8 +241,8 @@ fn errors_are_returned_and_logged_as_documented() {
         assert_eq!(error.cause().as_deref(), cause, "{error:?}");
     }
 
-    let several = Refusal::NotAuthenticated(AuthenticationError::SeveralCertificates);
-    let error = KeyError::from(several);
+    let refusal = Refusal::NotAuthenticated(AuthenticationError::SeveralCertificates);
+    let error = KeyError::from(refusal);
     let text = "tls: received more than one client certificate";
     assert_eq!(client_response(&error), refused(400, text));
     assert!(error.is_denied());
@@ -251,22 +251,22 @@ fn errors_are_returned_and_logged_as_documented() {
 
 #[tokio::test]
 async fn a_repeated_failure_cause_is_logged_once() {
-    let (_store, bench) = TestFrontEnd::new();
+    let (_store, front_end) = TestFrontEnd::new();
     let peer = peer("root");
-    let request = bench.receive::<Encrypt>(&peer, "key");
-    let away = || store(StoreCall::Get, unavailable("vault"));
+    let request = front_end.receive::<Encrypt>(&peer, "key");
+    let outage = || store(StoreCall::Get, unavailable("vault"));
 
-    let told = capture_log_lines(|_| {
+    let lines = capture_log_lines(|_| {
         for error in [
             KeyError::NoHmacKey,
             KeyError::Corrupt("damaged".to_owned()),
             KeyError::Corrupt("damaged".to_owned()),
-            away(),
-            away(),
+            outage(),
+            outage(),
             KeyError::Overloaded,
             KeyError::Overloaded,
         ] {
-            bench.keys.log_failure(&request, &error);
+            front_end.keys.log_failure(&request, &error);
         }
     });
 
@@ -276,8 +276,8 @@ async fn a_repeated_failure_cause_is_logged_once() {
         "vault: sealed",
         "overloaded: a queue is full",
     ];
-    assert_eq!(told.len(), causes.len(), "{told:?}");
-    for (line, cause) in told.iter().zip(causes) {
+    assert_eq!(lines.len(), causes.len(), "{lines:?}");
+    for (line, cause) in lines.iter().zip(causes) {
         let request = "req.method=PUT req.path=/v1/key/encrypt/key req.ip=192.0.2.7";
         assert!(line.contains(" level=ERROR "), "{line}");
         assert!(line.contains(cause) && line.contains(request), "{line}");

@@ -12,27 +12,27 @@ const NOT_ALLOWED: &str = "not authorized: insufficient permissions";
 
 #[tokio::test]
 async fn policies_match_the_path_of_operation_and_name() {
-    let (_store, bench) = TestFrontEnd::new();
-    bench.create("key-1").await.expect("created");
-    bench
+    let (_store, front_end) = TestFrontEnd::new();
+    front_end.create("key-1").await.expect("created");
+    front_end
         .encrypt_as("app", "key-1", b"", b"")
         .await
         .expect("encrypted");
 
     let denied = refused(403, NOT_ALLOWED);
-    let other_key = bench.encrypt_as("app", "other", b"", b"").await;
+    let other_key = front_end.encrypt_as("app", "other", b"", b"").await;
     assert_eq!(other_key, Err(denied.clone()));
-    let unknown = bench.encrypt_as("nobody", "key-1", b"", b"").await;
+    let unknown = front_end.encrypt_as("nobody", "key-1", b"", b"").await;
     assert_eq!(unknown, Err(denied.clone()));
 
     let create =
-        async |permission: Permission<'_, Create>| bench.keys.change(permission, Create).await;
+        async |permission: Permission<'_, Create>| front_end.keys.change(permission, Create).await;
     assert_eq!(
-        bench.send_request("app", "key-2", create).await,
+        front_end.send_request("app", "key-2", create).await,
         Err(denied)
     );
 
-    let anonymous = bench.encrypt_as("", "key-1", b"", b"").await;
+    let anonymous = front_end.encrypt_as("", "key-1", b"", b"").await;
     let text = "tls: client certificate is required";
     assert_eq!(anonymous, Err(refused(400, text)));
 
@@ -44,10 +44,12 @@ async fn policies_match_the_path_of_operation_and_name() {
         "/v1/key/create/key-2 key-2 app denied 403 sent",
         "/v1/key/encrypt/key-1 key-1 - denied 400 sent",
     ];
-    assert_eq!(bench.recorder.requests().await, requests);
+    assert_eq!(front_end.recorder.requests().await, requests);
 }
 
-fn permitted<R: KeyRequest>(request: &keswick_access::Request<'_>) -> Result<(), ClientResponse> {
+fn check_permission<R: KeyRequest>(
+    request: &keswick_access::Request<'_>,
+) -> Result<(), ClientResponse> {
     Permission::<R>::of(request)
         .map(drop)
         .map_err(|error| client_response(&error))
@@ -55,51 +57,59 @@ fn permitted<R: KeyRequest>(request: &keswick_access::Request<'_>) -> Result<(),
 
 #[tokio::test]
 async fn a_permission_is_for_the_operation_that_was_allowed_and_no_other() {
-    let (_store, bench) = TestFrontEnd::new();
+    let (_store, front_end) = TestFrontEnd::new();
     let peer = peer("root");
-    let mut request = bench.receive::<Encrypt>(&peer, "key");
+    let mut request = front_end.receive::<Encrypt>(&peer, "key");
     let not_allowed = Err(refused(403, NOT_ALLOWED));
-    assert_eq!(permitted::<Encrypt>(&request), not_allowed, "not decided");
+    assert_eq!(
+        check_permission::<Encrypt>(&request),
+        not_allowed,
+        "before any check"
+    );
 
-    bench
+    front_end
         .guard
         .check(&mut request, Access::Identified)
         .expect("identified");
-    assert_eq!(permitted::<Encrypt>(&request), not_allowed, "not by policy");
+    assert_eq!(
+        check_permission::<Encrypt>(&request),
+        not_allowed,
+        "identified, but not authorized"
+    );
 
-    bench
+    front_end
         .guard
         .check(&mut request, Access::Authorized)
         .expect("allowed");
-    assert_eq!(permitted::<Encrypt>(&request), Ok(()));
+    assert_eq!(check_permission::<Encrypt>(&request), Ok(()));
     for other in [
-        permitted::<Create>(&request),
-        permitted::<Import>(&request),
-        permitted::<Describe>(&request),
-        permitted::<List>(&request),
-        permitted::<Delete>(&request),
-        permitted::<Generate>(&request),
-        permitted::<Decrypt>(&request),
-        permitted::<Hmac>(&request),
+        check_permission::<Create>(&request),
+        check_permission::<Import>(&request),
+        check_permission::<Describe>(&request),
+        check_permission::<List>(&request),
+        check_permission::<Delete>(&request),
+        check_permission::<Generate>(&request),
+        check_permission::<Decrypt>(&request),
+        check_permission::<Hmac>(&request),
     ] {
         assert_eq!(other, not_allowed);
     }
 
     drop(request);
     let requests = ["/v1/key/encrypt/key key root failed 499 lost"];
-    assert_eq!(bench.recorder.requests().await, requests);
+    assert_eq!(front_end.recorder.requests().await, requests);
 }
 
 #[tokio::test]
 async fn an_invalid_name_is_rejected_after_the_policy_check() {
-    let (store, bench) = TestFrontEnd::new();
+    let (store, front_end) = TestFrontEnd::new();
     let text = "key name 'not valid' is empty, too long or contains invalid characters";
-    assert_eq!(bench.create("not valid").await, Err(refused(400, text)));
+    assert_eq!(front_end.create("not valid").await, Err(refused(400, text)));
     let text = "key name '' is empty, too long or contains invalid characters";
-    assert_eq!(bench.delete("").await, Err(refused(400, text)));
+    assert_eq!(front_end.delete("").await, Err(refused(400, text)));
     let text = "listing pattern '*a' is empty, too long or is invalid";
-    assert_eq!(bench.list("*a").await, Err(refused(400, text)));
-    let denied = bench.encrypt_as("app", "not valid", b"", b"").await;
+    assert_eq!(front_end.list("*a").await, Err(refused(400, text)));
+    let denied = front_end.encrypt_as("app", "not valid", b"", b"").await;
     assert_eq!(denied, Err(refused(403, NOT_ALLOWED)));
     assert_eq!(store.total(), 0);
     let requests = [
@@ -108,18 +118,26 @@ async fn an_invalid_name_is_rejected_after_the_policy_check() {
         "/v1/key/list/*a - root failed 400 sent",
         "/v1/key/encrypt/not valid not valid app denied 403 sent",
     ];
-    assert_eq!(bench.recorder.requests().await, requests);
+    assert_eq!(front_end.recorder.requests().await, requests);
 }
 
 #[tokio::test]
 async fn success_is_not_reported_without_an_audit_record() {
-    let (_store, bench) = TestFrontEnd::with_key().await;
-    bench.recorder.make_unwritable();
+    let (_store, front_end) = TestFrontEnd::with_key().await;
+    front_end.recorder.make_unwritable();
     let unrecorded = Err(refused(503, "audit log not writable"));
-    assert_eq!(bench.create("other").await, unrecorded, "not written");
-    assert_eq!(bench.create("third").await, unrecorded, "not begun");
+    assert_eq!(
+        front_end.create("other").await,
+        unrecorded,
+        "the audit record is not written"
+    );
+    assert_eq!(
+        front_end.create("third").await,
+        unrecorded,
+        "the change does not start"
+    );
     assert!(
-        !bench
+        !front_end
             .cache
             .gateway()
             .list("third", None, 1)

@@ -39,15 +39,16 @@ struct RunningCache {
     gateway_actor: Addr<GatewayActor>,
 }
 
+/// Starts the actors with these expiry settings, in seconds.
 async fn start(any: u64, unused: u64, offline: u64) -> RunningCache {
     let store = store_with_keys().await;
     let gateway = KeystoreHandle::new(store.clone(), Handle::current());
-    let watch = ActorExitGuard::new("gateway", |_| {});
-    let gateway_actor = GatewayActor::new(gateway.clone(), watch).start();
+    let exit_guard = ActorExitGuard::new("gateway", |_| {});
+    let gateway_actor = GatewayActor::new(gateway.clone(), exit_guard).start();
     let cache = KeyCache::new(gateway);
-    let watch = ActorExitGuard::new("cache", |_| {});
+    let exit_guard = ActorExitGuard::new("cache", |_| {});
     let expiry = seconds(any, unused, offline);
-    let actor = KeyCacheActor::new(cache.clone(), expiry, watch).start();
+    let actor = KeyCacheActor::new(cache.clone(), expiry, exit_guard).start();
     // Let the actor start its timers.
     tokio::task::yield_now().await;
     RunningCache {
@@ -100,78 +101,78 @@ impl RunningCache {
     }
 
     async fn replace_expiry(&self, expiry: ExpirySettings) {
-        let (reply, replied) = oneshot::channel();
+        let (reply, reply_receiver) = oneshot::channel();
         self.actor
             .try_send(ReplaceExpiry { expiry, reply })
-            .expect("room in the mailbox");
-        replied.await.expect("an answer");
+            .expect("mailbox capacity");
+        reply_receiver.await.expect("a reply");
     }
 }
 
 #[test]
 fn all_keys_are_evicted_when_the_any_timer_fires() {
     run(async {
-        let running = start(100, 0, 0).await;
-        running.advance_seconds(60).await;
-        running.load_all().await;
-        running.advance_seconds(39).await;
-        assert_eq!(running.cache.len(), 2);
+        let fixture = start(100, 0, 0).await;
+        fixture.advance_seconds(60).await;
+        fixture.load_all().await;
+        fixture.advance_seconds(39).await;
+        assert_eq!(fixture.cache.len(), 2);
         // The timer has a fixed period, so it also evicts keys that were loaded only 41 s ago.
-        running.advance_seconds(1).await;
-        assert_eq!(running.cache.len(), 0);
+        fixture.advance_seconds(1).await;
+        assert_eq!(fixture.cache.len(), 0);
     });
 }
 
 #[test]
 fn an_unused_key_is_evicted_after_half_to_all_of_its_expiry() {
     run(async {
-        let running = start(0, 20, 0).await;
-        running.load_all().await;
-        running.advance_seconds(10).await;
-        assert_eq!(running.cache.len(), 2);
-        assert!(running.use_key("a"));
-        running.advance_seconds(10).await;
-        assert!(running.use_key("a"));
-        assert!(!running.use_key("b"));
-        running.advance_seconds(10).await;
-        running.advance_seconds(10).await;
-        assert_eq!(running.cache.len(), 0);
+        let fixture = start(0, 20, 0).await;
+        fixture.load_all().await;
+        fixture.advance_seconds(10).await;
+        assert_eq!(fixture.cache.len(), 2);
+        assert!(fixture.use_key("a"));
+        fixture.advance_seconds(10).await;
+        assert!(fixture.use_key("a"));
+        assert!(!fixture.use_key("b"));
+        fixture.advance_seconds(10).await;
+        fixture.advance_seconds(10).await;
+        assert_eq!(fixture.cache.len(), 0);
     });
 }
 
 #[test]
 fn an_expiry_of_zero_keeps_keys_forever() {
     run(async {
-        let running = start(0, 0, 0).await;
-        running.load_all().await;
-        running.advance_seconds(100_000).await;
-        assert_eq!(running.cache.len(), 2);
+        let fixture = start(0, 0, 0).await;
+        fixture.load_all().await;
+        fixture.advance_seconds(100_000).await;
+        assert_eq!(fixture.cache.len(), 2);
     });
 }
 
 #[test]
 fn offline_caching_suspends_the_other_timers() {
     run(async {
-        let running = start(100, 20, 1000).await;
-        running.load_all().await;
-        running.store.set_failing(true);
-        assert_eq!(running.cache.offline(), None);
+        let fixture = start(100, 20, 1000).await;
+        fixture.load_all().await;
+        fixture.store.set_failing(true);
+        assert_eq!(fixture.cache.offline(), None);
         // The probe at 10 s detects the failure, possibly after the first sweep for unused keys.
-        running.advance_seconds(11).await;
-        let offline = running.cache.offline().expect("offline");
-        let until = offline.until.expect("an end");
+        fixture.advance_seconds(11).await;
+        let offline = fixture.cache.offline().expect("offline");
+        let until = offline.until.expect("an expiry time");
         assert_eq!(until.duration_since(offline.since).as_secs(), 1000);
-        running.advance_seconds(990).await;
-        assert_eq!(running.cache.len(), 2, "for the whole time");
-        running.advance_seconds(10).await;
-        assert_eq!(running.cache.len(), 0, "the offline timer");
+        fixture.advance_seconds(990).await;
+        assert_eq!(fixture.cache.len(), 2, "keys stay during the outage");
+        fixture.advance_seconds(10).await;
+        assert_eq!(fixture.cache.len(), 0, "the offline timer has fired");
         assert!(until <= Instant::now());
 
-        running.store.set_failing(false);
-        running.advance_seconds(10).await;
-        running.load_all().await;
-        running.advance_seconds(30).await;
-        assert_eq!(running.cache.len(), 0, "the timer for unused keys again");
+        fixture.store.set_failing(false);
+        fixture.advance_seconds(10).await;
+        fixture.load_all().await;
+        fixture.advance_seconds(30).await;
+        assert_eq!(fixture.cache.len(), 0, "unused keys expire again");
     });
 }
 
@@ -180,14 +181,14 @@ fn offline_caching_suspends_the_other_timers() {
 fn keys_are_not_evicted_before_a_probe_detects_a_keystore_outage() {
     run(async {
         for (any, unused) in [(11, 0), (0, 22), (13, 4)] {
-            let running = start(any, unused, 1000).await;
-            running.load_all().await;
-            running.advance_seconds(10).await;
-            running.load_all().await;
-            running.store.set_failing(true);
-            running.advance_seconds(500).await;
-            assert_eq!(running.cache.len(), 2, "{any} {unused}");
-            assert!(running.use_key("a") && running.use_key("b"));
+            let fixture = start(any, unused, 1000).await;
+            fixture.load_all().await;
+            fixture.advance_seconds(10).await;
+            fixture.load_all().await;
+            fixture.store.set_failing(true);
+            fixture.advance_seconds(500).await;
+            assert_eq!(fixture.cache.len(), 2, "{any} {unused}");
+            assert!(fixture.use_key("a") && fixture.use_key("b"));
         }
     });
 }
@@ -197,18 +198,18 @@ fn keys_are_not_evicted_before_a_probe_detects_a_keystore_outage() {
 fn keys_are_kept_while_the_store_refuses_everything() {
     run(async {
         for (any, unused) in [(100, 0), (0, 20)] {
-            let running = start(any, unused, 1000).await;
-            running.load_all().await;
-            running.store.set_refusing(true);
-            running.advance_seconds(900).await;
-            assert_eq!(running.cache.len(), 2, "{any} {unused}");
-            let offline = running.cache.offline().expect("offline");
+            let fixture = start(any, unused, 1000).await;
+            fixture.load_all().await;
+            fixture.store.set_refusing(true);
+            fixture.advance_seconds(900).await;
+            assert_eq!(fixture.cache.len(), 2, "{any} {unused}");
+            let offline = fixture.cache.offline().expect("offline");
             assert!(offline.until.is_some());
-            let error = running.cache.gateway().known_failure().expect("a failure");
+            let error = fixture.cache.gateway().known_failure().expect("a failure");
             assert!(matches!(error, StoreError::Failed { .. }), "{error}");
-            running.store.set_refusing(false);
-            running.advance_seconds(11).await;
-            assert_eq!(running.cache.offline(), None);
+            fixture.store.set_refusing(false);
+            fixture.advance_seconds(11).await;
+            assert_eq!(fixture.cache.offline(), None);
         }
     });
 }
@@ -217,53 +218,53 @@ fn keys_are_kept_while_the_store_refuses_everything() {
 #[test]
 fn a_damaged_key_does_not_take_the_store_offline() {
     run(async {
-        let running = start(0, 0, 1000).await;
-        running.load_all().await;
-        running.store.set_refusing(true);
-        assert!(running.cache.gateway().list("", None, 1).await.is_err());
-        running.store.set_refusing(false);
-        running.advance_seconds(60).await;
-        assert_eq!(running.cache.offline(), None);
-        assert_eq!(running.cache.gateway().view().health.failure, None);
+        let fixture = start(0, 0, 1000).await;
+        fixture.load_all().await;
+        fixture.store.set_refusing(true);
+        assert!(fixture.cache.gateway().list("", None, 1).await.is_err());
+        fixture.store.set_refusing(false);
+        fixture.advance_seconds(60).await;
+        assert_eq!(fixture.cache.offline(), None);
+        assert_eq!(fixture.cache.gateway().view().health.failure, None);
     });
 }
 
 #[test]
 fn loads_detect_both_a_keystore_outage_and_its_recovery() {
     run(async {
-        let running = start(100, 0, 30).await;
-        running.cache.load(name("a")).await.expect("a key");
-        running.store.set_failing(true);
-        assert!(running.cache.load(name("b")).await.is_err());
-        running.advance_seconds(0).await;
-        assert!(running.cache.offline().is_some());
-        running.advance_seconds(1).await;
-        running.store.set_failing(false);
-        running.cache.load(name("b")).await.expect("a key");
-        running.advance_seconds(0).await;
-        assert_eq!(running.cache.offline(), None);
-        running.advance_seconds(60).await;
-        assert_eq!(running.cache.len(), 2, "the offline timer has ended");
+        let fixture = start(100, 0, 30).await;
+        fixture.cache.load(name("a")).await.expect("a key");
+        fixture.store.set_failing(true);
+        assert!(fixture.cache.load(name("b")).await.is_err());
+        fixture.advance_seconds(0).await;
+        assert!(fixture.cache.offline().is_some());
+        fixture.advance_seconds(1).await;
+        fixture.store.set_failing(false);
+        fixture.cache.load(name("b")).await.expect("a key");
+        fixture.advance_seconds(0).await;
+        assert_eq!(fixture.cache.offline(), None);
+        fixture.advance_seconds(60).await;
+        assert_eq!(fixture.cache.len(), 2, "the offline timer has ended");
     });
 }
 
 #[test]
 fn without_offline_caching_keys_expire_during_an_outage() {
     run(async {
-        let running = start(100, 0, 0).await;
-        running.load_all().await;
-        running.store.set_failing(true);
-        running.advance_seconds(50).await;
-        assert_eq!(running.cache.gateway().status(), StoreStatus::Offline);
-        assert!(running.use_key("a"));
-        running.advance_seconds(50).await;
-        assert_eq!(running.cache.len(), 0);
-        let called = running.store.calls(Operation::Get);
-        assert!(running.cache.load(name("a")).await.is_err());
+        let fixture = start(100, 0, 0).await;
+        fixture.load_all().await;
+        fixture.store.set_failing(true);
+        fixture.advance_seconds(50).await;
+        assert_eq!(fixture.cache.gateway().status(), StoreStatus::Offline);
+        assert!(fixture.use_key("a"));
+        fixture.advance_seconds(50).await;
+        assert_eq!(fixture.cache.len(), 0);
+        let calls_before = fixture.store.calls(Operation::Get);
+        assert!(fixture.cache.load(name("a")).await.is_err());
         assert_eq!(
-            running.store.calls(Operation::Get),
-            called + 1,
-            "a miss asks even a store that is offline"
+            fixture.store.calls(Operation::Get),
+            calls_before + 1,
+            "a miss queries even an offline keystore"
         );
     });
 }
@@ -271,17 +272,17 @@ fn without_offline_caching_keys_expire_during_an_outage() {
 #[test]
 fn new_expiry_settings_clear_the_cache_and_restart_the_timers() {
     run(async {
-        let running = start(100, 0, 0).await;
-        running.load_all().await;
-        running.advance_seconds(60).await;
-        running.replace_expiry(seconds(50, 0, 0)).await;
-        running.advance_seconds(0).await;
-        assert_eq!(running.cache.len(), 0);
-        running.load_all().await;
-        running.advance_seconds(45).await;
-        assert_eq!(running.cache.len(), 2, "the old timer is gone");
-        running.advance_seconds(5).await;
-        assert_eq!(running.cache.len(), 0);
+        let fixture = start(100, 0, 0).await;
+        fixture.load_all().await;
+        fixture.advance_seconds(60).await;
+        fixture.replace_expiry(seconds(50, 0, 0)).await;
+        fixture.advance_seconds(0).await;
+        assert_eq!(fixture.cache.len(), 0);
+        fixture.load_all().await;
+        fixture.advance_seconds(45).await;
+        assert_eq!(fixture.cache.len(), 2, "the old timer is gone");
+        fixture.advance_seconds(5).await;
+        assert_eq!(fixture.cache.len(), 0);
     });
 }
 
@@ -291,74 +292,74 @@ fn new_expiry_settings_are_acknowledged_before_the_keys_are_wiped() {
     run(async {
         // Use no timers, because the paused clock would jump to them while the test waits for the
         // other thread.
-        let running = start(0, 0, 0).await;
-        running.load_all().await;
+        let fixture = start(0, 0, 0).await;
+        fixture.load_all().await;
         // Hold the lock that `clear` needs, so that wiping blocks.
-        let (began, has_begun) = oneshot::channel();
-        let (finish, finished) = std::sync::mpsc::channel::<()>();
-        let cache = running.cache.clone();
+        let (locked_sender, locked_receiver) = oneshot::channel();
+        let (release_sender, release_receiver) = std::sync::mpsc::channel::<()>();
+        let cache = fixture.cache.clone();
         let reader = std::thread::spawn(move || {
             let _ = cache.with_loads_locked(|| {
-                let _ = began.send(());
-                finished.recv()
+                let _ = locked_sender.send(());
+                release_receiver.recv()
             });
         });
-        has_begun.await.expect("a reader");
-        running.replace_expiry(seconds(0, 0, 0)).await;
-        assert_eq!(running.cache.len(), 2, "not wiped yet");
-        drop(finish);
-        reader.join().expect("a reader that ends");
-        running.advance_seconds(0).await;
-        assert_eq!(running.cache.len(), 0);
+        locked_receiver.await.expect("a reader");
+        fixture.replace_expiry(seconds(0, 0, 0)).await;
+        assert_eq!(fixture.cache.len(), 2, "not wiped yet");
+        drop(release_sender);
+        reader.join().expect("no panic");
+        fixture.advance_seconds(0).await;
+        assert_eq!(fixture.cache.len(), 0);
     });
 }
 
 #[test]
 fn clear_drops_all_keys_immediately() {
     run(async {
-        let running = start(0, 0, 0).await;
-        running.load_all().await;
-        running.actor.try_send(Clear).expect("room in the mailbox");
-        running.advance_seconds(0).await;
-        assert_eq!(running.cache.len(), 0);
+        let fixture = start(0, 0, 0).await;
+        fixture.load_all().await;
+        fixture.actor.try_send(Clear).expect("mailbox capacity");
+        fixture.advance_seconds(0).await;
+        assert_eq!(fixture.cache.len(), 0);
     });
 }
 
 #[test]
 fn keys_of_a_replaced_keystore_are_not_served_and_soon_wiped() {
     run(async {
-        let running = start(0, 0, 0).await;
-        running.load_all().await;
-        let (reply, replied) = oneshot::channel();
+        let fixture = start(0, 0, 0).await;
+        fixture.load_all().await;
+        let (reply, reply_receiver) = oneshot::channel();
         let store = store_with_keys().await;
         store.delete(name("b")).await.expect("deleted");
-        running
+        fixture
             .gateway_actor
             .try_send(ReplaceStore {
                 store: store.clone(),
                 reply,
             })
-            .expect("room in the mailbox");
-        replied.await.expect("an answer");
-        assert!(!running.use_key("a") && !running.use_key("b"));
-        assert!(running.cache.load(name("b")).await.is_err());
-        running.cache.load(name("a")).await.expect("a key");
+            .expect("mailbox capacity");
+        reply_receiver.await.expect("a reply");
+        assert!(!fixture.use_key("a") && !fixture.use_key("b"));
+        assert!(fixture.cache.load(name("b")).await.is_err());
+        fixture.cache.load(name("a")).await.expect("a key");
         assert_eq!(store.calls(Operation::Get), 2);
-        assert!(running.use_key("a"));
-        running.advance_seconds(10).await;
-        assert_eq!(running.cache.len(), 1);
+        assert!(fixture.use_key("a"));
+        fixture.advance_seconds(10).await;
+        assert_eq!(fixture.cache.len(), 1);
     });
 }
 
 #[test]
 fn the_cache_keeps_working_after_the_actor_stops() {
     run(async {
-        let running = start(10, 0, 0).await;
-        running.cache.load(name("a")).await.expect("a key");
-        running.actor.try_send(Stop).expect("room in the mailbox");
-        running.advance_seconds(60).await;
-        assert!(!running.actor.connected());
-        assert!(running.use_key("a"));
-        running.cache.load(name("b")).await.expect("a key");
+        let fixture = start(10, 0, 0).await;
+        fixture.cache.load(name("a")).await.expect("a key");
+        fixture.actor.try_send(Stop).expect("mailbox capacity");
+        fixture.advance_seconds(60).await;
+        assert!(!fixture.actor.connected());
+        assert!(fixture.use_key("a"));
+        fixture.cache.load(name("b")).await.expect("a key");
     });
 }

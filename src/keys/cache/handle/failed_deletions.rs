@@ -50,7 +50,9 @@ impl KeyCache {
                 Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
                     return self.invalidate(name.as_str());
                 }
-                stored => confirmations += usize::from(stored.is_ok()),
+                Ok(_) => confirmations += 1,
+                // A failed read shows nothing about the key.
+                Err(_) => {}
             }
             tokio::time::sleep(CHECK_PAUSE).await;
         }

@@ -68,23 +68,23 @@ impl KeyCache {
     }
 
     async fn load_with(&self, name: KeyName<'_>, wanted: u32) -> LoadResult {
-        let joined = self.join(name, wanted)?;
-        let is_older = matches!(joined, KeySource::Older(_));
-        let loaded = joined.outcome().await;
+        let source = self.join(name, wanted)?;
+        let began_earlier = matches!(source, KeySource::Older(_));
+        let result = source.outcome().await;
 
         // A load that began before this request may have missed a creation or rotation on another
         // server. If the cache is outdated, it may also have missed a deletion. One retry is
         // enough, because any current load began after this request.
-        if is_older && (is_not_found(&loaded, wanted) || self.shared.is_outdated()) {
+        if began_earlier && (is_not_found(&result, wanted) || self.shared.is_outdated()) {
             self.join(name, wanted)?.outcome().await
         } else {
-            loaded
+            result
         }
     }
 
     /// Returns the cached key, joins a load in flight, or starts a new load.
     fn join(&self, name: KeyName<'_>, wanted: u32) -> Result<KeySource, LoadError> {
-        let mut flights = self.lock_loads();
+        let mut loads = self.lock_loads();
         let current = self.shared.gateway.current();
         let generation = current.generation();
         // If the keystore doesn't support versions, load the first version regardless of the
@@ -103,37 +103,37 @@ impl KeyCache {
             return Ok(KeySource::Cached(key));
         }
 
-        if let Some(pending) = flights.join(name.as_str(), generation, wanted) {
-            return Ok(KeySource::Older(pending));
+        if let Some(receiver) = loads.join(name.as_str(), generation, wanted) {
+            return Ok(KeySource::Older(receiver));
         }
-        if flights.in_progress() >= KEY_LOADS_MAX {
+        if loads.in_progress() >= KEY_LOADS_MAX {
             return Err(StoreError::Overloaded { store: SHORT_NAME }.into());
         }
 
-        let (outcome, pending) = watch::channel(None);
-        let landing = LoadGuard {
+        let (sender, receiver) = watch::channel(None);
+        let guard = LoadGuard {
             cache: self.clone(),
             name: name.into(),
-            id: flights.start(name.as_str(), generation, wanted, pending.clone()),
-            has_landed: false,
+            id: loads.start(name.as_str(), generation, wanted, receiver.clone()),
+            is_completed: false,
         };
-        drop(flights);
+        drop(loads);
 
         let span = child_span!("cache load", kes.key.name = name.as_str());
         let load = async move {
-            let loaded = landing
+            let result = guard
                 .cache
-                .fetch(current, landing.name.borrowed(), wanted)
+                .fetch(current, guard.name.borrowed(), wanted)
                 .await;
-            landing.complete(&loaded);
-            outcome.send_replace(Some(loaded));
+            guard.complete(&result);
+            sender.send_replace(Some(result));
         };
         drop(task::spawn_unsupervised_on(
             self.shared.gateway.runtime(),
             with_current_request(load.instrument(span)),
         ));
 
-        Ok(KeySource::New(pending))
+        Ok(KeySource::New(receiver))
     }
 
     async fn fetch(
@@ -143,8 +143,8 @@ impl KeyCache {
         wanted: u32,
     ) -> LoadResult {
         let generation = current.generation();
-        let stored = self.shared.gateway.get_from(current, name, wanted);
-        match stored.await?.decode_any() {
+        let stored = self.shared.gateway.get_from(current, name, wanted).await?;
+        match stored.decode_any() {
             Ok(key) => Ok(Arc::new(CachedKey::new(key, generation))),
             Err(error) => Err(LoadError::Corrupt(Arc::new(error))),
         }
@@ -152,8 +152,8 @@ impl KeyCache {
 }
 
 /// Returns whether the load result shows that the key or the wanted version doesn't exist.
-fn is_not_found(loaded: &LoadResult, wanted: u32) -> bool {
-    match loaded {
+fn is_not_found(result: &LoadResult, wanted: u32) -> bool {
+    match result {
         Ok(key) => !key.key().has_version(wanted),
         Err(LoadError::NotFound) => true,
         Err(LoadError::Store(error)) => matches!(**error, StoreError::Deleted { .. }),
@@ -173,13 +173,13 @@ enum KeySource {
 
 impl KeySource {
     async fn outcome(self) -> LoadResult {
-        let mut pending = match self {
+        let mut receiver = match self {
             Self::Cached(key) => return Ok(key),
-            Self::Older(pending) | Self::New(pending) => pending,
+            Self::Older(receiver) | Self::New(receiver) => receiver,
         };
 
         let aborted = || Err(LoadAborted.into());
-        match pending.wait_for(Option::is_some).await {
+        match receiver.wait_for(Option::is_some).await {
             Ok(outcome) => outcome.clone().unwrap_or_else(aborted),
             Err(_closed) => aborted(),
         }
@@ -191,16 +191,16 @@ struct LoadGuard {
     cache: KeyCache,
     name: OwnedKeyName,
     id: u64,
-    has_landed: bool,
+    is_completed: bool,
 }
 
 impl LoadGuard {
     /// Unregisters the load and caches the key if it is still current. Both steps run under one
     /// lock, so that they can't race with a deletion.
-    fn complete(mut self, loaded: &LoadResult) {
-        let mut flights = self.cache.lock_loads();
-        let is_attached = flights.end(self.name.as_str(), self.id);
-        if let Ok(key) = loaded
+    fn complete(mut self, result: &LoadResult) {
+        let mut loads = self.cache.lock_loads();
+        let is_attached = loads.end(self.name.as_str(), self.id);
+        if let Ok(key) = result
             && is_attached
             && key.generation() == self.cache.shared.gateway.generation()
         {
@@ -211,14 +211,14 @@ impl LoadGuard {
                 .insert(self.name.as_str(), Arc::clone(key));
         }
 
-        drop(flights);
-        self.has_landed = true;
+        drop(loads);
+        self.is_completed = true;
     }
 }
 
 impl Drop for LoadGuard {
     fn drop(&mut self) {
-        if !self.has_landed {
+        if !self.is_completed {
             self.cache.lock_loads().end(self.name.as_str(), self.id);
         }
     }

@@ -62,12 +62,12 @@ async fn start_load(
     cache: &KeyCache,
     key: &'static str,
 ) -> tokio::task::JoinHandle<LoadResult> {
-    let called = store.total();
+    let calls_before = store.total();
     let load = task::spawn({
         let cache = cache.clone();
         async move { cache.load(name(key)).await }
     });
-    store.until_called(called + 1).await;
+    store.until_called(calls_before + 1).await;
     load
 }
 
@@ -83,7 +83,7 @@ async fn a_loaded_key_is_a_hit() {
     assert_eq!(store.calls(Operation::Get), 1);
     assert_eq!((cache.hits(), cache.misses(), cache.len()), (1, 1, 1));
     store.set_failing(true);
-    assert!(is_cached(&cache, "key"), "whatever the store does");
+    assert!(is_cached(&cache, "key"), "a hit needs no keystore");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -143,9 +143,9 @@ async fn a_key_that_another_server_created_is_found_by_all_later_requests() {
 async fn a_cached_key_is_loaded_again_while_the_cache_is_outdated() {
     let (store, _) = with_key().await;
     let outdated = Arc::new(AtomicBool::new(false));
-    let known = Arc::clone(&outdated);
+    let flag = Arc::clone(&outdated);
     let gateway = KeystoreHandle::new(store.clone(), Handle::current());
-    let cache = KeyCache::with_outdated_check(gateway, move || known.load(Ordering::Relaxed));
+    let cache = KeyCache::with_outdated_check(gateway, move || flag.load(Ordering::Relaxed));
     cache.load(name("key")).await.expect("a key");
     assert!(is_cached(&cache, "key"));
 
@@ -159,7 +159,10 @@ async fn a_cached_key_is_loaded_again_while_the_cache_is_outdated() {
     store.delete(name("key")).await.expect("deleted");
     let late = join_load(&cache).await;
     store.hold_responses(None);
-    early.await.expect("no panic").expect("the key of before");
+    early
+        .await
+        .expect("no panic")
+        .expect("the key from before the deletion");
     for load in late {
         let absent = load.await.expect("no panic");
         assert!(matches!(absent, Err(LoadError::NotFound)));
@@ -236,9 +239,9 @@ async fn loads_of_other_keys_do_not_wait() {
 async fn a_cancelled_caller_does_not_stop_the_load() {
     let (store, cache) = with_key().await;
     store.hold(true);
-    let gone = start_load(&store, &cache, "key").await;
-    gone.abort();
-    assert!(gone.await.err().expect("aborted").is_cancelled());
+    let cancelled_load = start_load(&store, &cache, "key").await;
+    cancelled_load.abort();
+    assert!(cancelled_load.await.err().expect("aborted").is_cancelled());
     store.hold(false);
     cache.load(name("key")).await.expect("a key");
     assert_eq!(store.calls(Operation::Get), 1);
@@ -251,7 +254,9 @@ async fn a_load_that_began_before_a_delete_does_not_bring_the_key_back() {
     let load = start_load(&store, &cache, "key").await;
     change(&cache, Change::Delete).await.expect("deleted");
     store.hold_responses(None);
-    load.await.expect("no panic").expect("the key of before");
+    load.await
+        .expect("no panic")
+        .expect("the key from before the deletion");
     assert!(!is_cached(&cache, "key"));
     let absent = cache.load(name("key")).await;
     assert!(matches!(absent, Err(LoadError::NotFound)));
@@ -271,14 +276,14 @@ async fn no_request_joins_a_load_that_began_before_a_change() {
     .expect("created");
     let present = start_load(&store, &cache, "key").await;
     change(&cache, Change::Delete).await.expect("deleted");
-    let gone = start_load(&store, &cache, "key").await;
+    let after_delete = start_load(&store, &cache, "key").await;
     change(
         &cache,
         Change::Create(encoded_key("you"), KeyOrigin::Generated),
     )
     .await
     .expect("created");
-    let again = start_load(&store, &cache, "key").await;
+    let after_recreate = start_load(&store, &cache, "key").await;
     assert_eq!(cache.lock_loads().in_progress(), 4);
     store.hold_responses(None);
 
@@ -286,10 +291,10 @@ async fn no_request_joins_a_load_that_began_before_a_change() {
     assert!(matches!(absent, Err(LoadError::NotFound)));
     let present = present.await.expect("no panic").expect("a key");
     assert_eq!(present.key().first().created_by, "me");
-    let gone = gone.await.expect("no panic");
-    assert!(matches!(gone, Err(LoadError::NotFound)));
-    let again = again.await.expect("no panic").expect("a key");
-    assert_eq!(again.key().first().created_by, "you");
+    let after_delete = after_delete.await.expect("no panic");
+    assert!(matches!(after_delete, Err(LoadError::NotFound)));
+    let after_recreate = after_recreate.await.expect("no panic").expect("a key");
+    assert_eq!(after_recreate.key().first().created_by, "you");
     let cached = cache.with_cached(name("key"), |key| key.key().first().created_by.to_owned());
     assert_eq!(cached.as_deref(), Some("you"), "only the last one is kept");
     assert_eq!(cache.lock_loads().in_progress(), 0);
@@ -347,10 +352,10 @@ async fn loads_are_bounded() {
     let (store, cache) = with_key().await;
     store.hold(true);
     {
-        let mut flights = cache.lock_loads();
+        let mut in_flight = cache.lock_loads();
         let (_outcome, pending) = watch::channel(None);
         for _ in 0..KEY_LOADS_MAX {
-            flights.start("other", 0, 1, pending.clone());
+            in_flight.start("other", 0, 1, pending.clone());
         }
     }
     let refused = cache.load(name("key")).await.err().expect("refused");
@@ -368,9 +373,9 @@ async fn loads_are_bounded() {
 
 #[test]
 fn a_load_without_a_runtime_is_an_error_and_leaves_nothing_behind() {
-    let gone = tokio::runtime::Runtime::new().expect("a runtime");
-    let gateway = KeystoreHandle::new(FaultStore::new(), gone.handle().clone());
-    gone.shutdown_background();
+    let stopped_runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let gateway = KeystoreHandle::new(FaultStore::new(), stopped_runtime.handle().clone());
+    stopped_runtime.shutdown_background();
     let cache = KeyCache::new(gateway);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     for _ in 0..2 {
@@ -412,7 +417,7 @@ async fn a_key_is_reloaded_if_it_lacks_the_requested_version() {
     let added = store.rotate(name("key"), encoded_key("you")).await;
     assert_eq!(added.expect("rotated"), 2);
     let key = cache.load(name("key")).await.expect("a key");
-    assert!(!key.key().has_version(2), "it is cached");
+    assert!(!key.key().has_version(2), "the cached key has no version 2");
     let key = cache.load_version(name("key"), 2).await.expect("a key");
     assert!(key.key().has_version(2));
     assert_eq!(
@@ -420,7 +425,7 @@ async fn a_key_is_reloaded_if_it_lacks_the_requested_version() {
         Some(true)
     );
     let key = cache.load_version(name("key"), 3).await.expect("a key");
-    assert!(!key.key().has_version(3), "there is none");
+    assert!(!key.key().has_version(3), "version 3 does not exist");
 }
 
 #[tokio::test]

@@ -26,18 +26,18 @@ fn run(test: impl Future<Output = ()>) {
 
 fn start(store: &Arc<FaultStore>) -> (KeystoreHandle, Addr<GatewayActor>) {
     let gateway = KeystoreHandle::new(store.clone(), Handle::current());
-    let watch = ActorExitGuard::new("gateway", |_| {});
-    let actor = GatewayActor::new(gateway.clone(), watch).start();
+    let exit_guard = ActorExitGuard::new("gateway", |_| {});
+    let actor = GatewayActor::new(gateway.clone(), exit_guard).start();
     (gateway, actor)
 }
 
 async fn replace(actor: &Addr<GatewayActor>, store: &Arc<FaultStore>) {
-    let (reply, replied) = oneshot::channel();
+    let (reply, reply_receiver) = oneshot::channel();
     let store = store.clone();
     actor
         .try_send(ReplaceStore { store, reply })
-        .expect("room in the mailbox");
-    replied.await.expect("an answer");
+        .expect("mailbox capacity");
+    reply_receiver.await.expect("a reply");
 }
 
 /// Advances the clock by `time` and runs the tasks that become due.
@@ -57,13 +57,17 @@ fn the_status_reflects_the_last_probe() {
         advance_clock(Duration::from_secs(1)).await;
         assert_eq!(gateway.status(), StoreStatus::Offline);
         store.set_failing(false);
-        let asked = store.calls(Operation::Status);
-        let answer = gateway.probe_now().await.expect_err("offline");
+        let calls_before = store.calls(Operation::Status);
+        let error = gateway.probe_now().await.expect_err("offline");
         assert_eq!(
-            answer.to_string(),
+            error.to_string(),
             "kes: keystore unreachable: keystore is offline"
         );
-        assert_eq!(store.calls(Operation::Status), asked, "without a question");
+        assert_eq!(
+            store.calls(Operation::Status),
+            calls_before,
+            "the keystore is not queried"
+        );
         advance_clock(STORE_PROBE_INTERVAL).await;
         assert_eq!(gateway.status(), StoreStatus::Online);
         gateway.probe_now().await.expect("online");
@@ -93,7 +97,10 @@ fn calls_that_contradict_the_status_trigger_rate_limited_probes() {
         advance_clock(STORE_REPROBE_INTERVAL_MIN).await;
         assert_eq!(gateway.status(), StoreStatus::Online);
         assert_eq!(gateway.view().health.failure, None);
-        assert!(store.calls(Operation::Status) <= 3, "one a second");
+        assert!(
+            store.calls(Operation::Status) <= 3,
+            "at most one probe per second"
+        );
         let lists = |outcome| {
             gateway
                 .calls()
@@ -121,7 +128,10 @@ fn the_first_rejected_request_is_logged_and_the_rest_are_counted() {
         advance_clock(STORE_PROBE_INTERVAL).await;
         assert!(!gateway.record_refusal("a queue is full"));
         advance_clock(STORE_PROBE_INTERVAL * 2).await;
-        assert!(gateway.record_failure(&full), "another time");
+        assert!(
+            gateway.record_failure(&full),
+            "a new series is logged again"
+        );
     });
 }
 
@@ -133,7 +143,10 @@ fn replacing_the_keystore_resets_its_health() {
         old.set_failing(true);
         assert!(gateway.list("", None, 1).await.is_err());
         gateway.start_new_generation();
-        assert!(gateway.view().health.failure.is_some(), "the same store");
+        assert!(
+            gateway.view().health.failure.is_some(),
+            "the keystore is unchanged"
+        );
         replace(&actor, &new).await;
         assert_eq!(gateway.view().health.failure, None);
     });
@@ -166,17 +179,17 @@ fn a_replaced_store_is_closed_after_its_last_call() {
         assert_eq!(gateway.status(), StoreStatus::Offline);
         old.set_failing(false);
         old.hold(true);
-        let called = old.total();
-        let waiting = gateway.clone();
-        let list = task::spawn(async move { waiting.list("", None, 1).await });
-        old.until_called(called + 1).await;
+        let calls_before = old.total();
+        let caller = gateway.clone();
+        let list = task::spawn(async move { caller.list("", None, 1).await });
+        old.until_called(calls_before + 1).await;
 
         replace(&actor, &new).await;
         assert_eq!(gateway.generation(), 1);
         assert_eq!(gateway.status(), StoreStatus::Online);
         gateway.list("", None, 1).await.expect("a page");
         assert_eq!(new.calls(Operation::List), 1);
-        assert_eq!(old.calls(Operation::Close), 0, "a call is under way");
+        assert_eq!(old.calls(Operation::Close), 0, "a call is in flight");
 
         old.hold(false);
         list.await.expect("no panic").expect("a page");
@@ -215,7 +228,7 @@ fn a_probe_that_ends_after_the_stop_is_ignored() {
         store.hold(true);
         advance_clock(STORE_PROBE_INTERVAL).await;
         assert_eq!(store.calls(Operation::Status), 1);
-        actor.try_send(Stop).expect("room in the mailbox");
+        actor.try_send(Stop).expect("mailbox capacity");
         store.set_failing(true);
         store.hold(false);
         advance_clock(STORE_PROBE_INTERVAL).await;
@@ -240,24 +253,24 @@ fn a_closed_keystore_is_not_probed() {
 
 #[test]
 fn only_an_unrequested_stop_is_reported_as_a_crash() {
-    let (deaths, told) = mpsc::channel();
-    let watch = |deaths: &mpsc::Sender<&'static str>| {
-        let deaths = deaths.clone();
+    let (crash_sender, crash_receiver) = mpsc::channel();
+    let exit_guard = |crash_sender: &mpsc::Sender<&'static str>| {
+        let crash_sender = crash_sender.clone();
         ActorExitGuard::new("gateway", move |actor| {
-            deaths.send(actor).expect("the receiver is alive");
+            crash_sender.send(actor).expect("the receiver is alive");
         })
     };
     run(async {
         let gateway = KeystoreHandle::new(FaultStore::new(), Handle::current());
-        let actor = GatewayActor::new(gateway.clone(), watch(&deaths)).start();
-        actor.try_send(Stop).expect("room in the mailbox");
+        let actor = GatewayActor::new(gateway.clone(), exit_guard(&crash_sender)).start();
+        actor.try_send(Stop).expect("mailbox capacity");
         advance_clock(Duration::ZERO).await;
         assert!(!actor.connected());
-        assert!(told.try_recv().is_err());
+        assert!(crash_receiver.try_recv().is_err());
 
-        let actor = GatewayActor::new(gateway, watch(&deaths)).start();
+        let actor = GatewayActor::new(gateway, exit_guard(&crash_sender)).start();
         drop(actor);
         advance_clock(Duration::ZERO).await;
     });
-    assert_eq!(told.try_recv(), Ok("gateway"));
+    assert_eq!(crash_receiver.try_recv(), Ok("gateway"));
 }

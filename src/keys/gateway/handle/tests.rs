@@ -48,7 +48,7 @@ async fn a_keystore_without_versions_suggests_an_alternative() {
             .contains("kes cluster migrate into-cluster"),
         "{error}"
     );
-    gateway.probe_now().await.expect("up");
+    gateway.probe_now().await.expect("online");
 }
 
 #[tokio::test]
@@ -56,16 +56,16 @@ async fn calls_reach_the_store() {
     let store = FaultStore::new();
     let gateway = gateway(&store);
     create(&gateway).await.expect("created");
-    let again = create(&gateway).await;
-    assert!(matches!(again, Err(StoreError::Exists)));
+    let result = create(&gateway).await;
+    assert!(matches!(result, Err(StoreError::Exists)));
     let stored = get_from_store(&gateway).await;
     assert!(stored.expect("a key").value == value());
     let page = gateway.list("k", None, 10).await.expect("a page");
     assert_eq!(page.names, ["key"]);
     change(&gateway, Change::Delete).await.expect("deleted");
-    let again = change(&gateway, Change::Delete).await;
-    assert!(matches!(again, Err(StoreError::NotFound)));
-    gateway.probe_now().await.expect("up");
+    let result = change(&gateway, Change::Delete).await;
+    assert!(matches!(result, Err(StoreError::NotFound)));
+    gateway.probe_now().await.expect("online");
 }
 
 #[tokio::test(start_paused = true)]
@@ -76,17 +76,17 @@ async fn a_store_that_hangs_gives_an_error() {
     let started = Instant::now();
     let created = create(&gateway).await;
     assert_eq!(
-        created.expect_err("no answer").to_string(),
+        created.expect_err("a timeout").to_string(),
         "kes: keystore unreachable: timed out after 15 s"
     );
     assert!(started.elapsed() < STORE_CALL_TIMEOUT + Duration::from_secs(1));
-    let others = [
+    let errors = [
         change(&gateway, Change::Delete).await.err(),
         gateway.list("", None, 1).await.err(),
         get_from_store(&gateway).await.err(),
         gateway.probe_now().await.err(),
     ];
-    for error in others {
+    for error in errors {
         assert!(matches!(error, Some(StoreError::Unreachable { .. })));
     }
 }
@@ -132,11 +132,15 @@ async fn an_offline_keystore_fails_with_the_kind_of_its_last_error() {
     let health = gateway.health();
     health.record_call(StoreCall::Status, &sealed, Duration::ZERO);
     gateway.publish_status(StoreStatus::Offline);
-    let told = gateway.probe_now().await;
-    assert!(matches!(told, Err(StoreError::Unavailable { .. })));
-    assert_eq!(store.calls(Operation::Status), 0, "without a question");
+    let result = gateway.probe_now().await;
+    assert!(matches!(result, Err(StoreError::Unavailable { .. })));
+    assert_eq!(
+        store.calls(Operation::Status),
+        0,
+        "the keystore is not queried"
+    );
     gateway.list("", None, 1).await.expect("a page");
-    gateway.probe_now().await.expect("it answers again");
+    gateway.probe_now().await.expect("online again");
 }
 
 #[tokio::test]
