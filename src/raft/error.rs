@@ -32,8 +32,7 @@ impl From<CodecError> for ProposeError {
     }
 }
 
-/// Returns whether a change that was sent to the leader, and has failed with `error`, is certainly
-/// in no log.
+/// Returns whether `error` proves that the leader has not written the change to its log.
 pub(crate) fn is_refusal(error: &ClusterError) -> bool {
     match error {
         ClusterError::Overloaded | ClusterError::Duplicated(_) => true,

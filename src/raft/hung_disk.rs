@@ -1,4 +1,4 @@
-//! Notices that a write to this node's disk does not end.
+//! Notices that a write to this node's disk hangs.
 //!
 //! openraft handles no message while it waits for the disk, so the other voters go on without this
 //! node. It rejects what needs Raft at once, so that clients try another node.
@@ -11,7 +11,7 @@ use keswick_base::limits::HUNG_DISK_TIME;
 use crate::error::ClusterError;
 use crate::local_node::LocalNode;
 
-/// Pause between two checks for the error log.
+/// How often [`log_hung_disk`] checks the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LocalNode {

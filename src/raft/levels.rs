@@ -81,7 +81,7 @@ pub(crate) struct FeatureLevelTracker {
     age_at_start: Duration,
     /// How long all members must support a feature level before it is raised automatically. `None`
     /// disables automatic raising.
-    after: Option<Duration>,
+    delay: Option<Duration>,
     /// Whether this process took part in founding the cluster. If so, there is no upgrade that
     /// could be rolled back.
     is_new: AtomicBool,
@@ -92,11 +92,11 @@ pub(crate) struct FeatureLevelTracker {
 impl FeatureLevelTracker {
     /// Creates the tracker. `age` is how long this node had already supported its feature level at
     /// startup.
-    pub(crate) fn new(age: Duration, after: Option<Duration>) -> Self {
+    pub(crate) fn new(age: Duration, delay: Option<Duration>) -> Self {
         Self {
             since: Instant::now(),
             age_at_start: age,
-            after,
+            delay,
             is_new: AtomicBool::new(false),
             first_level_deadline: OnceLock::new(),
         }
@@ -112,7 +112,7 @@ impl FeatureLevelTracker {
         LevelSupport {
             level: supported(),
             age,
-            delay: self.after.unwrap_or(NEVER),
+            delay: self.delay.unwrap_or(NEVER),
         }
     }
 
@@ -126,7 +126,7 @@ impl FeatureLevelTracker {
     /// feature level begins.
     pub(crate) fn record_cluster_known(&self) {
         let own = self.support();
-        let wait = if own.age == Duration::MAX && own.level > 0 && self.after.is_some() {
+        let wait = if own.age == Duration::MAX && own.level > 0 && self.delay.is_some() {
             FIRST_LEVEL_WAIT
         } else {
             Duration::ZERO
@@ -143,7 +143,7 @@ impl FeatureLevelTracker {
             .iter()
             .filter_map(|(_, support)| *support)
             .map(|support| support.delay);
-        match delays.fold(self.after?, Duration::max) {
+        match delays.fold(self.delay?, Duration::max) {
             NEVER => None,
             _ if self.is_new.load(Ordering::Relaxed) => Some(Duration::ZERO),
             longest => Some(longest),
@@ -163,50 +163,51 @@ enum RaiseTrigger {
 /// Returns the next feature level and the reason to wait for it. The reason is `None` if the level
 /// can be raised now. Returns `None` if this node supports nothing above `level`.
 ///
-/// `others` lists each other member's name and, if it responded, its supported level.
+/// `others` lists each other member's name and, if it responded, its supported level. `delay` is
+/// how long all members must support the level, or `None` if only an operator may raise it.
 fn next_level(
     level: Level,
     own: LevelSupport,
     others: &[(String, Option<LevelSupport>)],
-    after: Option<Duration>,
+    delay: Option<Duration>,
 ) -> Option<(Level, Option<LevelWaitReason>)> {
     if own.level <= level {
         return None;
     }
 
-    let lacks =
+    let lacks_next_level =
         |support: &Option<LevelSupport>| support.is_none_or(|support| support.level <= level);
     let lacking: Vec<_> = others
         .iter()
-        .filter(|(_, support)| lacks(support))
+        .filter(|(_, support)| lacks_next_level(support))
         .map(|(name, _)| name.clone())
         .collect();
     if !lacking.is_empty() {
         return Some((level + 1, Some(LevelWaitReason::Members(lacking))));
     }
 
-    let all = others
+    let supports = others
         .iter()
         .filter_map(|(_, support)| *support)
         .chain([own]);
-    let next = all.clone().map(|support| support.level).min()?;
-    let age = all.map(|support| support.age).min()?;
+    let next = supports.clone().map(|support| support.level).min()?;
+    let age = supports.map(|support| support.age).min()?;
 
-    let waiting = match after {
+    let wait_reason = match delay {
         None => Some(LevelWaitReason::Order),
-        Some(after) if age < after => Some(LevelWaitReason::Time(after - age)),
+        Some(delay) if age < delay => Some(LevelWaitReason::Time(delay - age)),
         Some(_) => None,
     };
-    Some((next, waiting))
+    Some((next, wait_reason))
 }
 
 fn supported_levels(
-    asked: &[(MemberView, Option<NodeDescription>)],
+    statuses: &[(MemberView, Option<NodeDescription>)],
 ) -> Vec<(String, Option<LevelSupport>)> {
-    asked
+    statuses
         .iter()
-        .map(|(member, answer)| {
-            let support = answer.as_ref().map(|answer| answer.support);
+        .map(|(member, status)| {
+            let support = status.as_ref().map(|status| status.support);
             (member.member.name.clone(), support)
         })
         .collect()
@@ -271,16 +272,17 @@ impl FeatureLevels {
         }
 
         self.reads.read_barrier().await?;
-        let raised = async {
+        let level_raised = async {
             while self.awaits_first_level() {
                 until_view_changes(&self.local.view, VIEW_INTERVAL).await;
             }
         };
-        tokio::time::timeout(PROPOSE_TIMEOUT, raised)
+        tokio::time::timeout(PROPOSE_TIMEOUT, level_raised)
             .await
             .map_err(|_| ClusterError::TimedOut)
     }
 
+    /// Returns whether the cluster has no feature level yet, and changes still wait for one.
     fn awaits_first_level(&self) -> bool {
         let deadline = self.tracker.first_level_deadline.get();
         self.local.with_state(|state| state.level() == 0)
@@ -292,15 +294,16 @@ impl FeatureLevels {
     pub async fn level_view(&self) -> FeatureLevelStatus {
         let (level, next) = self.next_level(RaiseTrigger::Time).await;
         // If the level is about to be raised, report a remaining time of zero.
-        let next = next.map(|(next, waiting)| {
+        let next = next.map(|(next, wait_reason)| {
             (
                 next,
-                waiting.unwrap_or(LevelWaitReason::Time(Duration::ZERO)),
+                wait_reason.unwrap_or(LevelWaitReason::Time(Duration::ZERO)),
             )
         });
         FeatureLevelStatus { level, next }
     }
 
+    /// Queries the members. Returns the current level, and the result of [`next_level`] for it.
     async fn next_level(
         &self,
         trigger: RaiseTrigger,
@@ -312,11 +315,11 @@ impl FeatureLevels {
         }
 
         let others = supported_levels(&self.members.query_members().await);
-        let after = match trigger {
+        let delay = match trigger {
             RaiseTrigger::Time => self.tracker.raise_delay(&others),
             RaiseTrigger::Command => Some(Duration::ZERO),
         };
-        (level, next_level(level, own, &others, after))
+        (level, next_level(level, own, &others, delay))
     }
 
     /// Immediately raises the feature level to the highest one that all members support, and
@@ -403,7 +406,7 @@ impl FeatureLevels {
 pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
     let began = Instant::now();
     let storage = &levels.local.storage;
-    let elections = &levels.elections.campaigns;
+    let campaigns = &levels.elections.campaigns;
 
     loop {
         levels.raise_level_if_due().await;
@@ -420,7 +423,7 @@ pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
         }
     }
 
-    elections.retire().await;
+    campaigns.retire().await;
 }
 
 #[cfg(test)]
@@ -510,8 +513,8 @@ mod tests {
         assert_eq!(levels.raise_delay(&[]), Some(HOUR));
         levels.record_bootstrap();
         assert_eq!(levels.raise_delay(&[]), Some(Duration::ZERO));
-        let held = FeatureLevelTracker::new(Duration::ZERO, None);
-        held.record_bootstrap();
-        assert_eq!(held.raise_delay(&[]), None);
+        let manual = FeatureLevelTracker::new(Duration::ZERO, None);
+        manual.record_bootstrap();
+        assert_eq!(manual.raise_delay(&[]), None);
     }
 }

@@ -74,12 +74,12 @@ impl LocalNode {
         self.storage.is_nearly_full()
     }
 
-    /// Returns whether `purpose` may write to this node's disk, by the last measurement.
+    /// Returns whether `purpose` may write to this node's disk, according to the last measurement.
     pub fn has_space_for(&self, purpose: DiskUse) -> bool {
         self.storage.has_space_for(purpose)
     }
 
-    /// Returns the budget of this node's disk, by the last measurement.
+    /// Returns the budget of this node's disk, according to the last measurement.
     pub fn disk_budget(&self) -> DiskBudget {
         self.storage.disk_budget()
     }
@@ -109,8 +109,10 @@ impl LocalNode {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ClusterError> {
-        let done = self.storage.blocking().run("read the state", || Ok(work()));
-        done.await
+        self.storage
+            .blocking()
+            .run("read the state", || Ok(work()))
+            .await
             .map_err(|error| ClusterError::Local(LocalFailure::Storage(Arc::new(error))))
     }
 
@@ -167,9 +169,10 @@ impl LocalNode {
     /// Returns the error that most likely explains why a request timed out.
     pub(crate) fn timeout_error(&self) -> ClusterError {
         let view = self.view.borrow();
-        let heard = self.contact.age();
-        let is_alone = heard.is_none_or(|age| age > self.settings.election_timeout_max());
-        match (&view.leader, is_alone) {
+        let contact_age = self.contact.age();
+        let has_lost_quorum =
+            contact_age.is_none_or(|age| age > self.settings.election_timeout_max());
+        match (&view.leader, has_lost_quorum) {
             (None, _) => ClusterError::NoLeader,
             // A follower with a full disk accepts no entries, so it can't catch up even though
             // there is a quorum.
@@ -181,6 +184,7 @@ impl LocalNode {
         }
     }
 
+    /// Returns the error that explains why this node knows no leader.
     pub(crate) fn no_leader_error(&self) -> ClusterError {
         let view = self.view.borrow();
         match (&view.failure, view.is_member()) {

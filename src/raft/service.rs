@@ -74,7 +74,8 @@ impl ControlRpc for RaftHandle {
     }
 
     fn report(&self, scope: ReportScope) -> Option<NodeReport> {
-        self.status_sources().report.get()?(scope)
+        let create_report = self.status_sources().report.get()?;
+        create_report(scope)
     }
 
     fn list_snapshot_files(&self, newer_than: Option<i64>) -> RpcFuture<'_, MemberSnapshots> {

@@ -45,15 +45,15 @@ impl RaftHandle {
     /// whose name has a later Unix time.
     pub async fn list_snapshot_files(&self, newer_than: Option<i64>) -> Vec<MemberSnapshots> {
         let view = self.local().view();
-        let others = view.other_members().map(|known| async move {
-            let node = NodeRef::new(known.id, &known.member);
+        let others = view.other_members().map(|other| async move {
+            let node = NodeRef::new(other.id, &other.member);
             let dialer = &self.members().dialer;
-            let listed = dialer
+            let listing = dialer
                 .list_snapshot_files(node, newer_than, LIST_TIMEOUT)
                 .await;
             MemberSnapshots {
-                name: known.member.name.clone(),
-                ..listed.unwrap_or_else(unavailable)
+                name: other.member.name.clone(),
+                ..listing.unwrap_or_else(unavailable)
             }
         });
 
@@ -78,11 +78,11 @@ impl RaftHandle {
         }
 
         let view = self.local().view();
-        let known = view
+        let other = view
             .other_members()
-            .find(|known| known.member.name == member)
+            .find(|other| other.member.name == member)
             .ok_or(SnapshotReadError::NotListed)?;
-        let node = NodeRef::new(known.id, &known.member);
+        let node = NodeRef::new(other.id, &other.member);
         self.members()
             .dialer
             .read_snapshot_file(node, name, offset, READ_TIMEOUT)
@@ -90,7 +90,7 @@ impl RaftHandle {
     }
 
     pub(crate) async fn list_own_files(&self, newer_than: Option<i64>) -> MemberSnapshots {
-        let listed = match self.members().snapshot_files.get() {
+        let listing = match self.members().snapshot_files.get() {
             Some(source) => {
                 let confirmed = self.state_with_quorum().await.ok();
                 source.list(confirmed, newer_than).await
@@ -99,7 +99,7 @@ impl RaftHandle {
         };
         MemberSnapshots {
             name: self.local().settings().name.clone(),
-            ..listed
+            ..listing
         }
     }
 

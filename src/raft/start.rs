@@ -133,7 +133,7 @@ impl ClusterNode {
     /// Starts Raft on an open data directory, and serves the cluster port. Must run on an actix
     /// system whose background runtime is `runtime`.
     ///
-    /// `watch` creates the guards that stop the node if a component dies.
+    /// `exit_guard` creates the guards that stop the node if a component dies.
     ///
     /// # Errors
     ///
@@ -142,7 +142,7 @@ impl ClusterNode {
     pub async fn start(
         parts: RaftNodeParts,
         runtime: &Handle,
-        watch: impl Fn(&'static str) -> ActorExitGuard + Send + 'static,
+        exit_guard: impl Fn(&'static str) -> ActorExitGuard + Send + 'static,
     ) -> Result<Self, StartError> {
         let RaftNodeParts {
             storage,
@@ -180,20 +180,20 @@ impl ClusterNode {
             .start_raft(&handle, config, log, state, runtime)
             .await?;
         let core = Core::start(raft, handle, transport, settings).await;
-        let queues = core.start_request_queues(runtime, &watch);
+        let queues = core.start_request_queues(runtime, &exit_guard);
         let (node, records) = core.create_components(&queues, root_keys, can_migrate);
 
-        let (stop_serving, stopped) = oneshot::channel::<()>();
+        let (stop_serving, stop_signal) = oneshot::channel::<()>();
         let serving = core.server(&node).serve(environment.listener, async {
             // Stop both on a signal and when the sender is dropped.
-            let _ = stopped.await;
+            let _ = stop_signal.await;
         });
 
         let mut tasks = core.spawn_tasks(queues, serving, runtime);
         let joining = join_or_bootstrap_cluster(node.bootstrapper().clone(), found, was_empty);
         tasks.push(task::spawn_on(runtime, joining));
         tasks.extend(spawn_maintenance(&node, records, log_reader, runtime));
-        let failure = spawn_failure_monitor(node.local(), runtime, watch);
+        let failure = spawn_failure_monitor(node.local(), runtime, exit_guard);
 
         Ok(Self {
             handle: node,
@@ -273,7 +273,7 @@ impl ClusterNode {
 fn spawn_failure_monitor(
     local: &LocalNode,
     runtime: &Handle,
-    watch: impl Fn(&'static str) -> ActorExitGuard + Send + 'static,
+    exit_guard: impl Fn(&'static str) -> ActorExitGuard + Send + 'static,
 ) -> JoinHandle<()> {
     let handle = local.storage.clone();
     let view = local.view.clone();
@@ -281,7 +281,8 @@ fn spawn_failure_monitor(
     task::spawn_on(runtime, async move {
         let reason = until_failed(&handle, view).await;
         tracing::error!("Raft stopped unexpectedly, shutting down this node: {reason}");
-        drop(watch("cluster"));
+        // Dropping the guard stops the node.
+        drop(exit_guard("cluster"));
     })
 }
 
@@ -305,17 +306,17 @@ pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec
     let mut moved = Vec::new();
     for (_, member) in applied.membership.membership().nodes() {
         let name = &member.name;
-        let known = &member.cluster_address;
+        let stored_address = &member.cluster_address;
         let Some(configured) = settings.other_address_of(member) else {
             continue;
         };
 
         tracing::warn!(
-            "member {name} has the address {known} in the cluster, but {configured} in \
-             `cluster.members`, which is tried if {known} is unreachable; update the cluster with \
-             `kes cluster join {name} {configured}`, or correct the configuration"
+            "member {name} has the address {stored_address} in the cluster, but {configured} in \
+             `cluster.members`, which is tried if {stored_address} is unreachable; update the \
+             cluster with `kes cluster join {name} {configured}`, or correct the configuration"
         );
-        moved.push((known.clone(), configured.clone()));
+        moved.push((stored_address.clone(), configured.clone()));
     }
 
     moved

@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn only_a_different_leader_counts_as_a_leader_change() {
-        let figures = RaftStats::new();
+        let stats = RaftStats::new();
         let steps = [
             (0, None),
             (1, Some(1)),
@@ -96,14 +96,14 @@ mod tests {
         for step in steps.windows(2) {
             let (before, now) = (view(step[0].0, step[0].1), view(step[1].0, step[1].1));
             changes += usize::from(
-                figures
+                stats
                     .record_view_change(&mut last_leader, &before, &now)
                     .is_some(),
             );
         }
         assert_eq!(changes, 1);
-        assert_eq!(figures.elections.into_inner(), 4);
-        assert_eq!(figures.leader_changes.into_inner(), 1);
+        assert_eq!(stats.elections.into_inner(), 4);
+        assert_eq!(stats.leader_changes.into_inner(), 1);
     }
 
     #[test]

@@ -71,7 +71,7 @@ impl RaftHandle {
             leader: stats.leader,
             rejects_leader: self.recovery().conflicts_with_leader(),
             other_copies: self.old_records().other_copies().paths,
-            former_leaders: self.writes().figures.former_leaders.within(RECENT_PERIOD),
+            former_leaders: self.writes().stats.former_leaders.within(RECENT_PERIOD),
             lags: stats.lags.into_iter().collect(),
             reads_left: stats.reads_left.map(|left| left.as_secs()),
             round_trips_ms: self.members().round_trips.load().shortest_ms(),
@@ -101,7 +101,7 @@ impl RaftHandle {
     /// Returns the current Raft metrics. Never blocks.
     pub fn metrics(&self) -> ClusterStats {
         let view = self.local().view();
-        let counted = &self.writes().figures;
+        let counters = &self.writes().stats;
         let voters = view.voters().count();
 
         let lags = view
@@ -125,14 +125,14 @@ impl RaftHandle {
             learners: (view.members.len() - voters) as u64,
             contact_age: self.local().contact_age(),
             lags: lags.collect(),
-            elections: counted.elections.load(Ordering::Relaxed),
-            leader_changes: counted.leader_changes.load(Ordering::Relaxed),
-            proposals_waiting: counted.waiting.load(Ordering::Relaxed) as u64,
+            elections: counters.elections.load(Ordering::Relaxed),
+            leader_changes: counters.leader_changes.load(Ordering::Relaxed),
+            proposals_waiting: counters.waiting.load(Ordering::Relaxed) as u64,
             proposals: [
-                ("decided", counted.decided.view()),
-                ("failed", counted.failed.view()),
+                ("decided", counters.decided.view()),
+                ("failed", counters.failed.view()),
             ],
-            batches: counted.batches.view(),
+            batches: counters.batches.view(),
             keys: self.local().with_state(|state| state.counts().keys) as u64,
             stores_keys: self.local().with_state(State::key_location) == KeyLocation::InCluster,
             needed_memory_bytes: self.members().needed_memory_bytes(),

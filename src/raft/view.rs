@@ -277,16 +277,16 @@ impl<C: Clock> QuorumContactTracker<C> {
     /// since then.
     ///
     /// Unlike a message from a leader, a response can't be older than this process. The first
-    /// response therefore proves a contact at the start, at least.
+    /// response therefore proves a contact that is no older than the start of this process.
     pub(crate) fn record_quorum_response(&self, ago: Duration) {
         if self.age().is_none() {
-            let running = self.now().saturating_sub(self.started);
-            let waited = if running > CONTACT_GAP_MAX {
-                running
+            let uptime = self.now().saturating_sub(self.started);
+            let age_max = if uptime > CONTACT_GAP_MAX {
+                uptime
             } else {
                 Duration::ZERO
             };
-            self.record_confirmed(ago.max(waited));
+            self.record_confirmed(ago.max(age_max));
         }
         self.record_message(ago);
     }

@@ -24,7 +24,7 @@ pub(crate) async fn follow_metrics(
     elections: CampaignController,
     views: watch::Sender<Arc<ClusterView>>,
     contact: Arc<QuorumContactTracker>,
-    figures: Arc<RaftStats>,
+    stats: Arc<RaftStats>,
     barriers: QueryBatcher<()>,
     mut compactor: LogCompactor,
 ) {
@@ -32,10 +32,10 @@ pub(crate) async fn follow_metrics(
     let mut last_leader = None;
     // Remember when the metrics arrived. Their durations are relative to that time, and openraft
     // sends no updates while it waits for the disk.
-    let mut logged_at = Instant::now();
+    let mut received_at = Instant::now();
 
     loop {
-        let (mut view, is_current_leader, acknowledged, snapshot) = {
+        let (mut view, is_current_leader, quorum_ack_ms, snapshot) = {
             let metrics = metrics.borrow_and_update();
             (
                 ClusterView::new(&metrics),
@@ -47,10 +47,10 @@ pub(crate) async fn follow_metrics(
         compactor.update(&raft, snapshot).await;
 
         if is_current_leader {
-            match acknowledged {
+            match quorum_ack_ms {
                 _ if view.is_only_voter() => contact.record_confirmed(Duration::ZERO),
                 Some(millis) => {
-                    let ago = Duration::from_millis(millis) + logged_at.elapsed();
+                    let ago = Duration::from_millis(millis) + received_at.elapsed();
                     contact.record_quorum_response(ago);
                 }
                 None => {}
@@ -68,21 +68,21 @@ pub(crate) async fn follow_metrics(
             view.leader = None;
         }
         views.send_if_modified(|published| {
-            let is_news = **published != view;
-            if is_news {
-                let former = figures.record_view_change(&mut last_leader, published, &view);
+            let has_changed = **published != view;
+            if has_changed {
+                let former = stats.record_view_change(&mut last_leader, published, &view);
                 if let (Some(former), Some((_, leader))) = (former, &view.leader) {
                     tracing::info!("leader changed from {1} to {0}", leader.name, former.name);
                 }
                 *published = Arc::new(view);
             }
-            is_news
+            has_changed
         });
 
         // On a timeout, refresh the time-dependent parts of the view. An error means that Raft has
         // stopped.
         match tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
-            Ok(Ok(())) => logged_at = Instant::now(),
+            Ok(Ok(())) => received_at = Instant::now(),
             Ok(Err(_ended)) => return,
             Err(_elapsed) => {}
         }
@@ -92,7 +92,7 @@ pub(crate) async fn follow_metrics(
 /// Returns whether this node is the leader, and has applied all entries of earlier leaders.
 ///
 /// A new leader doesn't know which of those entries are committed until it commits an entry itself.
-/// After a power cut, it may not even know that of entries that it had applied.
+/// After a power cut, that can include entries that it had already applied.
 fn is_up_to_date_leader(metrics: &RaftMetrics<NodeId, Member>) -> bool {
     let has_applied_all = |applied: LogId| {
         // The leader's own first entry is blank, and can't be committed while the disks of the

@@ -18,7 +18,7 @@ const DISK_FULL_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 
 /// Checks the free disk space periodically, until the storage is closed.
 pub(crate) async fn monitor_disk_space(elections: Arc<Elections>) {
-    let mut tried: Option<Instant> = None;
+    let mut last_attempt: Option<Instant> = None;
     loop {
         let storage = elections.local.storage.clone();
         let measure = move || storage.measure_free_space();
@@ -29,9 +29,9 @@ pub(crate) async fn monitor_disk_space(elections: Arc<Elections>) {
             Err(error) => tracing::warn!(%error, "failed to check free disk space"),
         }
 
-        let is_due = tried.is_none_or(|tried| tried.elapsed() >= DISK_FULL_TRANSFER_PAUSE);
+        let is_due = last_attempt.is_none_or(|time| time.elapsed() >= DISK_FULL_TRANSFER_PAUSE);
         if elections.local.is_disk_full() && is_due && elections.local.view().is_leader() {
-            tried = Some(Instant::now());
+            last_attempt = Some(Instant::now());
             yield_leadership(&elections).await;
         }
 

@@ -10,18 +10,18 @@ use tokio::sync::watch;
 pub(crate) async fn until_leadership_lost(
     mut metrics: watch::Receiver<RaftMetrics<NodeId, Member>>,
 ) {
-    let term = metrics.borrow_and_update().current_term;
-    let mut led = None;
+    let initial_term = metrics.borrow_and_update().current_term;
+    let mut leader_term = None;
     loop {
-        let (is_leader, now) = {
+        let (is_leader, current_term) = {
             let metrics = metrics.borrow_and_update();
             (metrics.state == ServerState::Leader, metrics.current_term)
         };
-        match led {
-            Some(led) if !is_leader || now != led => return,
-            None if is_leader => led = Some(now),
+        match leader_term {
+            Some(leader_term) if !is_leader || current_term != leader_term => return,
+            None if is_leader => leader_term = Some(current_term),
             // The node lost the election, or was leader too briefly to be seen here.
-            None if now > term => return,
+            None if current_term > initial_term => return,
             _ => {}
         }
 
@@ -38,26 +38,26 @@ mod tests {
 
     use super::*;
 
-    /// Runs Raft through the state `begin` and the states in `then`, and returns whether
-    /// `until_leadership_lost` finishes.
+    /// Runs Raft through the `initial` role and term, and then through `updates`, and returns
+    /// whether `until_leadership_lost` finishes.
     async fn detects_leadership_loss(
-        begin: (ServerState, u64),
-        then: &[(ServerState, u64)],
+        initial: (ServerState, u64),
+        updates: &[(ServerState, u64)],
     ) -> bool {
         let metrics = |(state, current_term)| RaftMetrics {
             state,
             current_term,
             ..RaftMetrics::new_initial(1)
         };
-        let (sender, receiver) = watch::channel(metrics(begin));
-        let deposed = until_leadership_lost(receiver);
-        tokio::pin!(deposed);
-        for told in then {
-            let early = timeout(Duration::from_millis(1), &mut deposed).await;
-            assert!(early.is_err(), "before {told:?}");
-            sender.send_replace(metrics(*told));
+        let (sender, receiver) = watch::channel(metrics(initial));
+        let loss = until_leadership_lost(receiver);
+        tokio::pin!(loss);
+        for update in updates {
+            let early = timeout(Duration::from_millis(1), &mut loss).await;
+            assert!(early.is_err(), "before {update:?}");
+            sender.send_replace(metrics(*update));
         }
-        timeout(Duration::from_millis(1), deposed).await.is_ok()
+        timeout(Duration::from_millis(1), loss).await.is_ok()
     }
 
     #[tokio::test(start_paused = true)]
@@ -66,7 +66,7 @@ mod tests {
         assert!(detects_leadership_loss((Leader, 3), &[(Follower, 3)]).await);
         assert!(
             detects_leadership_loss((Leader, 3), &[(Leader, 5)]).await,
-            "in between, too"
+            "the node lost leadership between the two terms"
         );
         let elected = [(Leader, 3), (Leader, 3)];
         assert!(!detects_leadership_loss((Candidate, 3), &elected).await);

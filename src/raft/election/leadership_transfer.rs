@@ -78,21 +78,21 @@ async fn choose_voter(
 ) -> Option<MemberView> {
     let level = elections.local.with_state(|state| state.level());
     let view = elections.local.view();
-    let mut asked: FuturesUnordered<_> = voters
+    let mut queries: FuturesUnordered<_> = voters
         .filter(|voter| voter.id != view.node_id)
         .map(|voter| async move {
-            let answer = elections
+            let status = elections
                 .dialer
                 .describe_member(voter.id, &voter.member, timeout)
                 .await
                 .ok()?;
-            is_suitable(&answer, level).then(|| voter.clone())
+            is_suitable(&status, level).then(|| voter.clone())
         })
         .collect();
 
     let mut best: Option<MemberView> = None;
-    while let Some(able) = asked.next().await {
-        best = [best, able]
+    while let Some(suitable_voter) = queries.next().await {
+        best = [best, suitable_voter]
             .into_iter()
             .flatten()
             .max_by_key(|voter| voter.matched);
@@ -123,11 +123,11 @@ pub(crate) async fn transfer_leadership_to(elections: &Elections, transferee: &M
         tokio::time::sleep(elections.local.settings.old_leader_lease() + LEASE_MARGIN).await;
     }
 
-    let asked =
+    let trigger =
         elections
             .dialer
             .trigger_election(transferee.id, &transferee.member, DESCRIBE_TIMEOUT);
-    if let Err(error) = asked.await {
+    if let Err(error) = trigger.await {
         tracing::debug!(%error, "failed to transfer leadership");
     }
 }
@@ -151,7 +151,7 @@ async fn until_caught_up(elections: &Elections, transferee: &MemberView) {
 /// majority did so. Older releases don't support the request.
 async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool {
     let view = elections.local.view();
-    let asked = view
+    let calls = view
         .voters()
         .filter(|member| member.id != view.node_id)
         .map(|voter| async {
@@ -162,10 +162,10 @@ async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool 
                 .is_ok()
                 .then_some(voter.id)
         });
-    let free: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+    let released_voters: Vec<NodeId> = join_all(calls).await.into_iter().flatten().collect();
 
-    let is_majority = 2 * (free.len() + 1) > view.voters().count();
+    let is_majority = 2 * (released_voters.len() + 1) > view.voters().count();
     is_majority
-        && free.contains(&transferee.id)
+        && released_voters.contains(&transferee.id)
         && elections.campaigns.forget_leader().await.is_ok()
 }

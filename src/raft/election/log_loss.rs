@@ -26,7 +26,7 @@ const LOG_LOSS_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 pub(crate) struct LogLossTracker {
     /// Maps each affected member to the last term in which it lost log entries.
     terms: Mutex<BTreeMap<NodeId, u64>>,
-    found: Notify,
+    loss_detected: Notify,
 }
 
 impl LogLossTracker {
@@ -35,7 +35,7 @@ impl LogLossTracker {
     pub(crate) fn record(&self, node: NodeId, term: u64) -> bool {
         let is_new = self.terms().insert(node, term) != Some(term);
         if is_new {
-            self.found.notify_one();
+            self.loss_detected.notify_one();
         }
         is_new
     }
@@ -46,26 +46,26 @@ impl LogLossTracker {
     }
 
     /// Returns the voters that can safely take over leadership. A candidate must have lost no
-    /// entries, and must have the log up to index `last`, where it ended when the loss was
+    /// entries, and must have the log up to index `last_index`, where it ended when the loss was
     /// detected.
     ///
     /// Returns an empty list if no member has lost entries, or if the candidates and this node are
     /// not yet a majority.
-    fn transfer_candidates(&self, view: &ClusterView, last: u64) -> Vec<MemberView> {
+    fn transfer_candidates(&self, view: &ClusterView, last_index: u64) -> Vec<MemberView> {
         let terms = self.terms();
-        let forgets = |member: &MemberView| terms.get(&member.id) == Some(&view.term);
-        if !view.is_leader() || !view.members.iter().any(forgets) {
+        let has_lost_entries = |member: &MemberView| terms.get(&member.id) == Some(&view.term);
+        if !view.is_leader() || !view.members.iter().any(has_lost_entries) {
             return Vec::new();
         }
 
-        let have_all: Vec<_> = view
+        let candidates: Vec<_> = view
             .voters()
             .filter(|member| member.id != view.node_id)
-            .filter(|member| !forgets(member) && member.matched >= Some(last))
+            .filter(|member| !has_lost_entries(member) && member.matched >= Some(last_index))
             .cloned()
             .collect();
-        if 2 * (have_all.len() + 1) > view.voters().count() {
-            have_all
+        if 2 * (candidates.len() + 1) > view.voters().count() {
+            candidates
         } else {
             Vec::new()
         }
@@ -76,8 +76,8 @@ impl LogLossTracker {
 pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
     let log_loss = &elections.log_loss;
     loop {
-        log_loss.found.notified().await;
-        let last = elections.local.view().last_log_index;
+        log_loss.loss_detected.notified().await;
+        let last_index = elections.local.view().last_log_index;
         let term = elections.local.view().term;
 
         while elections.local.view().is_leader() && elections.local.view().term == term {
@@ -89,7 +89,7 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
                 tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;
             }
 
-            let transferees = log_loss.transfer_candidates(&elections.local.view(), last);
+            let transferees = log_loss.transfer_candidates(&elections.local.view(), last_index);
             if let Some(transferee) = choose_transferee(&elections, transferees.iter()).await {
                 tracing::info!(
                     "transferring leadership to {}, which replicates lost log entries to the \
@@ -126,7 +126,7 @@ mod tests {
             is_voter: true,
             matched: Some(matched),
         };
-        let all = (1..).zip([100].iter().chain(matched).copied());
+        let matched_by_id = (1..).zip([100].iter().chain(matched).copied());
         ClusterView {
             node_id: 1,
             role: Role::Leader,
@@ -134,7 +134,7 @@ mod tests {
             term: 5,
             last_log_index: 100,
             applied_index: 100,
-            members: all.map(member).collect(),
+            members: matched_by_id.map(member).collect(),
             failure: None,
         }
     }
@@ -150,26 +150,38 @@ mod tests {
     #[test]
     fn leadership_is_transferred_once_an_intact_majority_has_all_entries() {
         let log_loss = LogLossTracker::default();
-        assert_eq!(transferee(&log_loss, &[90, 80]), None, "nobody forgets");
+        assert_eq!(
+            transferee(&log_loss, &[90, 80]),
+            None,
+            "no member has lost entries"
+        );
         assert!(log_loss.record(3, 5));
         assert!(!log_loss.record(3, 5));
         assert_eq!(transferee(&log_loss, &[90, 80]), Some(2));
         assert_eq!(
             transferee(&log_loss, &[49, 99]),
             None,
-            "it may lack something"
+            "node 2 may lack entries"
         );
         assert_eq!(
             transferee(&log_loss, &[90, 10, 49, 10]),
             None,
-            "two of five"
+            "two of five are no majority"
         );
         assert_eq!(transferee(&log_loss, &[60, 10, 90, 10]), Some(4));
-        assert!(log_loss.record(3, 6), "again");
-        assert_eq!(transferee(&log_loss, &[90, 80]), None, "of another term");
+        assert!(log_loss.record(3, 6), "first loss in term 6");
+        assert_eq!(
+            transferee(&log_loss, &[90, 80]),
+            None,
+            "the loss is from another term"
+        );
         log_loss.record(2, 5);
         assert_eq!(transferee(&log_loss, &[90, 80]), Some(3));
         log_loss.record(3, 5);
-        assert_eq!(transferee(&log_loss, &[90, 80]), None, "only they are left");
+        assert_eq!(
+            transferee(&log_loss, &[90, 80]),
+            None,
+            "both followers have lost entries"
+        );
     }
 }

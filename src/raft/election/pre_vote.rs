@@ -51,7 +51,7 @@ pub(crate) enum PreVoteOutcome {
 
 /// The voters of an election.
 pub(crate) struct Electorate {
-    own: NodeId,
+    own_id: NodeId,
     others: Vec<(NodeId, Member)>,
     /// Voter sets that must each reach a majority. There are two during a membership change.
     configs: Vec<BTreeSet<NodeId>>,
@@ -68,7 +68,7 @@ impl Electorate {
             .filter_map(|id| Some((*id, membership.get_node(id)?.clone())));
 
         voters.contains(&metrics.id).then(|| Self {
-            own: metrics.id,
+            own_id: metrics.id,
             others: others.collect(),
             configs: membership.get_joint_config().clone(),
         })
@@ -79,7 +79,7 @@ impl Electorate {
     pub(crate) fn earlier_candidates(&self, leader: NodeId) -> u32 {
         self.others
             .iter()
-            .map(|(id, _)| u32::from(*id > self.own && *id != leader))
+            .map(|(id, _)| u32::from(*id > self.own_id && *id != leader))
             .sum()
     }
 
@@ -95,22 +95,22 @@ impl Electorate {
         let began = Instant::now();
         let timeout = pre_vote_timeout(lease);
         let mut deadline = None;
-        let mut granted = BTreeSet::from([self.own]);
-        let mut reached = granted.clone();
+        let mut granted = BTreeSet::from([self.own_id]);
+        let mut can_reach_us = granted.clone();
         let mut answering = granted.clone();
 
-        let mut answers: FuturesUnordered<_> = self
+        let mut replies: FuturesUnordered<_> = self
             .others
             .iter()
             .map(|(id, member)| async move {
-                let answer = peers.pre_vote(*id, member, last_log_id, timeout).await;
-                (*id, answer)
+                let reply = peers.pre_vote(*id, member, last_log_id, timeout).await;
+                (*id, reply)
             })
             .collect();
 
         loop {
-            let is_reached = refusals >= REFUSALS_MAX || self.is_majority(&reached);
-            if self.is_majority(&granted) && is_reached {
+            let is_reachable = refusals >= REFUSALS_MAX || self.is_majority(&can_reach_us);
+            if self.is_majority(&granted) && is_reachable {
                 return PreVoteOutcome::Won;
             }
 
@@ -120,18 +120,18 @@ impl Electorate {
                 deadline = Some(began + lease.max(began.elapsed() * 4));
             }
             let next = match deadline {
-                Some(deadline) => tokio::time::timeout_at(deadline, answers.next())
+                Some(deadline) => tokio::time::timeout_at(deadline, replies.next())
                     .await
                     .ok()
                     .flatten(),
-                None => answers.next().await,
+                None => replies.next().await,
             };
 
-            let Some((id, answer)) = next else {
+            let Some((id, reply)) = next else {
                 return self.failure_outcome(&answering);
             };
-            let answer = match answer {
-                Ok(answer) => answer,
+            let reply = match reply {
+                Ok(reply) => reply,
                 // Count the voter as slow, not as unreachable. If it were down, the connection
                 // would have closed.
                 Err(ClusterError::TimedOut) => {
@@ -142,11 +142,11 @@ impl Electorate {
             };
 
             answering.insert(id);
-            if answer.is_granted {
+            if reply.is_granted {
                 granted.insert(id);
             }
-            if answer.can_reach {
-                reached.insert(id);
+            if reply.can_reach {
+                can_reach_us.insert(id);
             }
         }
     }
@@ -185,7 +185,7 @@ mod tests {
             .iter()
             .map(|voters| voters.iter().copied().collect());
         Electorate {
-            own: 1,
+            own_id: 1,
             others: Vec::new(),
             configs: configs.collect(),
         }
@@ -202,24 +202,27 @@ mod tests {
         assert!(!is_majority(&[&[1, 2, 3, 4]], &[1, 3]));
         assert!(!is_majority(&[&[1, 2, 3], &[1, 4, 5]], &[1, 2, 3]));
         assert!(is_majority(&[&[1, 2, 3], &[1, 4, 5]], &[1, 2, 4]));
-        assert!(!is_majority(&[&[1, 2, 3]], &[1, 8, 9]), "strangers");
+        assert!(
+            !is_majority(&[&[1, 2, 3]], &[1, 8, 9]),
+            "nodes 8 and 9 are not voters"
+        );
     }
 
     #[test]
     fn a_voter_that_refuses_counts_as_reachable() {
-        let mut three = electorate(&[&[1, 2, 3]]);
-        let named = |name: &str| Member {
+        let mut three_voters = electorate(&[&[1, 2, 3]]);
+        let member = |name: &str| Member {
             name: name.to_owned(),
             ..Member::default()
         };
-        three.others = vec![(2, named("node2")), (3, named("node3"))];
+        three_voters.others = vec![(2, member("node2")), (3, member("node3"))];
         let alone = PreVoteOutcome::Alone(RespondingVoterCount {
             answering: 1,
             missing: vec!["node2".to_owned(), "node3".to_owned()],
         });
-        assert_eq!(three.failure_outcome(&BTreeSet::from([1])), alone);
+        assert_eq!(three_voters.failure_outcome(&BTreeSet::from([1])), alone);
         assert_eq!(
-            three.failure_outcome(&BTreeSet::from([1, 3])),
+            three_voters.failure_outcome(&BTreeSet::from([1, 3])),
             PreVoteOutcome::Refused
         );
     }

@@ -60,6 +60,7 @@ async fn blocked_voters(elections: &Elections) -> Vec<MemberView> {
             Some((voter, check.await.ok()?))
         });
 
+    // Each response has the error with which that voter failed to connect, if any.
     let (connected, blocked): (Vec<_>, Vec<_>) = join_all(checks)
         .await
         .into_iter()

@@ -12,7 +12,7 @@ use crate::peers::NodeDescription;
 
 impl Members {
     /// Checks on the leader that full disks don't keep a change from being committed. Queries the
-    /// members only if their last reports raise doubts.
+    /// members only if their last reports suggest that too many disks are full.
     ///
     /// # Errors
     ///
@@ -22,12 +22,12 @@ impl Members {
         is_revocation: bool,
     ) -> Result<(), ClusterError> {
         // A revocation is rare and urgent, so one full disk is reason enough to ask.
-        let is_in_doubt = if is_revocation {
+        let must_query = if is_revocation {
             self.local.is_disk_full() || self.count_full_voters() > 0
         } else {
             !self.has_quorum_with_space()
         };
-        if !is_in_doubt {
+        if !must_query {
             return Ok(());
         }
 
@@ -37,7 +37,7 @@ impl Members {
         }
 
         let survey = self.survey_members().await;
-        let (able, unable): (Vec<_>, Vec<_>) = survey
+        let (voters_with_space, full_voters): (Vec<_>, Vec<_>) = survey
             .present()
             .inspect(|(_, status)| self.last_reports.record(status))
             .filter(|(member, _)| member.is_voter)
@@ -46,11 +46,11 @@ impl Members {
             });
 
         // If voters are only unreachable, the proposal fails for the lack of a quorum.
-        let is_majority = 2 * (able.len() + 1) > self.local.view().voters().count();
-        if is_majority || unable.is_empty() {
+        let is_majority = 2 * (voters_with_space.len() + 1) > self.local.view().voters().count();
+        if is_majority || full_voters.is_empty() {
             return Ok(());
         }
-        let names: Vec<_> = unable
+        let names: Vec<_> = full_voters
             .iter()
             .map(|(voter, _)| &*voter.member.name)
             .collect();
@@ -70,15 +70,15 @@ impl Members {
             .count()
     }
 
-    /// Returns whether a member with `status` would use its reserve for a revocation. It does so
-    /// only if one call brings the revocation and all entries that it lacks.
+    /// Returns whether a member with `status` would use its reserved disk space for a revocation.
+    /// It does so only if one call brings the revocation and all entries that it lacks.
     fn can_use_reserve(&self, status: &NodeDescription) -> bool {
         let start = next_index(status.last_log_id);
         let end = next_index(self.local.last_log_id());
         let lacking_bytes = self.local.storage.history().sizes().bytes_in(start, end);
-        let is_close = end.saturating_sub(start) < APPEND_ENTRIES_MAX
+        let fits_in_one_call = end.saturating_sub(start) < APPEND_ENTRIES_MAX
             && lacking_bytes.is_some_and(|bytes| bytes <= APPEND_BYTES_MAX as u64);
 
-        status.takes_revocations && is_close
+        status.takes_revocations && fits_in_one_call
     }
 }

@@ -47,12 +47,12 @@ impl Members {
     /// Sets the handler for keystore probes from other nodes. Only the first call has an effect.
     pub fn set_probe_handler<F>(
         &self,
-        answer: impl Fn(SharedKeystoreChallenge) -> F + Send + Sync + 'static,
+        handler: impl Fn(SharedKeystoreChallenge) -> F + Send + Sync + 'static,
     ) where
         F: Future<Output = KeystoreProbeResult> + Send + 'static,
     {
-        let prober: ProbeHandler = Box::new(move |probe| Box::pin(answer(probe)));
-        let _ = self.keystore_probe.set(prober);
+        let boxed_handler: ProbeHandler = Box::new(move |probe| Box::pin(handler(probe)));
+        let _ = self.keystore_probe.set(boxed_handler);
     }
 
     /// Sends `probe` to all other members concurrently, and returns their names and responses.
@@ -66,22 +66,22 @@ impl Members {
             return None;
         }
 
-        let asked = view
+        let probes = view
             .members
             .iter()
             .filter(|member| member.id != view.node_id)
-            .map(|known| async {
-                let node = NodeRef::new(known.id, &known.member);
+            .map(|other| async {
+                let node = NodeRef::new(other.id, &other.member);
                 let dialer = &self.dialer;
-                let answer = dialer.probe_keystore(node, probe, KEYSTORE_PROBE_TIMEOUT);
-                (known.member.name.clone(), answer.await)
+                let call = dialer.probe_keystore(node, probe, KEYSTORE_PROBE_TIMEOUT);
+                (other.member.name.clone(), call.await)
             });
-        Some(futures_util::future::join_all(asked).await)
+        Some(futures_util::future::join_all(probes).await)
     }
 
     pub(crate) async fn handle_probe(&self, probe: SharedKeystoreChallenge) -> KeystoreProbeResult {
         match self.keystore_probe.get() {
-            Some(prober) => prober(probe).await,
+            Some(handler) => handler(probe).await,
             None => KeystoreProbeResult::Away,
         }
     }

@@ -26,10 +26,15 @@ impl Members {
 
     /// Returns the memory limit that this node reports, or `None` if it has none or only warns.
     pub(crate) fn reported_memory_limit(&self) -> Option<u64> {
-        (**self.memory_limit.load()).filter(|_| self.local.settings.enforces_memory_limit)
+        if self.local.settings.enforces_memory_limit {
+            **self.memory_limit.load()
+        } else {
+            None
+        }
     }
 
-    /// Returns the smallest limit that this node warns of, which includes its own.
+    /// Returns the smallest memory limit for warnings. Unlike [`Self::smallest_memory_limit`], it
+    /// includes this node's limit even if the node doesn't enforce it.
     pub(crate) fn memory_limit_for_warnings(&self) -> Option<u64> {
         let reported = self.smallest_memory_limit().map(|limit| limit.bytes);
         reported.into_iter().chain(**self.memory_limit.load()).min()

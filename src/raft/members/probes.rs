@@ -1,5 +1,6 @@
-//! Periodically measures the round-trip time to each other member, notes its pauses, and logs if
-//! its clock differs.
+//! Periodically measures the round-trip time to each other member, records how long its process was
+//! paused, and logs if its clock differs. Also determines the time on which a majority of the
+//! members agrees.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +45,7 @@ impl ReportedPauses {
     }
 
     /// Returns the reports after another round of probes.
-    fn after(&self, probes: &[Probe], now: Instant) -> Self {
+    fn with_probes(&self, probes: &[Probe], now: Instant) -> Self {
         let mut reports = self.0.clone();
         reports.retain(|_, (arrived, _)| now - *arrived < PAUSE_REPORT_LIFETIME);
         reports.extend(
@@ -81,7 +82,7 @@ impl RoundTrips {
     }
 
     /// Returns the samples after another round of probes. Drops the members that didn't respond.
-    fn after(&self, probes: &[Probe]) -> Self {
+    fn with_probes(&self, probes: &[Probe]) -> Self {
         let samples = probes.iter().map(|probe| {
             let earlier = self.0.get(&probe.member).into_iter().flatten().copied();
             let times = std::iter::once(probe.round_trip).chain(earlier);
@@ -122,34 +123,46 @@ pub struct MembersTime {
 }
 
 impl MembersTime {
-    /// Combines the `times` of those who have responded, in a cluster with that many `members`.
-    fn of(times: &[i64], members: usize) -> Self {
-        let votes = |time: i64| {
+    /// Combines the `times` that the responding members have reported. `members` is the size of the
+    /// cluster.
+    fn combine(times: &[i64], members: usize) -> Self {
+        let count_agreeing = |time: i64| {
             times
                 .iter()
                 .filter(|other| other.abs_diff(time) <= CLOCK_DIFFERENCE_MAX.as_secs())
                 .count()
         };
-        let agreed = times
+        let majority_time = times
             .iter()
-            .find(|time| votes(**time) > (members / 2).max(1));
+            .find(|time| count_agreeing(**time) > (members / 2).max(1));
         Self {
-            seconds: agreed.or(times.iter().max()).copied().unwrap_or_default(),
-            has_majority: agreed.is_some(),
+            seconds: majority_time
+                .or(times.iter().max())
+                .copied()
+                .unwrap_or_default(),
+            has_majority: majority_time.is_some(),
         }
     }
 
-    /// Like [`Self::of`], where the first of the `times` is this node's. Without a majority, its
-    /// time `without_jumps` votes instead. A node whose clock has jumped can't open connections, so
-    /// it may reach too few members to be outvoted.
-    fn despite_jump(mut times: Vec<i64>, without_jumps: Option<i64>, members: usize) -> Self {
-        let by_clocks = Self::of(&times, members);
-        let Some(own) = without_jumps.filter(|_| !by_clocks.has_majority && members > 2) else {
+    /// Like [`Self::combine`], where the first of the `times` is this node's. If no majority
+    /// agrees, retries with this node's `monotonic_time`, which a clock jump doesn't affect. A node
+    /// whose clock has jumped can't open connections, so it may reach too few members to be
+    /// outvoted.
+    fn combine_despite_clock_jump(
+        mut times: Vec<i64>,
+        monotonic_time: Option<i64>,
+        members: usize,
+    ) -> Self {
+        let by_clocks = Self::combine(&times, members);
+        if by_clocks.has_majority || members <= 2 {
+            return by_clocks;
+        }
+        let Some(own) = monotonic_time else {
             return by_clocks;
         };
 
         times[0] = own;
-        let corrected = Self::of(&times, members);
+        let corrected = Self::combine(&times, members);
         if corrected.has_majority {
             corrected
         } else {
@@ -189,14 +202,14 @@ impl Members {
             .collect::<FuturesUnordered<_>>();
 
         let mut times = vec![wall_clock().seconds];
-        while !MembersTime::of(&times, view.members.len()).has_majority
+        while !MembersTime::combine(&times, view.members.len()).has_majority
             && let Some(probe) = probes.next().await
         {
             times.extend(probe.map(|probe| probe.member_time));
         }
 
-        let without_jumps = self.known_time.load().map(KnownTime::now);
-        MembersTime::despite_jump(times, without_jumps, view.members.len())
+        let monotonic_time = self.known_time.load().map(KnownTime::now);
+        MembersTime::combine_despite_clock_jump(times, monotonic_time, view.members.len())
     }
 
     /// Probes the other members again and again. `wall_clock` returns this node's time. Never
@@ -229,15 +242,15 @@ impl Members {
                 .map(|probe| probe.member_time)
                 .chain([wall_clock().seconds])
                 .collect::<Vec<_>>();
-            let time = MembersTime::of(&times, view.members.len());
+            let time = MembersTime::combine(&times, view.members.len());
             if time.has_majority {
                 remember(time.seconds);
             }
 
             let round_trips = &self.round_trips;
-            round_trips.publish(round_trips.load().after(&probes));
+            round_trips.publish(round_trips.load().with_probes(&probes));
             let pauses = &self.reported_pauses;
-            pauses.publish(pauses.load().after(&probes, Instant::now()));
+            pauses.publish(pauses.load().with_probes(&probes, Instant::now()));
         }
     }
 
@@ -288,14 +301,15 @@ mod tests {
 
     #[test]
     fn a_node_whose_clock_has_jumped_agrees_with_the_one_member_that_it_reaches() {
-        for (times, without_jumps, members, expected) in [
+        for (times, monotonic_time, members, expected) in [
             (vec![9000, 100], 101, 3, (101, true)),
             (vec![9000, 100], 9000, 3, (9000, false)),
             (vec![9000], 100, 3, (9000, false)),
             (vec![9000, 100], 100, 2, (9000, false)),
             (vec![9000, 100, 9000], 100, 3, (9000, true)),
         ] {
-            let time = MembersTime::despite_jump(times, Some(without_jumps), members);
+            let time =
+                MembersTime::combine_despite_clock_jump(times, Some(monotonic_time), members);
             assert_eq!((time.seconds, time.has_majority), expected);
         }
     }
@@ -304,7 +318,7 @@ mod tests {
     fn only_consecutive_slow_probes_make_a_slow_round_trip() {
         let mut trips = RoundTrips::default();
         let shortest = [900, 2, 400, 300, 500, 600].map(|millis| {
-            trips = trips.after(&[probe(millis, 0)]);
+            trips = trips.with_probes(&[probe(millis, 0)]);
             trips.shortest_ms().get("node2").copied()
         });
         assert_eq!(shortest, [None, None, None, Some(2), Some(2), Some(300)]);
@@ -313,9 +327,9 @@ mod tests {
     #[test]
     fn the_pauses_of_a_silent_member_are_kept_for_a_limited_time() {
         let now = Instant::now();
-        let reported = ReportedPauses::default().after(&[probe(1, 0)], now);
+        let reported = ReportedPauses::default().with_probes(&[probe(1, 0)], now);
         let seconds = [PROBE_INTERVAL, PAUSE_REPORT_LIFETIME]
-            .map(|later| reported.after(&[], now + later).seconds_of("node2"));
+            .map(|later| reported.with_probes(&[], now + later).seconds_of("node2"));
         assert_eq!(seconds, [7, 0]);
     }
 

@@ -81,7 +81,10 @@ impl LocalNode {
         }
         labels.retain(|_, site| is_valid_name(site));
 
-        let change = (labels != state.sites().labels).then_some(SiteChange::SetLabels(labels))?;
+        if labels == state.sites().labels {
+            return None;
+        }
+        let change = SiteChange::SetLabels(labels);
         Some(Op::ChangeSites { change })
     }
 }
@@ -113,25 +116,25 @@ impl MemberRecorder {
         statuses: &[NodeDescription],
         former_since: &mut BTreeMap<NodeId, Instant>,
     ) {
-        let mut former = self.local.serving_former_members();
+        let mut former_members = self.local.serving_former_members();
         // A member keeps its contact with the leader until its removal is committed.
         let applied = self.local.storage.applied().load_full();
-        former.retain(|record| {
+        former_members.retain(|record| {
             applied
                 .membership
                 .membership()
                 .get_node(&record.node)
                 .is_none()
         });
-        former_since.retain(|node, _| former.iter().any(|record| record.node == *node));
+        former_since.retain(|node, _| former_members.iter().any(|record| record.node == *node));
 
         let mut ops = self.local.record_updates(statuses);
         for &MemberRecord {
             node, stale_reads, ..
-        } in &former
+        } in &former_members
         {
             let since = former_since.entry(node).or_insert_with(Instant::now);
-            if Some(since.elapsed()) >= stale_reads.map(with_margin) {
+            if stale_reads.is_none_or(|time| since.elapsed() >= with_margin(time)) {
                 ops.push(Op::ExpireMember { node });
             }
         }
@@ -139,7 +142,7 @@ impl MemberRecorder {
         if self.local.view().is_leader() {
             self.write(ops).await;
             join_all(
-                former
+                former_members
                     .iter()
                     .map(|record| self.confirm_if_stopped(record.node)),
             )
@@ -189,7 +192,7 @@ impl MemberRecorder {
         }
     }
 
-    /// Retires the former member `node` if it confirms that it has stopped serving.
+    /// Records that the former member `node` has stopped serving, if it confirms that.
     pub(crate) async fn confirm_if_stopped(&self, node: NodeId) {
         let Some(record) = self
             .local

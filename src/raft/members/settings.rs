@@ -1,5 +1,5 @@
-//! Keeps track of the settings of the other members that concern the whole cluster, and reports
-//! differences.
+//! Polls the other members, and keeps the last report of each. Logs if their cluster-wide settings
+//! differ from this node's.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -129,13 +129,15 @@ impl Members {
             self.local.settings().name.clone(),
             self.local.settings().shared(),
         );
-        let all = [vec![own], self.named_settings()].concat();
+        let members = [vec![own], self.named_settings()].concat();
 
         let describe = |setting: &str, hours: fn(&MemberSettings) -> u32, effect: &str| {
-            let values = all
+            let values = members
                 .iter()
-                .map(|(name, one)| format!("{}h on {name}", hours(one)));
-            let differs = all.iter().any(|(_, one)| hours(one) != hours(&all[0].1));
+                .map(|(name, settings)| format!("{}h on {name}", hours(settings)));
+            let differs = members
+                .iter()
+                .any(|(_, settings)| hours(settings) != hours(&members[0].1));
             differs.then(|| {
                 format!(
                     "`cluster.{setting}` is {}; {effect}",
@@ -147,12 +149,12 @@ impl Members {
         let differences = [
             describe(
                 "keep_deleted",
-                |one| one.keep_deleted_hours,
+                |settings| settings.keep_deleted_hours,
                 "the longest time applies",
             ),
             describe(
                 "rotate_keys",
-                |one| one.rotate_every_hours,
+                |settings| settings.rotate_every_hours,
                 "a new key gets the schedule of the node that creates it",
             ),
         ];
@@ -187,7 +189,7 @@ impl Members {
 /// Queries the other members again and again, updates their records, and logs when their settings
 /// begin to differ. Never returns.
 pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberRecorder>) {
-    let mut logged = None;
+    let mut logged_difference = None;
     let mut former_since = BTreeMap::new();
     loop {
         members.record_checkpoint();
@@ -197,16 +199,18 @@ pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberReco
         records.update(&statuses, &mut former_since).await;
 
         let difference = members.settings_difference();
-        if let Some(text) = difference.as_ref().filter(|_| difference != logged) {
+        if difference != logged_difference
+            && let Some(text) = &difference
+        {
             tracing::warn!("the members have different settings: {text}");
         }
-        logged = difference;
+        logged_difference = difference;
 
         let view = members.local.view();
-        let has_all = view
+        let have_all_reported = view
             .other_members()
             .all(|member| members.last_reports.of(member.id).is_some());
-        let pause = if has_all && view.is_member() {
+        let pause = if have_all_reported && view.is_member() {
             QUERY_INTERVAL
         } else {
             FIRST_QUERY_INTERVAL

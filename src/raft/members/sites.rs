@@ -22,7 +22,7 @@ impl Members {
             return BTreeMap::new();
         }
 
-        let own = self.local.applied_index();
+        let own_index = self.local.applied_index();
         let missing = self.missing_entries.load();
         self.site_progress()
             .into_iter()
@@ -31,7 +31,7 @@ impl Members {
                     .get(&site)
                     .filter(|(index, _)| applied < Some(*index));
                 let lag = SiteLag {
-                    entries: applied.map(|applied| own.saturating_sub(applied)),
+                    entries: applied.map(|applied| own_index.saturating_sub(applied)),
                     seconds: missing.map_or(0, |(_, since)| since.elapsed().as_secs()),
                 };
                 (site, lag)
@@ -39,17 +39,22 @@ impl Members {
             .collect()
     }
 
-    /// Records which sites lack the entry `own`, which this node had applied before it last queried
-    /// the members.
-    pub(super) fn record_site_progress(&self, own: u64) {
+    /// Records which sites lack the entry `own_index`, which this node had applied before it last
+    /// queried the members.
+    pub(super) fn record_site_progress(&self, own_index: u64) {
         let earlier = self.missing_entries.load_full();
         let missing = self
             .site_progress()
             .into_iter()
             .filter_map(|(site, applied)| {
-                let lacks = |(index, _): &(u64, Instant)| applied < Some(*index);
-                let oldest = earlier.get(&site).copied().filter(lacks);
-                Some((site, oldest.or(Some((own, Instant::now()))).filter(lacks)?))
+                let is_missing = |(index, _): &(u64, Instant)| applied < Some(*index);
+                // Keep the earlier entry while the site lacks it, so that the lag keeps growing.
+                let entry = earlier
+                    .get(&site)
+                    .copied()
+                    .filter(is_missing)
+                    .unwrap_or_else(|| (own_index, Instant::now()));
+                is_missing(&entry).then_some((site, entry))
             });
         self.missing_entries.publish(missing.collect());
     }

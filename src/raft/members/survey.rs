@@ -193,19 +193,19 @@ impl Members {
     pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, Absence)>) {
         let mut reachable = Vec::new();
         let mut unreachable = Vec::new();
-        for (member, answer) in self.survey_members().await.responses {
-            let status = answer.into_status();
+        for (member, response) in self.survey_members().await.responses {
+            let status = response.into_status();
             match status.inspect(|status| self.last_reports.record(status)) {
-                Ok(answer) => reachable.push(ReportedMemberStatus {
+                Ok(status) => reachable.push(ReportedMemberStatus {
                     id: member.id,
-                    is_disk_full: answer.is_disk_full,
-                    applied: answer.applied,
-                    version: answer.version,
-                    phase: answer.phase,
-                    level: answer.support.level,
-                    clean_epoch: answer.clean_epoch,
-                    rejects_leader: answer.rejects_leader,
-                    other_copies: answer.other_copies,
+                    is_disk_full: status.is_disk_full,
+                    applied: status.applied,
+                    version: status.version,
+                    phase: status.phase,
+                    level: status.support.level,
+                    clean_epoch: status.clean_epoch,
+                    rejects_leader: status.rejects_leader,
+                    other_copies: status.other_copies,
                 }),
                 Err(reason) => unreachable.push((member.id, reason)),
             }
@@ -221,9 +221,9 @@ impl Members {
             .query_members()
             .await
             .into_iter()
-            .filter(|(_, answer)| {
-                let cannot_migrate = |answer: &NodeDescription| !answer.can_migrate;
-                answer.as_ref().map_or(counts_unreachable, cannot_migrate)
+            .filter(|(_, status)| {
+                let cannot_migrate = |status: &NodeDescription| !status.can_migrate;
+                status.as_ref().map_or(counts_unreachable, cannot_migrate)
             });
 
         let own = (!**self.can_migrate.load()).then(|| self.local.settings().name.clone());

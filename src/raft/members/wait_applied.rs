@@ -17,15 +17,15 @@ impl Members {
     pub async fn until_applied_by_all(&self) -> bool {
         let view = self.local.view();
         let index = self.local.applied_index();
-        let all = view
+        let waits = view
             .members
             .iter()
             .filter(|member| member.id != view.node_id)
             .map(|member| self.until_applied_by(member, index));
 
-        let confirmed =
-            tokio::time::timeout(PROPAGATION_TIMEOUT, futures_util::future::join_all(all)).await;
-        confirmed.is_ok_and(|confirmed| !confirmed.contains(&false))
+        let results =
+            tokio::time::timeout(PROPAGATION_TIMEOUT, futures_util::future::join_all(waits)).await;
+        results.is_ok_and(|results| !results.contains(&false))
             && self.local.serving_former_members().is_empty()
     }
 
@@ -55,14 +55,16 @@ impl Members {
             .iter()
             .filter(|member| member.id != view.node_id);
 
-        let behind = others.map(|member| async move {
+        let checks = others.map(|member| async move {
             let mut responds = false;
-            let confirmed = self.until_confirmed_by(member, index, &mut responds);
-            let confirmed = tokio::time::timeout(PROPAGATION_TIMEOUT, confirmed).await;
-            confirmed.is_err().then(|| (member.clone(), responds))
+            let wait = self.until_confirmed_by(member, index, &mut responds);
+            let has_timed_out = tokio::time::timeout(PROPAGATION_TIMEOUT, wait)
+                .await
+                .is_err();
+            has_timed_out.then(|| (member.clone(), responds))
         });
 
-        futures_util::future::join_all(behind)
+        futures_util::future::join_all(checks)
             .await
             .into_iter()
             .flatten()
@@ -98,11 +100,11 @@ impl Members {
     /// Queries `member` for the index of the last log entry that it has applied. Returns `None` if
     /// it does not respond or does not report the index.
     async fn applied_by(&self, member: &MemberView) -> Option<u64> {
-        let answer = MemberResponse::query(&self.dialer, member, 1, DESCRIBE_TIMEOUT)
+        let status = MemberResponse::query(&self.dialer, member, 1, DESCRIBE_TIMEOUT)
             .await
             .into_status()
             .ok()?;
-        self.last_reports.record(&answer);
-        answer.applied
+        self.last_reports.record(&status);
+        status.applied
     }
 }

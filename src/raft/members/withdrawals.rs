@@ -108,26 +108,28 @@ impl Members {
     /// or has stopped serving since.
     fn is_harmless(&self, withdrawal: Withdrawal<'_>, node: NodeId, responds: bool) -> bool {
         let report = self.last_reports.of(node);
-        // A member that responds may be in contact with the leader without applying its log.
-        let before = self
+        // A silent member that still serves has caught up within its `stale_reads`, so it knows
+        // what this node knew before then. A member that responds may be in contact with the leader
+        // without applying its log.
+        let old_progress = self
             .stale_reads_of(node)
             .filter(|_| !responds)
             .and_then(|time| self.checkpoints.before(with_margin(time)));
 
         match withdrawal {
             Withdrawal::OfKey(name) => {
-                let known = report
+                let known_revision = report
                     .and_then(|report| report.applied)
                     .map(|index| index.saturating_add(1))
-                    .max(before.map(|progress| progress.revision));
-                known.is_some_and(|known| {
-                    is_unchanged_since(&self.local.version_changes(), known, name)
+                    .max(old_progress.map(|progress| progress.revision));
+                known_revision.is_some_and(|known_revision| {
+                    is_unchanged_since(&self.local.version_changes(), known_revision, name)
                 })
             }
             Withdrawal::OfRootKey => {
                 let epoch = self.local.with_state(oldest_epoch);
                 report.is_some_and(|report| report.clean_epoch == epoch)
-                    || before.is_some_and(|then| then.oldest_epoch == epoch)
+                    || old_progress.is_some_and(|progress| progress.oldest_epoch == epoch)
             }
         }
     }

@@ -34,18 +34,18 @@ impl Membership {
         address: &str,
         as_voter: bool,
     ) -> Result<LogId, MembershipError> {
-        let described = self.describe_joining_node(name, address).await?;
-        let can_join = described.can_join(self.local.with_state(|state| state.cluster_id()));
+        let description = self.describe_joining_node(name, address).await?;
+        let can_join = description.can_join(self.local.with_state(|state| state.cluster_id()));
         let member = Member {
             cluster_address: address.to_owned(),
-            ..described.member
+            ..description.member
         };
-        let id = described.id;
+        let id = description.id;
         let view = self.local.view();
 
         // A new member must also be able to dial the current members.
         let others = view.members.iter().filter(|_| view.member(name).is_none());
-        for member in others.map(|known| &known.member).chain([&member]) {
+        for member in others.map(|existing| &existing.member).chain([&member]) {
             check_address(&member.name, &member.cluster_address)
                 .map_err(|error| MembershipError::Conflict(error.to_string()))?;
         }
@@ -53,15 +53,15 @@ impl Membership {
         match view.member(name) {
             // The node is already a member: it has moved, or an interrupted admission is being
             // resumed.
-            Some(known) if known.id == id && known.member != member => {
+            Some(existing) if existing.id == id && existing.member != member => {
                 self.readdress(id, member.clone()).await?;
             }
-            Some(known) if known.id == id && known.is_voter && !as_voter => {
+            Some(existing) if existing.id == id && existing.is_voter && !as_voter => {
                 return Err(MembershipError::Conflict(format!(
                     "'{name}' is a voter, and stays one; 'kes cluster demote' makes it a learner"
                 )));
             }
-            Some(known) if known.id == id => {}
+            Some(existing) if existing.id == id => {}
             Some(_) => {
                 return Err(MembershipError::Conflict(format!(
                     "member '{name}' already exists; remove it first, or, if it has lost its disk, \
@@ -74,13 +74,13 @@ impl Membership {
                      data directory can join"
                 )));
             }
-            None if as_voter => self.check_root_keys(name, &described.root_keys)?,
+            None if as_voter => self.check_root_keys(name, &description.root_keys)?,
             None => {}
         }
 
         let mut log_id = as_write(self.add_learner(id, member.clone())).await?;
         self.records
-            .record_new_member(id, &member, described.settings, &described.site)
+            .record_new_member(id, &member, description.settings, &description.site)
             .await;
         if as_voter {
             log_id = self.make_voter(id, false).await.map_err(after_joining)?;
@@ -95,30 +95,30 @@ impl Membership {
         name: &str,
         address: &str,
     ) -> Result<NodeDescription, MembershipError> {
-        let described = self
+        let description = self
             .dialer
             .describe(address, DESCRIBE_TIMEOUT)
             .await
             .map_err(|error| unreachable_at(address, error))?;
-        if described.member.name != name {
-            let found = described.member.name;
+        if description.member.name != name {
+            let found = description.member.name;
             return Err(MembershipError::Conflict(format!(
                 "the node at {address} is named '{found}', expected '{name}'"
             )));
         }
 
-        self.check_level(&described)?;
+        self.check_level(&description)?;
         let is_migrating = self
             .local
             .with_state(|state| matches!(state.key_location(), KeyLocation::Migrating(_)));
-        if is_migrating && !described.can_migrate {
+        if is_migrating && !description.can_migrate {
             return Err(MembershipError::Conflict(format!(
                 "keys are being migrated, and '{name}' is not configured for that; add the \
                  `keystore` there, set `cluster.migrate: true`, reload it, and try again"
             )));
         }
 
-        Ok(described)
+        Ok(description)
     }
 
     /// Checks that the learner `id` has all of the cluster's root keys (see
@@ -135,22 +135,25 @@ impl Membership {
             cluster_address,
             ..
         } = &learner.member;
-        let described = self.dialer.describe(cluster_address, DESCRIBE_TIMEOUT);
-        match described.await {
-            Ok(described) => self.check_root_keys(name, &described.root_keys),
+        match self
+            .dialer
+            .describe(cluster_address, DESCRIBE_TIMEOUT)
+            .await
+        {
+            Ok(description) => self.check_root_keys(name, &description.root_keys),
             Err(_) => Ok(()),
         }
     }
 
     /// Checks that a node has all of the cluster's root keys. A voter that lacks one would count
-    /// towards the majority, but couldn't decrypt records. An empty `known` list is accepted,
+    /// towards the majority, but couldn't decrypt records. An empty `node_keys` list is accepted,
     /// because older releases don't report their keys.
     pub(super) fn check_root_keys(
         &self,
         name: &str,
-        known: &[RootKeyId],
+        node_keys: &[RootKeyId],
     ) -> Result<(), MembershipError> {
-        let is_missing = |id: &RootKeyId| !known.is_empty() && !known.contains(id);
+        let is_missing = |id: &RootKeyId| !node_keys.is_empty() && !node_keys.contains(id);
         let missing = self.local.with_state(|state| {
             state
                 .roots()
@@ -170,22 +173,22 @@ impl Membership {
 
     /// Checks that a node supports the cluster's feature level. Otherwise it could neither serve
     /// keys nor contribute to a majority.
-    fn check_level(&self, described: &NodeDescription) -> Result<(), MembershipError> {
+    fn check_level(&self, description: &NodeDescription) -> Result<(), MembershipError> {
         let level = self.local.with_state(|state| state.level());
-        if described.support.level >= level {
+        if description.support.level >= level {
             return Ok(());
         }
 
         let required =
             MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
-        let version = match described.version.as_str() {
+        let version = match description.version.as_str() {
             "" => "an older release",
             version => version,
         };
         Err(MembershipError::Conflict(format!(
             "'{}' runs {version}, but the cluster has feature level {level}; update the node to \
              {required} first",
-            described.member.name
+            description.member.name
         )))
     }
 
@@ -198,25 +201,26 @@ impl Membership {
             member.cluster_address
         );
 
-        let turn = self.lock_membership().await?;
-        let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
-        self.change(turn, moved, FormerVoters::BecomeLearners).await
+        let guard = self.lock_membership().await?;
+        let change = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
+        self.change(guard, change, FormerVoters::BecomeLearners)
+            .await
     }
 
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
         self.check_own_membership()?;
 
         // The last argument makes openraft wait until the learner has caught up.
-        let added = self.local.raft.add_learner(id, member, true);
-        let added = tokio::select! {
+        let addition = self.local.raft.add_learner(id, member, true);
+        let result = tokio::select! {
             biased;
-            added = tokio::time::timeout(MEMBERSHIP_TIMEOUT, added) => added,
+            result = tokio::time::timeout(MEMBERSHIP_TIMEOUT, addition) => result,
             () = until_leadership_lost(self.local.raft.metrics()) => {
                 return Err(self.no_majority_error(ClusterError::NotLeader).await);
             }
         };
 
-        match added {
+        match result {
             Ok(Ok(response)) => Ok(response.log_id),
             Ok(Err(error)) => Err(membership_error(error)),
             Err(_elapsed) => Err(ClusterError::TimedOut.into()),
@@ -224,20 +228,20 @@ impl Membership {
     }
 
     async fn make_voter(&self, id: NodeId, force: bool) -> Result<LogId, MembershipError> {
-        let turn = self.lock_membership().await?;
+        let guard = self.lock_membership().await?;
         let mut voters = self.voters();
-        let is_news = voters.insert(id);
-        if is_news && !force {
+        let is_new_voter = voters.insert(id);
+        if is_new_voter && !force {
             self.ensure_root_keys(id).await?;
-            let wanted = VoterChange::Voter(id);
-            self.check_majority(&voters, wanted).await?;
+            let voter_change = VoterChange::Voter(id);
+            self.check_majority(&voters, voter_change).await?;
         }
 
-        let added = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
+        let change = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
         let log_id = self
-            .change(turn, added, FormerVoters::BecomeLearners)
+            .change(guard, change, FormerVoters::BecomeLearners)
             .await?;
-        if is_news {
+        if is_new_voter {
             log_if_two_voters(&voters);
         }
         Ok(log_id)

@@ -149,7 +149,9 @@ impl BootstrapWaitReason {
     pub(super) fn is_expected(&self) -> bool {
         match self {
             Self::NotAFounder { .. } | Self::ForFounder(_) => true,
-            Self::ForFounders(founders) => founders.iter().all(|one| one.closed_address.is_some()),
+            Self::ForFounders(founders) => founders
+                .iter()
+                .all(|founder| founder.closed_address.is_some()),
             _ => false,
         }
     }
@@ -270,18 +272,18 @@ impl Bootstrapper {
     /// [`MembershipError`] unless all initial members respond and have no data.
     pub async fn bootstrap(&self) -> Result<(), MembershipError> {
         let settings = self.local.settings();
-        let exists = || {
+        let cluster_exists_error = || {
             let reason = "this node already belongs to a cluster; nothing was changed";
             MembershipError::Conflict(reason.to_owned())
         };
         if is_initialized(&self.local.raft).await? {
-            return Err(exists());
+            return Err(cluster_exists_error());
         }
 
         let member = settings.member();
         let own = NodeRef::new(self.local.storage.node_id(), &member);
-        let answers = query_founders(settings, own, &self.root_keys.loaded, &self.peers).await;
-        let members = match decide(settings, own.id, &answers, BootstrapTrigger::Command) {
+        let responses = query_founders(settings, own, &self.root_keys.loaded, &self.peers).await;
+        let members = match next_step(settings, own.id, &responses, BootstrapTrigger::Command) {
             Step::Bootstrap(members) => members,
             Step::Wait(reason @ BootstrapWaitReason::ForFounders(_)) => {
                 return Err(MembershipError::Unreachable(reason.to_string()));
@@ -291,7 +293,9 @@ impl Bootstrapper {
 
         match self.local.raft.initialize(members).await {
             Ok(()) => record_write(),
-            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Err(exists()),
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
+                return Err(cluster_exists_error());
+            }
             Err(RaftError::APIError(error)) => {
                 return Err(ClusterError::proposal_failed(error).into());
             }
@@ -316,7 +320,7 @@ impl Bootstrapper {
 }
 
 /// Bootstraps the cluster, or waits until this node has become a member. If the wait lasts several
-/// rounds, each reason for it is reported once through `tell`.
+/// rounds, each reason for it is reported once through `report`.
 ///
 /// # Errors
 ///
@@ -327,12 +331,12 @@ pub(crate) async fn until_member(
     root_keys: &Published<Vec<RootKeyId>>,
     settings: &Settings,
     peers: &Arc<dyn PeerClient>,
-    tell: impl Fn(&BootstrapWaitReason),
+    report: impl Fn(&BootstrapWaitReason),
 ) -> Result<(), ClusterError> {
     let mut rounds = WaitRounds::default();
     while !is_initialized(raft).await? {
-        let answers = query_founders(settings, own, root_keys, peers).await;
-        match decide(settings, own.id, &answers, BootstrapTrigger::Start) {
+        let responses = query_founders(settings, own, root_keys, peers).await;
+        match next_step(settings, own.id, &responses, BootstrapTrigger::Start) {
             Step::Bootstrap(members) => match raft.initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Ok(()),
                 Err(RaftError::APIError(error)) => {
@@ -340,9 +344,9 @@ pub(crate) async fn until_member(
                 }
                 Err(error) => return Err(ClusterError::raft_stopped(error)),
             },
-            Step::Wait(waiting) => {
-                if rounds.count(&waiting, Instant::now()) {
-                    tell(&waiting);
+            Step::Wait(reason) => {
+                if rounds.count(&reason, Instant::now()) {
+                    report(&reason);
                 }
             }
         }
@@ -377,7 +381,7 @@ async fn query_founders(
     root_keys: &Published<Vec<RootKeyId>>,
     peers: &Arc<dyn PeerClient>,
 ) -> Vec<FounderResponse> {
-    let asked = settings.founders.iter().map(|(name, address)| async move {
+    let queries = settings.founders.iter().map(|(name, address)| async move {
         if *name == settings.name {
             let own = NodeDescription {
                 id: own_id,
@@ -412,34 +416,37 @@ async fn query_founders(
             return (name.clone(), address.clone(), Ok(own));
         }
 
-        let answer = peers
-            .describe(address, DESCRIBE_TIMEOUT)
-            .await
-            .map_err(|error| match error {
-                // Omit "the leader cannot be reached", because there is no leader yet.
-                ClusterError::LeaderUnreachable(reason) => reason,
-                error => error.to_string().into(),
-            });
-        (name.clone(), address.clone(), answer)
+        let response =
+            peers
+                .describe(address, DESCRIBE_TIMEOUT)
+                .await
+                .map_err(|error| match error {
+                    // Omit "the leader cannot be reached", because there is no leader yet.
+                    ClusterError::LeaderUnreachable(reason) => reason,
+                    error => error.to_string().into(),
+                });
+        (name.clone(), address.clone(), response)
     });
 
-    futures_util::future::join_all(asked).await
+    futures_util::future::join_all(queries).await
 }
 
-fn decide(
+/// Decides from the founders' `responses` whether this node bootstraps the cluster, or why it
+/// waits.
+fn next_step(
     settings: &Settings,
     own_id: NodeId,
-    answers: &[FounderResponse],
+    responses: &[FounderResponse],
     trigger: BootstrapTrigger,
 ) -> Step {
     let name = settings.name.clone();
     let address = settings.cluster_address.clone();
 
     // An existing cluster takes precedence, even if other initial members don't respond.
-    let exists = answers
+    let founder_with_data = responses
         .iter()
-        .find(|(_, _, answer)| answer.as_ref().is_ok_and(|answer| !answer.is_fresh));
-    if let Some((member, _, _)) = exists {
+        .find(|(_, _, response)| response.as_ref().is_ok_and(|response| !response.is_fresh));
+    if let Some((member, _, _)) = founder_with_data {
         return Step::Wait(BootstrapWaitReason::ClusterExists {
             member: member.clone(),
             name,
@@ -447,14 +454,13 @@ fn decide(
         });
     }
 
-    if !answers.iter().any(|(founder, _, _)| *founder == name) {
+    if !responses.iter().any(|(founder, _, _)| *founder == name) {
         return Step::Wait(BootstrapWaitReason::NotAFounder { name, address });
     }
 
-    if let Some(directory) = settings
-        .former_directory
-        .as_ref()
-        .filter(|_| trigger == BootstrapTrigger::Start && settings.cluster_id.is_none())
+    if trigger == BootstrapTrigger::Start
+        && settings.cluster_id.is_none()
+        && let Some(directory) = &settings.former_directory
     {
         let directory = directory.display().to_string();
         return Step::Wait(BootstrapWaitReason::FormerDirectory {
@@ -464,17 +470,21 @@ fn decide(
         });
     }
 
-    let expects = answers
-        .iter()
-        .find(|(_, _, answer)| answer.as_ref().is_ok_and(|answer| answer.expects_cluster));
-    if let Some((member, _, _)) = expects.filter(|_| trigger == BootstrapTrigger::Start) {
+    let founder_expecting_cluster = responses.iter().find(|(_, _, response)| {
+        response
+            .as_ref()
+            .is_ok_and(|response| response.expects_cluster)
+    });
+    if trigger == BootstrapTrigger::Start
+        && let Some((member, _, _)) = founder_expecting_cluster
+    {
         return Step::Wait(BootstrapWaitReason::ClusterExpected(member.clone()));
     }
 
-    let missing: Vec<UnreachableFounder> = answers
+    let missing: Vec<UnreachableFounder> = responses
         .iter()
-        .filter_map(|(name, address, answer)| {
-            let reason = answer.as_ref().err()?;
+        .filter_map(|(name, address, response)| {
+            let reason = response.as_ref().err()?;
             Some(UnreachableFounder {
                 name: name.clone(),
                 reason: Some(reason.text.clone()),
@@ -487,38 +497,38 @@ fn decide(
     }
 
     let mut members = BTreeMap::new();
-    for (wanted, address, answer) in answers {
-        let Ok(answer) = answer else { continue };
-        if answer.member.name != *wanted {
+    for (wanted, address, response) in responses {
+        let Ok(response) = response else { continue };
+        if response.member.name != *wanted {
             return Step::Wait(BootstrapWaitReason::WrongName {
                 address: address.clone(),
                 wanted: wanted.clone(),
-                found: answer.member.name.clone(),
+                found: response.member.name.clone(),
             });
         }
-        if answers.len() > 1
-            && let Err(wildcard) = check_address(wanted, &answer.member.cluster_address)
+        if responses.len() > 1
+            && let Err(wildcard) = check_address(wanted, &response.member.cluster_address)
         {
             return Step::Wait(BootstrapWaitReason::Wildcard(wildcard));
         }
-        members.insert(answer.id, answer.member.clone());
+        members.insert(response.id, response.member.clone());
     }
 
     // Two names for the same node would make the cluster smaller than configured.
-    if members.len() != answers.len() || !members.contains_key(&own_id) {
-        let all = answers.iter().map(|(name, _, _)| UnreachableFounder {
+    if members.len() != responses.len() || !members.contains_key(&own_id) {
+        let founders = responses.iter().map(|(name, _, _)| UnreachableFounder {
             name: name.clone(),
             reason: None,
             closed_address: None,
         });
-        return Step::Wait(BootstrapWaitReason::ForFounders(all.collect()));
+        return Step::Wait(BootstrapWaitReason::ForFounders(founders.collect()));
     }
 
-    if let Some(waiting) = find_root_key_mismatch(own_id, answers) {
-        return Step::Wait(waiting);
+    if let Some(reason) = find_root_key_mismatch(own_id, responses) {
+        return Step::Wait(reason);
     }
 
-    match answers.iter().map(|(founder, _, _)| founder).min() {
+    match responses.iter().map(|(founder, _, _)| founder).min() {
         Some(first) if *first == name || trigger == BootstrapTrigger::Command => {
             Step::Bootstrap(members)
         }
@@ -531,18 +541,18 @@ fn decide(
 /// with. Members that list no root keys are skipped, because older releases don't report them.
 fn find_root_key_mismatch(
     own_id: NodeId,
-    answers: &[FounderResponse],
+    responses: &[FounderResponse],
 ) -> Option<BootstrapWaitReason> {
-    let answers = answers
+    let responses = responses
         .iter()
-        .filter_map(|(_, _, answer)| answer.as_ref().ok());
-    let own = answers.clone().find(|answer| answer.id == own_id)?;
+        .filter_map(|(_, _, response)| response.as_ref().ok());
+    let own = responses.clone().find(|response| response.id == own_id)?;
     let key = *own.root_keys.first()?;
 
-    let lacks = |answer: &&NodeDescription| {
-        !answer.root_keys.is_empty() && !answer.root_keys.contains(&key)
+    let lacks_key = |response: &&NodeDescription| {
+        !response.root_keys.is_empty() && !response.root_keys.contains(&key)
     };
-    let other = answers.clone().find(lacks)?;
+    let other = responses.clone().find(lacks_key)?;
     Some(BootstrapWaitReason::OtherRootKey {
         node: other.member.name.clone(),
         key,
@@ -632,8 +642,8 @@ mod tests {
         (name.to_owned(), format!("{name}:1"), Ok(description))
     }
 
-    fn decide_at_start(settings: &Settings, own_id: NodeId, answers: &[FounderResponse]) -> Step {
-        decide(settings, own_id, answers, BootstrapTrigger::Start)
+    fn decide_at_start(settings: &Settings, own_id: NodeId, responses: &[FounderResponse]) -> Step {
+        next_step(settings, own_id, responses, BootstrapTrigger::Start)
     }
 
     fn silent(name: &str) -> FounderResponse {
@@ -643,20 +653,20 @@ mod tests {
 
     #[test]
     fn nodes_with_different_root_keys_do_not_bootstrap() {
-        let with = |name, id, keys: &[u8]| {
-            let (name, address, answer) = founder_response(name, id, true);
+        let response_with_keys = |name, id, keys: &[u8]| {
+            let (name, address, response) = founder_response(name, id, true);
             let root_keys = keys.iter().map(|byte| RootKeyId([*byte; 8])).collect();
-            let answer = answer.map(|answer| NodeDescription {
+            let response = response.map(|response| NodeDescription {
                 root_keys,
-                ..answer
+                ..response
             });
-            (name, address, answer)
+            (name, address, response)
         };
-        let step = |of_b: &[u8]| {
+        let step = |keys_of_b: &[u8]| {
             let all = [
-                with("a", 7, &[1, 2]),
-                with("b", 8, of_b),
-                with("c", 9, &[1]),
+                response_with_keys("a", 7, &[1, 2]),
+                response_with_keys("b", 8, keys_of_b),
+                response_with_keys("c", 9, &[1]),
             ];
             decide_at_start(&settings("a"), 7, &all)
         };
@@ -687,7 +697,7 @@ mod tests {
         // The command overrides the setting on any founder, but not a founder that has data or
         // doesn't respond.
         let is_bootstrapped_by_command = |all: &[FounderResponse]| {
-            let step = decide(&settings("b"), 8, all, BootstrapTrigger::Command);
+            let step = next_step(&settings("b"), 8, all, BootstrapTrigger::Command);
             matches!(step, Step::Bootstrap(_))
         };
         assert!(is_bootstrapped_by_command(&all));
@@ -708,8 +718,8 @@ mod tests {
             panic!("the cluster can be founded");
         };
         assert_eq!(members.into_keys().collect::<Vec<_>>(), [7, 8, 9]);
-        let waiting = Step::Wait(BootstrapWaitReason::ForFounder("a".to_owned()));
-        assert_eq!(decide_at_start(&settings("b"), 8, &all), waiting);
+        let reason = Step::Wait(BootstrapWaitReason::ForFounder("a".to_owned()));
+        assert_eq!(decide_at_start(&settings("b"), 8, &all), reason);
     }
 
     #[test]
@@ -730,10 +740,10 @@ mod tests {
                 all
             };
             let step = decide_at_start(&settings(own), 7, &all);
-            let Step::Wait(waiting @ BootstrapWaitReason::ForFounders(_)) = step else {
+            let Step::Wait(reason @ BootstrapWaitReason::ForFounders(_)) = step else {
                 panic!("{own}: {step:?}");
             };
-            let text = waiting.to_string();
+            let text = reason.to_string();
             assert!(text.contains(" (it has another root key): "), "{text}");
 
             let all = [
@@ -742,11 +752,11 @@ mod tests {
                 founder_response("c", 9, own == "b"),
             ];
             let step = decide_at_start(&settings(own), 7, &all);
-            let Step::Wait(waiting @ BootstrapWaitReason::ClusterExists { .. }) = step else {
+            let Step::Wait(reason @ BootstrapWaitReason::ClusterExists { .. }) = step else {
                 panic!("{own}: {step:?}");
             };
             assert!(
-                waiting
+                reason
                     .to_string()
                     .contains(&format!("kes cluster join {own} {own}:1"))
             );
@@ -755,12 +765,11 @@ mod tests {
 
     #[test]
     fn names_and_nodes_must_be_as_configured() {
-        let wrong = [
+        let mut wrong = [
             founder_response("a", 7, true),
             founder_response("b", 8, true),
             founder_response("x", 9, true),
         ];
-        let mut wrong = wrong;
         "c".clone_into(&mut wrong[2].0);
         let step = decide_at_start(&settings("a"), 7, &wrong);
         assert!(
@@ -779,13 +788,13 @@ mod tests {
             "{step:?}"
         );
 
-        let stranger = settings("d");
+        let non_founder = settings("d");
         let all = [
             founder_response("a", 7, true),
             founder_response("b", 8, true),
             founder_response("c", 9, true),
         ];
-        let step = decide_at_start(&stranger, 10, &all);
+        let step = decide_at_start(&non_founder, 10, &all);
         assert!(
             matches!(step, Step::Wait(BootstrapWaitReason::NotAFounder { .. })),
             "{step:?}"

@@ -26,24 +26,24 @@ pub(crate) async fn join_or_bootstrap_cluster(
 ) {
     let own = bootstrapper.local.settings.member();
     let own = NodeRef::new(bootstrapper.local.storage.node_id(), &own);
-    let tell = |waiting: &BootstrapWaitReason| {
-        if waiting.is_expected() {
-            tracing::info!("{waiting}");
+    let report_wait = |reason: &BootstrapWaitReason| {
+        if reason.is_expected() {
+            tracing::info!("{reason}");
         } else {
-            tracing::warn!("{waiting}");
+            tracing::warn!("{reason}");
         }
         bootstrapper
             .bootstrap_wait
-            .publish(Some(waiting.to_string()));
+            .publish(Some(reason.to_string()));
     };
 
     let raft = &bootstrapper.local.raft;
     let settings = &bootstrapper.local.settings;
     let root_keys = &bootstrapper.root_keys.loaded;
     let peers = &bootstrapper.peers;
-    let member = until_member(raft, own, root_keys, settings, peers, tell).await;
+    let result = until_member(raft, own, root_keys, settings, peers, report_wait).await;
     bootstrapper.bootstrap_wait.publish(None);
-    if let Err(error) = member {
+    if let Err(error) = result {
         tracing::error!("{error}");
         return;
     }

@@ -95,9 +95,9 @@ impl Membership {
     /// change would complete that removal, and its second step would then fail an assertion in
     /// openraft.
     pub(super) async fn lock_membership(&self) -> Result<MembershipGuard, MembershipError> {
-        let turn = Arc::clone(&self.change_lock).lock_owned();
-        match tokio::time::timeout(PROPOSE_TIMEOUT, turn).await {
-            Ok(turn) if self.voters().contains(&self.local.storage.node_id()) => Ok(turn),
+        let guard = Arc::clone(&self.change_lock).lock_owned();
+        match tokio::time::timeout(PROPOSE_TIMEOUT, guard).await {
+            Ok(guard) if self.voters().contains(&self.local.storage.node_id()) => Ok(guard),
             Ok(_) => Err(ClusterError::NotLeader.into()),
             Err(_elapsed) => Err(self
                 .change_timeout_error("an earlier membership change")
@@ -118,9 +118,10 @@ impl Membership {
             .ok_or(ClusterError::NotLeader)
     }
 
+    /// Writes `change` to the log, and waits until it is committed. Holds `guard` until then.
     pub(crate) async fn change(
         &self,
-        turn: MembershipGuard,
+        guard: MembershipGuard,
         change: ChangeMembers<NodeId, Member>,
         former_voters: FormerVoters,
     ) -> Result<LogId, MembershipError> {
@@ -131,9 +132,9 @@ impl Membership {
         // Spawn a task, so that the change completes even if the caller is cancelled. A
         // half-finished change would leave the cluster needing majorities of both the old and the
         // new voters.
-        let changed = task::spawn(async move {
-            let _turn = turn;
-            let deposed = async {
+        let change_task = task::spawn(async move {
+            let _guard = guard;
+            let leadership_lost = async {
                 until_leadership_lost(raft.metrics()).await;
                 // A leader that removes itself also loses leadership, so give the change time to
                 // return.
@@ -141,16 +142,16 @@ impl Membership {
             };
             tokio::select! {
                 biased;
-                changed = raft.change_membership(change, keeps_removed) => {
-                    changed.map_err(membership_error)
+                result = raft.change_membership(change, keeps_removed) => {
+                    result.map_err(membership_error)
                 }
-                () = deposed => Err(ClusterError::TimedOut.into()),
+                () = leadership_lost => Err(ClusterError::TimedOut.into()),
             }
         });
 
         as_write(async {
-            match tokio::time::timeout(MEMBERSHIP_TIMEOUT, changed).await {
-                Ok(Ok(answer)) => answer.map(|response| response.log_id),
+            match tokio::time::timeout(MEMBERSHIP_TIMEOUT, change_task).await {
+                Ok(Ok(result)) => result.map(|response| response.log_id),
                 Ok(Err(aborted)) => Err(ClusterError::task_failed(aborted).into()),
                 Err(_elapsed) => Err(self.change_timeout_error("this membership change").await),
             }
@@ -160,15 +161,15 @@ impl Membership {
 
     /// Builds the error for a membership change that timed out, naming the voters that don't
     /// respond.
-    async fn change_timeout_error(&self, what: &str) -> MembershipError {
-        let silent = self.unresponsive_voters().await;
-        if silent.is_empty() {
+    async fn change_timeout_error(&self, subject: &str) -> MembershipError {
+        let silent_voters = self.unresponsive_voters().await;
+        if silent_voters.is_empty() {
             return ClusterError::TimedOut.into();
         }
 
         MembershipError::Conflict(format!(
-            "{what} is still in progress, and completes once enough voters are available; start \
-             {silent}"
+            "{subject} is still in progress, and completes once enough voters are available; start \
+             {silent_voters}"
         ))
     }
 }

@@ -24,28 +24,32 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
     loop {
         // If the lock is held, this node has its own change in progress and will complete it.
         if membership.local.view().is_leader()
-            && let Ok(turn) = Arc::clone(&membership.change_lock).try_lock_owned()
-            && let Some(goal) = joint_config_target(&membership.local.raft)
+            && let Ok(guard) = Arc::clone(&membership.change_lock).try_lock_owned()
+            && let Some(new_voters) = joint_config_target(&membership.local.raft)
         {
             tracing::info!("completing an unfinished membership change");
-            let finished = if goal.contains(&membership.local.storage.node_id()) {
+            let result = if new_voters.contains(&membership.local.storage.node_id()) {
                 let former_voters = if membership.is_demoting() {
                     FormerVoters::BecomeLearners
                 } else {
                     FormerVoters::Leave
                 };
                 membership
-                    .change(turn, ChangeMembers::ReplaceAllVoters(goal), former_voters)
+                    .change(
+                        guard,
+                        ChangeMembers::ReplaceAllVoters(new_voters),
+                        former_voters,
+                    )
                     .await
                     .map(drop)
             } else {
                 membership
-                    .transfer_to_one_of(&goal)
+                    .transfer_to_one_of(&new_voters)
                     .await
                     .map(drop)
                     .map_err(Into::into)
             };
-            if let Err(error) = finished {
+            if let Err(error) = result {
                 tracing::warn!(%error, "failed to complete a membership change; will retry");
             }
         }
@@ -70,7 +74,11 @@ fn joint_config_target(raft: &Raft) -> Option<BTreeSet<NodeId>> {
     let members = &metrics.membership_config;
     let configs = members.membership().get_joint_config();
     let is_committed = *members.log_id() <= metrics.last_applied;
-    (configs.len() > 1 && is_committed).then(|| configs.last().cloned())?
+    if configs.len() > 1 && is_committed {
+        configs.last().cloned()
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -134,14 +142,16 @@ mod tests {
             .expect("consensus");
         raft.trigger().elect().await.expect("an election");
         raft.wait(Some(TEST_TIMEOUT))
-            .applied_index_at_least(Some(2), "it leads")
+            .applied_index_at_least(Some(2), "the node becomes the leader")
             .await
             .expect("a leader");
 
         assert_eq!(joint_config_target(&raft), Some(voters.clone()));
-        let ended = ChangeMembers::ReplaceAllVoters(voters);
-        raft.change_membership(ended, false).await.expect("ended");
+        let completion = ChangeMembers::ReplaceAllVoters(voters);
+        raft.change_membership(completion, false)
+            .await
+            .expect("the change completes");
         assert_eq!(joint_config_target(&raft), None);
-        raft.shutdown().await.expect("a clean end");
+        raft.shutdown().await.expect("Raft shuts down");
     }
 }

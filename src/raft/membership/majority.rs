@@ -61,13 +61,13 @@ impl Membership {
     pub(crate) async fn check_majority(
         &self,
         voters: &BTreeSet<NodeId>,
-        wanted: VoterChange<'_>,
+        change: VoterChange<'_>,
     ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         while let Err(error) = self.reads.read_index_as_leader().await {
             // A leader without a majority couldn't complete a change, so it must not start one.
-            let is_passing = matches!(error, ClusterError::NoQuorum | ClusterError::TimedOut);
-            if !is_passing && self.local.view().leader.is_some() {
+            let is_transient = matches!(error, ClusterError::NoQuorum | ClusterError::TimedOut);
+            if !is_transient && self.local.view().leader.is_some() {
                 return Err(error.into());
             }
             if !retry::wait_if_retryable(&self.local.view, &error, deadline).await {
@@ -75,26 +75,26 @@ impl Membership {
             }
         }
 
-        let newest = self.local.applied_index();
+        let applied_index = self.local.applied_index();
         loop {
-            let asked = self.members.query_members().await;
-            let asked = asked.iter().map(|(member, answer)| Voter {
+            let statuses = self.members.query_members().await;
+            let others = statuses.iter().map(|(member, status)| Voter {
                 id: member.id,
                 name: member.member.name.clone(),
-                absence: unavailable_reason(answer.as_ref(), newest),
+                absence: unavailable_reason(status.as_ref(), applied_index),
             });
             let own = Voter {
                 id: self.local.storage.node_id(),
                 name: self.local.settings().name.clone(),
                 absence: None,
             };
-            let all: Vec<Voter> = asked.chain([own]).collect();
+            let members: Vec<Voter> = others.chain([own]).collect();
 
-            match decide(&all, voters, wanted) {
+            match check_availability(&members, voters, change) {
                 Err(_) if Instant::now() < deadline => {
                     retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await;
                 }
-                decided => return decided.map_err(MembershipError::Conflict),
+                result => return result.map_err(MembershipError::Conflict),
             }
         }
     }
@@ -108,24 +108,24 @@ impl Membership {
             return false;
         }
 
-        let silent = self
+        let silent_voters = self
             .members
             .query_members()
             .await
             .into_iter()
             .filter(|(member, status)| member.is_voter && status.is_none());
-        2 * silent.count() >= self.local.view().voters().count()
+        2 * silent_voters.count() >= self.local.view().voters().count()
     }
 
     /// Adds the names of the unresponsive voters to `error`, if there are any.
     pub(crate) async fn no_majority_error(&self, error: ClusterError) -> MembershipError {
-        let silent = self.unresponsive_voters().await;
-        if silent.is_empty() {
+        let names = self.unresponsive_voters().await;
+        if names.is_empty() {
             return error.into();
         }
 
         MembershipError::Unreachable(format!(
-            "{error}; start {silent} with the existing data directory. Until then nothing can be \
+            "{error}; start {names} with the existing data directory. Until then nothing can be \
              changed, not even the members. If the data directory is lost, see 'A lost majority' \
              in repair/recovery.md"
         ))
@@ -138,18 +138,25 @@ impl Membership {
             .query_members()
             .await
             .into_iter()
-            .filter(|(member, answer)| member.is_voter && answer.is_none())
+            .filter(|(member, status)| member.is_voter && status.is_none())
             .map(|(MemberView { member, .. }, _)| member.name)
             .collect::<Vec<_>>()
             .join(", ")
     }
 }
 
-fn unavailable_reason(answer: Option<&NodeDescription>, newest: u64) -> Option<UnavailableReason> {
-    match answer {
+fn unavailable_reason(
+    status: Option<&NodeDescription>,
+    applied_index: u64,
+) -> Option<UnavailableReason> {
+    match status {
         None => Some(UnavailableReason::Silent),
-        Some(answer) if answer.is_disk_full => Some(UnavailableReason::DiskFull),
-        Some(answer) if answer.applied.is_some_and(|applied| applied < newest) => {
+        Some(status) if status.is_disk_full => Some(UnavailableReason::DiskFull),
+        Some(status)
+            if status
+                .applied
+                .is_some_and(|applied| applied < applied_index) =>
+        {
             Some(UnavailableReason::Behind)
         }
         Some(_) => None,
@@ -158,9 +165,13 @@ fn unavailable_reason(answer: Option<&NodeDescription>, newest: u64) -> Option<U
 
 /// Checks that a majority of `voters` is available, as well as any node that is being promoted. The
 /// error names the unavailable voters and suggests a fix.
-fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> Result<(), String> {
-    if let VoterChange::Voter(id) = wanted {
-        let found = all.iter().find(|voter| voter.id == id);
+fn check_availability(
+    members: &[Voter],
+    voters: &BTreeSet<NodeId>,
+    change: VoterChange<'_>,
+) -> Result<(), String> {
+    if let VoterChange::Voter(id) = change {
+        let found = members.iter().find(|voter| voter.id == id);
         let (name, absence) = match found {
             Some(voter) => (voter.name.as_str(), voter.absence),
             None => ("the node", Some(UnavailableReason::Silent)),
@@ -175,14 +186,14 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> 
     }
 
     let needed = voters.len() / 2 + 1;
-    let left = all.iter().filter(|voter| voters.contains(&voter.id));
-    let missing: Vec<(&str, UnavailableReason)> = left
+    let known_voters = members.iter().filter(|voter| voters.contains(&voter.id));
+    let missing: Vec<(&str, UnavailableReason)> = known_voters
+        .clone()
         .filter_map(|voter| Some((voter.name.as_str(), voter.absence?)))
         .collect();
-    // Count a voter that is not in `all` as unavailable.
-    let known = all.iter().filter(|voter| voters.contains(&voter.id));
-    let present = known.count() - missing.len();
-    if present >= needed {
+    // Count a voter that is not in `members` as unavailable.
+    let available = known_voters.count() - missing.len();
+    if available >= needed {
         return Ok(());
     }
 
@@ -197,7 +208,7 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> 
     let names: Vec<&str> = missing.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
 
-    let what = match wanted {
+    let situation = match change {
         VoterChange::Without(name) => format!("without {name}"),
         VoterChange::Voter(_) => "after this change".to_owned(),
         VoterChange::Learner(name) => {
@@ -209,9 +220,9 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> 
         }
     };
     Err(format!(
-        "{what}, {needed} of the {} voters must be available to change anything, but {reasons}; \
-         start {names}, or first remove the members that are lost for good. With '--force' the \
-         change is made anyway, and nothing else can be changed until they are back",
+        "{situation}, {needed} of the {} voters must be available to change anything, but \
+         {reasons}; start {names}, or first remove the members that are lost for good. With \
+         '--force' the change is made anyway, and nothing else can be changed until they are back",
         voters.len()
     ))
 }
@@ -255,19 +266,24 @@ mod tests {
             (&[None, None, None], &[1, 9], false),
         ];
 
-        for (absences, left, expected) in cases {
-            let left = left.iter().copied().collect();
-            let decided = decide(&voters(absences), &left, VoterChange::Without("x"));
-            assert_eq!(decided.is_ok(), *expected, "{absences:?} {left:?}");
+        for (absences, new_voters, expected) in cases {
+            let new_voters = new_voters.iter().copied().collect();
+            let result =
+                check_availability(&voters(absences), &new_voters, VoterChange::Without("x"));
+            assert_eq!(result.is_ok(), *expected, "{absences:?} {new_voters:?}");
         }
     }
 
     #[test]
     fn a_refusal_names_the_unavailable_voters_and_the_remedy() {
-        let all = voters(&[None, None, Some(UnavailableReason::Silent)]);
-        let refused = decide(&all, &BTreeSet::from([1, 3]), VoterChange::Without("node2"));
+        let members = voters(&[None, None, Some(UnavailableReason::Silent)]);
+        let refusal = check_availability(
+            &members,
+            &BTreeSet::from([1, 3]),
+            VoterChange::Without("node2"),
+        );
         assert_eq!(
-            refused.err().as_deref(),
+            refusal.err().as_deref(),
             Some(
                 "without node2, 2 of the 2 voters must be available to change anything, but node3 \
                  is not responding; start node3, or first remove the members that are lost for \
@@ -279,13 +295,17 @@ mod tests {
 
     #[test]
     fn an_unavailable_node_does_not_become_a_voter() {
-        let all = voters(&[None, None, None, Some(UnavailableReason::Behind)]);
+        let members = voters(&[None, None, None, Some(UnavailableReason::Behind)]);
         let four = BTreeSet::from([1, 2, 3, 4]);
-        let refused = decide(&all, &four, VoterChange::Voter(4)).expect_err("a refusal");
+        let refusal =
+            check_availability(&members, &four, VoterChange::Voter(4)).expect_err("a refusal");
         assert!(
-            refused.starts_with("node4 has not caught up with the other members: "),
-            "{refused}"
+            refusal.starts_with("node4 has not caught up with the other members: "),
+            "{refusal}"
         );
-        assert_eq!(decide(&all, &four, VoterChange::Voter(3)), Ok(()));
+        assert_eq!(
+            check_availability(&members, &four, VoterChange::Voter(3)),
+            Ok(())
+        );
     }
 }

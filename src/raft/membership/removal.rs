@@ -27,7 +27,7 @@ impl Membership {
         &self,
         removal: &RemovalRequest,
     ) -> Result<LogId, MembershipError> {
-        let turn = self.lock_membership().await?;
+        let guard = self.lock_membership().await?;
         let name = &removal.name;
         let member = self.member(name)?;
         if removal.id.is_some_and(|id| id != member.id) {
@@ -43,9 +43,10 @@ impl Membership {
         self.announce_removal(member.id).await?;
         let ids = BTreeSet::from([member.id]);
         let mut voters = self.voters();
+        // Removing a learner doesn't affect the majority.
         if !voters.remove(&member.id) {
-            let removed = ChangeMembers::RemoveNodes(ids);
-            let log_id = self.change(turn, removed, FormerVoters::Leave).await?;
+            let change = ChangeMembers::RemoveNodes(ids);
+            let log_id = self.change(guard, change, FormerVoters::Leave).await?;
             self.dismiss(&member).await;
             return Ok(log_id);
         }
@@ -58,6 +59,7 @@ impl Membership {
                 .await?;
         }
 
+        // The leader lets another voter remove it, see `super::leader_removal`.
         if member.id == self.local.storage.node_id() {
             match self.transfer_to_one_of(&voters).await? {
                 Some((id, leader)) => {
@@ -74,8 +76,8 @@ impl Membership {
             }
         }
 
-        let removed = ChangeMembers::RemoveVoters(ids);
-        let log_id = self.change(turn, removed, FormerVoters::Leave).await?;
+        let change = ChangeMembers::RemoveVoters(ids);
+        let log_id = self.change(guard, change, FormerVoters::Leave).await?;
         self.dismiss(&member).await;
         log_if_two_voters(&voters);
         Ok(log_id)

@@ -1,7 +1,7 @@
 //! Replaces a member that has lost its disk with the empty node at its address.
 //!
 //! The role of the new node is announced in the log before its predecessor is removed, so that a
-//! repetition knows the role.
+//! repeated command gives it the same role.
 
 use keswick_state_machine::{SiteChange, State};
 
@@ -24,7 +24,7 @@ impl Membership {
 
         let member = self.member(name);
         let address = match &member {
-            Ok(known) => known.member.cluster_address.clone(),
+            Ok(existing) => existing.member.cluster_address.clone(),
             Err(_) => self.former_address(name)?,
         };
         let node = self.describe_joining_node(name, &address).await?;
@@ -32,11 +32,11 @@ impl Membership {
         let state = self.local.state();
         let is_announced_voter = |id| state.sites().future_voters.contains(&id);
         let as_voter = match &member {
-            Ok(known) => known.is_voter || is_announced_voter(known.id),
+            Ok(existing) => existing.is_voter || is_announced_voter(existing.id),
             Err(_) => is_announced_voter(node.id) || self.votes_by_default(&node, &state),
         };
 
-        if let Some(predecessor) = member.ok().filter(|known| known.id != node.id) {
+        if let Some(predecessor) = member.ok().filter(|existing| existing.id != node.id) {
             self.check_successor(&predecessor, &node, &state)?;
 
             let role = if as_voter {
@@ -71,9 +71,9 @@ impl Membership {
             .founders
             .iter()
             .map(|(name, address)| (name, address));
-        let mut known = recorded.chain(founders);
+        let mut addresses = recorded.chain(founders);
 
-        match known.find(|(other, _)| *other == name) {
+        match addresses.find(|(other, _)| *other == name) {
             Some((_, address)) => Ok(address.clone()),
             None => Err(MembershipError::NoSuchMember(format!(
                 "member '{name}' not found; add a new node with 'kes cluster add' or 'join'"

@@ -67,7 +67,7 @@ impl Membership {
     /// Makes the voter `name` a learner. This node must be the leader.
     pub(crate) async fn demote_as_leader(&self, name: &str) -> Result<LogId, MembershipError> {
         self.check_sites_level().await?;
-        let turn = self.lock_membership().await?;
+        let guard = self.lock_membership().await?;
         let member = self.member(name)?;
         if member.id == self.local.storage.node_id() {
             return Err(MembershipError::Conflict(format!(
@@ -85,7 +85,7 @@ impl Membership {
         self.announce(SiteChange::AnnounceDemotion(member.id))
             .await?;
         self.change(
-            turn,
+            guard,
             ChangeMembers::ReplaceAllVoters(voters),
             FormerVoters::BecomeLearners,
         )
@@ -94,7 +94,7 @@ impl Membership {
 
     /// Makes the voter `name` the leader. This node must be the leader.
     pub(crate) async fn transfer_as_leader(&self, name: &str) -> Result<(), MembershipError> {
-        let _turn = self.lock_membership().await?;
+        let _guard = self.lock_membership().await?;
         self.reads.read_index_as_leader().await?;
 
         let member = self.member(name)?;
@@ -133,13 +133,13 @@ impl Membership {
     pub(super) fn is_demoting(&self) -> bool {
         let voters = self.voters();
         let view = self.local.view();
-        let leaving = view
+        let leaving_voters = view
             .voters()
             .map(|voter| voter.id)
             .filter(|id| !voters.contains(id))
             .collect::<BTreeSet<_>>();
-        let is_announced = |state: &State| leaving.is_subset(&state.sites().demoted);
-        !leaving.is_empty() && self.local.with_state(is_announced)
+        let is_announced = |state: &State| leaving_voters.is_subset(&state.sites().demoted);
+        !leaving_voters.is_empty() && self.local.with_state(is_announced)
     }
 
     /// Cancels an earlier announcement that `node` stays a member, before it is removed.
@@ -168,10 +168,10 @@ impl Membership {
     /// Promotes the ready learners that a takeover or a replacement has chosen as voters, if this
     /// node is the leader.
     pub(super) async fn promote_future_voters(&self) {
-        let waiting = || {
+        let waiting_learners = || {
             let view = self.local.view();
             // The voters may have moved back to the first site while a learner was down.
-            let future = self
+            let future_voters = self
                 .local
                 .with_state(|state| state.sites().future_voters_beside(view.node_id));
             let learners = view
@@ -180,16 +180,16 @@ impl Membership {
                 .filter(|member| !member.is_voter && view.is_leader());
             learners
                 .map(|member| member.id)
-                .filter(|id| future.contains(id))
+                .filter(|id| future_voters.contains(id))
                 .collect::<BTreeSet<_>>()
         };
-        if waiting().is_empty() {
+        if waiting_learners().is_empty() {
             return;
         }
 
         let level = self.local.with_state(State::level);
         let applied = self.local.applied_index();
-        let ready = self
+        let ready_members = self
             .members
             .query_members()
             .await
@@ -199,19 +199,22 @@ impl Membership {
             .map(|status| status.id)
             .collect::<BTreeSet<_>>();
 
-        let Ok(turn) = Arc::clone(&self.change_lock).try_lock_owned() else {
+        let Ok(guard) = Arc::clone(&self.change_lock).try_lock_owned() else {
             return;
         };
-        let promoted = &waiting() & &ready;
-        if promoted.is_empty() || !self.voters().contains(&self.local.storage.node_id()) {
+        let new_voters = waiting_learners()
+            .intersection(&ready_members)
+            .copied()
+            .collect::<BTreeSet<_>>();
+        if new_voters.is_empty() || !self.voters().contains(&self.local.storage.node_id()) {
             return;
         }
 
         tracing::info!("promoting learners after a takeover or a replacement");
         if let Err(error) = self
             .change(
-                turn,
-                ChangeMembers::AddVoterIds(promoted),
+                guard,
+                ChangeMembers::AddVoterIds(new_voters),
                 FormerVoters::BecomeLearners,
             )
             .await
@@ -228,7 +231,7 @@ impl Membership {
         }
     }
 
-    /// Checks that all members know demotions and requests to transfer leadership.
+    /// Checks that the feature level supports demotions and requests to transfer leadership.
     async fn check_sites_level(&self) -> Result<(), MembershipError> {
         if self.local.with_state(State::level) < SITES_LEVEL {
             self.reads.read_barrier().await?;

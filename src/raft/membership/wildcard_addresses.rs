@@ -74,10 +74,10 @@ impl Membership {
         loop {
             for (name, address) in &configured {
                 let view = self.local.view();
-                let is_wrong = view
+                let has_wildcard = view
                     .member(name)
-                    .is_some_and(|known| is_wildcard(&known.member.cluster_address));
-                if is_wrong
+                    .is_some_and(|stored| is_wildcard(&stored.member.cluster_address));
+                if has_wildcard
                     && view.is_leader()
                     && let Err(error) = self.admit_as_leader(name, address, false).await
                 {

@@ -7,26 +7,28 @@ use crate::membership::changes::MembershipError;
 
 /// Parts of the messages with which a leader reports a change that it has begun. Other nodes
 /// receive these errors only as text.
-const UNFINISHED: [&str; 4] = [
+const UNFINISHED_CHANGE_TEXTS: [&str; 4] = [
     "this membership change is still in progress",
     "Until then nothing can be changed",
     "has not won the election",
-    ONLY_LEARNER,
+    ONLY_LEARNER_TEXT,
 ];
 
-const ONLY_LEARNER: &str = "the node has joined, but only as a learner";
+const ONLY_LEARNER_TEXT: &str = "the node has joined, but only as a learner";
 
 /// Adds to the `error` of a promotion that the first step of the join has taken effect.
 pub(super) fn after_joining(mut error: MembershipError) -> MembershipError {
     if let MembershipError::Conflict(text) | MembershipError::Unreachable(text) = &mut error {
-        *text = format!("{ONLY_LEARNER}: {text}");
+        *text = format!("{ONLY_LEARNER_TEXT}: {text}");
     }
     error
 }
 
-/// Runs a `step` that changes the membership here or at the leader.
+/// Runs a `step` that changes the membership here or at the leader, and records it as a write of
+/// the current request.
 ///
-/// A successful step stays unsettled. If a later one is refused, the change is incomplete.
+/// Only a refused step is settled as having no effect. A successful step stays unsettled, so that
+/// the request counts as partly done if a later step is refused.
 pub(super) async fn as_write<T>(
     step: impl Future<Output = Result<T, MembershipError>>,
 ) -> Result<T, MembershipError> {
@@ -37,7 +39,9 @@ pub(super) async fn as_write<T>(
         MembershipError::Cluster(error) => is_refusal(error),
         MembershipError::NoSuchMember(_) => true,
         MembershipError::Conflict(text) | MembershipError::Unreachable(text) => {
-            !UNFINISHED.iter().any(|part| text.contains(part))
+            !UNFINISHED_CHANGE_TEXTS
+                .iter()
+                .any(|part| text.contains(part))
         }
     });
     if is_refused {

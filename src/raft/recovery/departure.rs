@@ -80,12 +80,12 @@ impl Recovery {
         // All voters that this node knows may have been replaced by its learners.
         let view = self.local.view();
         let is_listed = view.members.iter().any(|member| member.id == view.node_id);
-        let others = view
+        let learners = view
             .members
             .iter()
             .filter(|member| is_listed && !member.is_voter && member.id != view.node_id);
 
-        let responses = others.map(|member| self.knows_of_removal(member));
+        let responses = learners.map(|member| self.knows_of_removal(member));
         if join_all(responses).await.contains(&true) {
             self.record_removal("a member with a quorum and a newer log does not list it");
         }
@@ -95,13 +95,13 @@ impl Recovery {
     /// node as a member.
     async fn knows_of_removal(&self, other: &MemberView) -> bool {
         let peers = &self.dialer;
-        let last = self.local.last_log_id().map(|last| last.index);
+        let last_index = self.local.last_log_id().map(|log_id| log_id.index);
         let status = peers
             .describe_member(other.id, &other.member, DESCRIBE_TIMEOUT)
             .await;
 
         // Ask in this order: a member that lags doesn't list a node that has just joined either.
-        status.is_ok_and(|status| status.has_quorum && status.applied > last)
+        status.is_ok_and(|status| status.has_quorum && status.applied > last_index)
             && matches!(
                 peers
                     .read_index(other.id, &other.member, READ_INDEX_TIMEOUT)
@@ -147,6 +147,7 @@ impl Recovery {
         }
     }
 
+    /// Returns whether a majority of the other voters responds that this node is not a member.
     async fn query_removal(&self) -> bool {
         let view = self.local.view();
         let mut responses: FuturesUnordered<_> = view
@@ -178,9 +179,9 @@ pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
 
     loop {
         while !recovery.is_removed() {
-            let found =
+            let notification =
                 tokio::time::timeout(REMOVAL_CHECK_INTERVAL, recovery.removal_found.notified());
-            if found.await.is_err() && !has_contact_within(silence_max) {
+            if notification.await.is_err() && !has_contact_within(silence_max) {
                 recovery.detect_removal().await;
             }
         }
@@ -205,7 +206,7 @@ pub(crate) async fn watch_exclusion(recovery: Arc<Recovery>) {
     if !recovery.is_excluded() {
         recovery.dialer.until_excluded().await;
         tokio::join!(
-            recovery.refused.exclude(),
+            recovery.leader_rejection.exclude(),
             recovery.store_departure(Departure::Excluded, true)
         );
     }
@@ -217,7 +218,7 @@ pub(crate) async fn watch_leader_rejection(recovery: Arc<Recovery>) {
     let has_contact_within = |time| recovery.local.contact_age().is_some_and(|age| age < time);
     loop {
         if !recovery.has_rejected_leader() {
-            recovery.refused.rejection_began.notified().await;
+            recovery.leader_rejection.rejection_began.notified().await;
             recovery.has_rejected_leader.store(true, Ordering::Relaxed);
             recovery
                 .store_departure(Departure::RejectedLeader, true)

@@ -5,9 +5,9 @@
 //! members that can't reach each other, each excludes the other and both clusters create keys. One
 //! name can then refer to two different keys. A recovered cluster therefore looks for the nodes
 //! that it has excluded. If one of them has excluded this node in turn, neither cluster creates
-//! keys until one of them is stopped. If it only keeps a quorum of its own, because it has removed
-//! this cluster's members, this cluster stops creating keys. The probe can't stop the other one:
-//! any former member could then.
+//! keys until one of them is stopped. If that node has instead removed this cluster's members, and
+//! so keeps a quorum of its own, only this cluster stops creating keys. The probe must not stop the
+//! other cluster, because any former member could then stop a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,7 +35,8 @@ pub(crate) struct DuplicateClusters {
     seen: Mutex<BTreeMap<String, Instant>>,
     /// Nodes of a second cluster that other members have reported.
     reported: Mutex<BTreeMap<String, Instant>>,
-    /// Whether this node has looked for a second cluster since it started, or needn't.
+    /// Whether this node has looked for a second cluster since it started, or has no need to
+    /// because its cluster was never recovered.
     is_checked: watch::Sender<bool>,
 }
 
@@ -110,7 +111,10 @@ impl Recovery {
         if !creates_keys {
             return Ok(());
         }
-        self.duplicate_cluster_error().map_or(Ok(()), Err)
+        match self.duplicate_cluster_error() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Probes the addresses of initial and excluded members for a second cluster with the same ID.
@@ -131,18 +135,20 @@ impl Recovery {
             .collect::<BTreeSet<_>>();
         others.extend(founders.map(|(name, address)| (name, address)));
 
-        let asked = others.into_iter().map(|(name, address)| async move {
+        let probes = others.into_iter().map(|(name, address)| async move {
             let excludes = |node| self.local.with_state(|state| state.excludes(node));
             let dialer = &self.dialer;
-            let asked = dialer.is_duplicate(address, &settings.name, excludes, DESCRIBE_TIMEOUT);
-            if asked.await {
+            if dialer
+                .is_duplicate(address, &settings.name, excludes, DESCRIBE_TIMEOUT)
+                .await
+            {
                 duplicates.record(name);
             }
         });
 
-        let (members, _) = tokio::join!(self.members.query_members(), join_all(asked));
-        for (_, answer) in members {
-            for name in answer.into_iter().flat_map(|answer| answer.duplicates) {
+        let (members, _) = tokio::join!(self.members.query_members(), join_all(probes));
+        for (_, status) in members {
+            for name in status.into_iter().flat_map(|status| status.duplicates) {
                 insert(&duplicates.reported, &name);
             }
         }
@@ -159,8 +165,8 @@ pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
         }
         recovery.duplicates.is_checked.send_replace(true);
 
-        let found = recovery.duplicate_cluster_error();
-        match &found {
+        let error = recovery.duplicate_cluster_error();
+        match &error {
             Some(duplicate) if !was_found => tracing::error!("{duplicate}"),
             None if was_found => {
                 tracing::warn!(
@@ -170,7 +176,7 @@ pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
             }
             _ => {}
         }
-        was_found = found.is_some();
+        was_found = error.is_some();
 
         tokio::time::sleep(DUPLICATE_INTERVAL).await;
     }

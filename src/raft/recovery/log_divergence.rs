@@ -21,81 +21,85 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Tracks whether this node has rejected its leader because their logs diverge, and whether it was
 /// excluded from the cluster.
 pub(crate) struct LeaderRejectionTracker {
-    elections: CampaignController,
-    /// Whether a leader is rejected or this node is excluded. Readable without locking `refusal`.
-    is_refused: AtomicBool,
+    campaigns: CampaignController,
+    /// Whether a leader is rejected or this node is excluded. Readable without locking
+    /// `rejected_leader`.
+    rejects_leader: AtomicBool,
     /// Whether the cluster was recovered without this node. If so, the node no longer follows any
     /// leader.
     is_excluded: AtomicBool,
-    refusal: Mutex<Option<Refusal>>,
+    rejected_leader: Mutex<Option<RejectedLeader>>,
     /// Notified when this node begins to reject a leader.
     pub(super) rejection_began: Notify,
 }
 
-struct Refusal {
+struct RejectedLeader {
     vote: Vote,
     leader: String,
-    found: Contradiction,
+    contradiction: Contradiction,
     logged_at: Instant,
 }
 
-impl Refusal {
+impl RejectedLeader {
     fn error(&self) -> ClusterError {
         ClusterError::Contradicted(format!(
             "the log of the leader {} diverges from the log of this node from entry {} on: the \
              data directory of one of the two nodes is an older copy; see 'An old disk' in \
              repair/recovery.md",
-            self.leader, self.found.own.index
+            self.leader, self.contradiction.own.index
         ))
     }
 
     fn log_rejection(&mut self) {
         self.logged_at = Instant::now();
         let leader = &self.leader;
-        let found = &self.found;
+        let contradiction = &self.contradiction;
         tracing::error!(
-            own = %found.own,
-            theirs = %found.theirs,
+            own = %contradiction.own,
+            theirs = %contradiction.theirs,
             "this node rejects the leader {leader} and serves no keys: log entry {} was committed \
              on this node, but {leader} has a different entry. A data directory was replaced by an \
              older copy, most likely on {leader} and the nodes that elected it. Keep the data \
              directory of this node: it is unchanged, and may be the only one with the newest \
              keys. For the next steps see 'An old disk' in repair/recovery.md",
-            found.own.index
+            contradiction.own.index
         );
     }
 }
 
 impl LeaderRejectionTracker {
-    pub(crate) fn new(elections: CampaignController) -> Self {
+    pub(crate) fn new(campaigns: CampaignController) -> Self {
         Self {
-            elections,
-            is_refused: AtomicBool::new(false),
+            campaigns,
+            rejects_leader: AtomicBool::new(false),
             is_excluded: AtomicBool::new(false),
-            refusal: Mutex::new(None),
+            rejected_leader: Mutex::new(None),
             rejection_began: Notify::new(),
         }
     }
 
     /// Starts rejecting the leader identified by `vote`. `leader` is its name.
-    pub(crate) fn refuse(&self, vote: Vote, leader: String, found: Contradiction) {
-        let mut refusal = self.refusal();
-        if refusal.as_ref().is_some_and(|refusal| refusal.vote == vote) {
+    pub(crate) fn reject(&self, vote: Vote, leader: String, contradiction: Contradiction) {
+        let mut rejected_leader = self.rejected_leader();
+        if rejected_leader
+            .as_ref()
+            .is_some_and(|rejected| rejected.vote == vote)
+        {
             return;
         }
 
-        let mut new = Refusal {
+        let mut rejected = RejectedLeader {
             vote,
             leader,
-            found,
+            contradiction,
             logged_at: Instant::now(),
         };
-        new.log_rejection();
-        *refusal = Some(new);
-        drop(refusal);
+        rejected.log_rejection();
+        *rejected_leader = Some(rejected);
+        drop(rejected_leader);
 
-        self.is_refused.store(true, Ordering::Release);
-        self.elections.set_campaign_ban(true);
+        self.rejects_leader.store(true, Ordering::Release);
+        self.campaigns.set_campaign_ban(true);
         self.rejection_began.notify_one();
     }
 
@@ -109,8 +113,8 @@ impl LeaderRejectionTracker {
         );
 
         self.is_excluded.store(true, Ordering::Release);
-        self.is_refused.store(true, Ordering::Release);
-        self.elections.retire().await;
+        self.rejects_leader.store(true, Ordering::Release);
+        self.campaigns.retire().await;
     }
 
     /// Returns whether the cluster was recovered without this node, see [`Self::exclude`].
@@ -121,22 +125,22 @@ impl LeaderRejectionTracker {
     /// Stops rejecting leaders, because the leader identified by `vote` has all entries that this
     /// node has committed. Only takes effect if `vote` is newer than the rejected vote.
     pub(crate) fn accept(&self, vote: &Vote) {
-        if !self.is_refused() || self.is_excluded() {
+        if !self.rejects_leader() || self.is_excluded() {
             return;
         }
 
-        let mut refusal = self.refusal();
-        if refusal
+        let mut rejected_leader = self.rejected_leader();
+        if rejected_leader
             .as_ref()
-            .is_some_and(|refusal| *vote <= refusal.vote)
+            .is_some_and(|rejected| *vote <= rejected.vote)
         {
             return;
         }
 
-        *refusal = None;
-        drop(refusal);
-        self.is_refused.store(false, Ordering::Release);
-        self.elections.set_campaign_ban(false);
+        *rejected_leader = None;
+        drop(rejected_leader);
+        self.rejects_leader.store(false, Ordering::Release);
+        self.campaigns.set_campaign_ban(false);
 
         tracing::warn!(
             "this node follows a leader again: the leader has all entries that were committed on \
@@ -151,27 +155,27 @@ impl LeaderRejectionTracker {
     /// [`ClusterError::Contradicted`] if that leader's log diverges from this node's log, or
     /// `Excluded` if this node is excluded.
     pub(crate) fn check_leader(&self, vote: &Vote) -> Result<(), ClusterError> {
-        if !self.is_refused() {
+        if !self.rejects_leader() {
             return Ok(());
         }
         if self.is_excluded() {
             return Err(ClusterError::Excluded);
         }
 
-        match &mut *self.refusal() {
-            Some(refusal) if refusal.vote == *vote => {
-                if refusal.logged_at.elapsed() >= LOG_INTERVAL {
-                    refusal.log_rejection();
+        match &mut *self.rejected_leader() {
+            Some(rejected_leader) if rejected_leader.vote == *vote => {
+                if rejected_leader.logged_at.elapsed() >= LOG_INTERVAL {
+                    rejected_leader.log_rejection();
                 }
-                Err(refusal.error())
+                Err(rejected_leader.error())
             }
             _ => Ok(()),
         }
     }
 
     /// Returns whether this node rejects a leader or is excluded. Costs one atomic load.
-    pub(crate) fn is_refused(&self) -> bool {
-        self.is_refused.load(Ordering::Acquire)
+    pub(crate) fn rejects_leader(&self) -> bool {
+        self.rejects_leader.load(Ordering::Acquire)
     }
 
     /// Checks that this node doesn't reject any leader.
@@ -181,21 +185,23 @@ impl LeaderRejectionTracker {
     /// [`ClusterError::Contradicted`] if a leader's log diverges from this node's log, or
     /// `Excluded` if this node is excluded.
     pub(crate) fn check(&self) -> Result<(), ClusterError> {
-        if !self.is_refused() {
+        if !self.rejects_leader() {
             return Ok(());
         }
         if self.is_excluded() {
             return Err(ClusterError::Excluded);
         }
 
-        match &*self.refusal() {
-            Some(refusal) => Err(refusal.error()),
+        match &*self.rejected_leader() {
+            Some(rejected_leader) => Err(rejected_leader.error()),
             None => Ok(()),
         }
     }
 
-    fn refusal(&self) -> MutexGuard<'_, Option<Refusal>> {
+    fn rejected_leader(&self) -> MutexGuard<'_, Option<RejectedLeader>> {
         // Ignore poisoning: no operation leaves the value half-updated.
-        self.refusal.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rejected_leader
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

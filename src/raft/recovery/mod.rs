@@ -26,7 +26,7 @@ pub struct Recovery {
     local: Arc<LocalNode>,
     members: Arc<Members>,
     dialer: Dialer,
-    refused: Arc<LeaderRejectionTracker>,
+    leader_rejection: Arc<LeaderRejectionTracker>,
     /// Whether a majority of the other voters reports that this node is not a member.
     is_removed: AtomicBool,
     /// Notified when this node finds that it was removed.
@@ -42,13 +42,13 @@ impl Recovery {
         local: &Arc<LocalNode>,
         members: &Arc<Members>,
         dialer: Dialer,
-        refused: Arc<LeaderRejectionTracker>,
+        leader_rejection: Arc<LeaderRejectionTracker>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
             members: Arc::clone(members),
             dialer,
-            refused,
+            leader_rejection,
             is_removed: AtomicBool::new(Departure::Removed.is_stored_in(local.storage.directory())),
             removal_found: Notify::new(),
             has_rejected_leader: AtomicBool::new(
@@ -61,17 +61,17 @@ impl Recovery {
     /// Returns whether a disaster recovery has excluded this node from the cluster. An excluded
     /// node serves no keys.
     pub fn is_excluded(&self) -> bool {
-        self.refused.is_excluded()
+        self.leader_rejection.is_excluded()
     }
 
-    /// Returns whether this node rejects the leader, because their logs conflict or a disaster
-    /// recovery has excluded this node. If so, the node serves no keys.
+    /// Returns whether this node accepts no entries from the leader, and so serves no keys. The
+    /// cause is either [`Self::conflicts_with_leader`] or [`Self::is_excluded`].
     pub fn refuses_leader(&self) -> bool {
-        self.refused.is_refused()
+        self.leader_rejection.rejects_leader()
     }
 
-    /// Returns whether this node rejects the leader because their logs conflict, and not because it
-    /// was excluded.
+    /// Returns whether the leader's log diverges from the entries that this node has committed.
+    /// Always `false` on an excluded node.
     pub fn conflicts_with_leader(&self) -> bool {
         self.refuses_leader() && !self.is_excluded()
     }
@@ -80,9 +80,10 @@ impl Recovery {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Contradicted`] or `Excluded` while [`Self::refuses_leader`] is true.
+    /// [`ClusterError::Contradicted`] if the leader's log diverges from this node's log, and
+    /// [`ClusterError::Excluded`] if a disaster recovery has excluded this node.
     pub fn check_leader(&self) -> Result<(), ClusterError> {
-        self.refused.check()
+        self.leader_rejection.check()
     }
 
     /// Asks every member whether it objects to a step that can't be undone. A member that doesn't
@@ -96,10 +97,9 @@ impl Recovery {
             return Err(MemberObjection::Duplicated(names));
         }
 
-        self.members
-            .survey_members()
-            .await
-            .objection()
-            .map_or(Ok(()), Err)
+        match self.members.survey_members().await.objection() {
+            Some(objection) => Err(objection),
+            None => Ok(()),
+        }
     }
 }

@@ -163,8 +163,8 @@ impl StoredClusterInfo {
     ) -> Result<Self, RecoveryError> {
         let node = handle.node_id();
         let applied = handle.applied().load_full();
-        let known = applied.membership.membership().clone();
-        let known = last_membership(log).await?.unwrap_or(known);
+        let membership = applied.membership.membership().clone();
+        let membership = last_membership(log).await?.unwrap_or(membership);
 
         let last = log
             .get_log_state()
@@ -172,17 +172,17 @@ impl StoredClusterInfo {
             .last_log_id
             .ok_or(RecoveryError::NotMember)?;
 
-        let is_better = |stored: &&Member| {
+        let prefers_stored = |stored: &&Member| {
             stored.name != configured.name || is_wildcard(&configured.cluster_address)
         };
-        let member = known
+        let member = membership
             .get_node(&node)
-            .filter(is_better)
+            .filter(prefers_stored)
             .cloned()
             .unwrap_or(configured);
 
-        let voters: BTreeSet<NodeId> = known.voter_ids().collect();
-        let mut others: Vec<_> = known
+        let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+        let mut others: Vec<_> = membership
             .nodes()
             .filter(|(id, _)| **id != node)
             .map(|(id, member)| (*id, member.clone(), voters.contains(id)))
@@ -237,7 +237,7 @@ impl StoredClusterInfo {
         attempts: u32,
     ) -> Result<(MemberSurvey, Vec<RejectingMember>), RecoveryError> {
         let settings = access.settings;
-        let mut dialer = dialer(self.node, access.authority_seeds, &settings.routes)?;
+        let mut dialer = create_dialer(self.node, access.authority_seeds, &settings.routes)?;
         if let Some(connector) = &access.connector {
             dialer = dialer.with_connector(Arc::clone(connector));
         }
@@ -279,7 +279,7 @@ impl StoredClusterInfo {
     }
 }
 
-fn dialer(
+fn create_dialer(
     node: NodeId,
     authority_seeds: &[Key256],
     routes: &[(String, String)],
@@ -309,31 +309,31 @@ pub async fn recover_node(
         handle,
     } = storage;
     let node = handle.node_id();
-    let remains = StoredClusterInfo::read(&mut log, &handle, configured).await?;
-    let last = remains.last;
-    let member = remains.member.clone();
+    let stored = StoredClusterInfo::read(&mut log, &handle, configured).await?;
+    let last = stored.last;
+    let member = stored.member.clone();
 
     let vote = log.read_vote().await?.unwrap_or_default();
     let term = vote.leader_id.term.max(last.leader_id.term) + 1;
     log.save_vote(&Vote::new(term, node)).await?;
 
-    let learners = remains
+    let learners = stored
         .others
         .iter()
         .filter(|(id, _, _)| survivors.includes(*id))
         .map(|(id, member, _)| (*id, member.clone()));
-    let alone = Entry {
+    let membership_entry = Entry {
         log_id: LogId::new(CommittedLeaderId::new(term, node), last.index + 1),
         payload: EntryPayload::Membership(Membership::new(
             vec![BTreeSet::from([node])],
             learners.chain([(node, member)]).collect::<BTreeMap<_, _>>(),
         )),
     };
-    let until = alone.log_id.index;
-    log.blocking_append([alone]).await?;
+    let last_index = membership_entry.log_id.index;
+    log.blocking_append([membership_entry]).await?;
 
     let network = Network::new(
-        dialer(node, authority_seeds, &[])?.with_connector(Arc::new(NoConnections)),
+        create_dialer(node, authority_seeds, &[])?.with_connector(Arc::new(NoConnections)),
         &handle,
         Arc::new(QuorumContactTracker::new()),
         Arc::default(),
@@ -342,9 +342,9 @@ pub async fn recover_node(
         .await
         .map_err(recovery_error)?;
 
-    let led = lead_and_exclude_others(&raft, &handle, &remains, survivors, until);
-    let led = tokio::select! {
-        led = led => led,
+    let work = lead_and_exclude_others(&raft, &handle, &stored, survivors, last_index);
+    let result = tokio::select! {
+        result = work => result,
         () = handle.until_outdated() => {
             let update = handle.required_update().map(|required| required.to_string());
             Err(RecoveryError::Outdated(update.unwrap_or_default()))
@@ -353,13 +353,13 @@ pub async fn recover_node(
     let state = handle.applied().load().state.clone();
 
     // Shut down Raft and close the storage even after an error. Report the first error.
-    let ended = raft.shutdown().await.map_err(recovery_error);
-    let closed = handle
+    let shutdown_result = raft.shutdown().await.map_err(recovery_error);
+    let close_result = handle
         .close()
         .await
         .map_err(|error: DbError| recovery_error(error));
-    led.and(ended).and(closed)?;
-    Ok((remains, state))
+    result.and(shutdown_result).and(close_result)?;
+    Ok((stored, state))
 }
 
 fn recovery_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> RecoveryError {
@@ -400,33 +400,33 @@ fn config() -> openraft::Config {
     }
 }
 
-/// Makes this node the leader, applies all entries up to `until`, and excludes all other members
-/// except `survivors`.
+/// Makes this node the leader, applies all entries up to `last_index`, and excludes all other
+/// members except `survivors`.
 async fn lead_and_exclude_others(
     raft: &Raft,
     storage: &StorageHandle,
-    remains: &StoredClusterInfo,
+    stored: &StoredClusterInfo,
     survivors: &Survivors,
-    until: u64,
+    last_index: u64,
 ) -> Result<(), RecoveryError> {
     raft.trigger().elect().await.map_err(recovery_error)?;
     raft.wait(Some(RECOVERY_TIMEOUT))
-        .applied_index_at_least(Some(until + 1), "all log entries are applied")
+        .applied_index_at_least(Some(last_index + 1), "all log entries are applied")
         .await
         .map_err(recovery_error)?;
 
-    let mut lost = remains.others.clone();
-    lost.retain(|(id, _, _)| !survivors.includes(*id));
-    if lost.is_empty() {
+    let mut lost_members = stored.others.clone();
+    lost_members.retain(|(id, _, _)| !survivors.includes(*id));
+    if lost_members.is_empty() {
         return Ok(());
     }
 
-    let nodes = lost.iter().map(|(id, _, _)| *id).collect();
+    let nodes = lost_members.iter().map(|(id, _, _)| *id).collect();
     let takeover = match survivors {
         Survivors::Alone => None,
         Survivors::Site(learners) => Some(Op::ChangeSites {
             change: SiteChange::BeginTakeover {
-                excluded: lost
+                excluded: lost_members
                     .iter()
                     .map(|(_, member, _)| member.name.clone())
                     .collect(),
@@ -443,7 +443,7 @@ async fn lead_and_exclude_others(
 
     let state = storage.applied().load().state.clone();
     // Store the latest addresses, at which `super::duplicate` looks for a second cluster.
-    let records = lost
+    let records = lost_members
         .iter()
         .filter(|_| state.level() >= MEMBER_RECORDS_LEVEL)
         .map(|(id, member, _)| Op::PutMember {
@@ -467,12 +467,12 @@ async fn lead_and_exclude_others(
     for op in ops {
         let request_id = request_id().map_err(recovery_error)?;
         let proposals = vec![Proposal { request_id, op }];
-        let written = raft.client_write(Command { proposals }.into());
-        let mut written = tokio::time::timeout(Duration::from_secs(60), written)
+        let write = raft.client_write(Command { proposals }.into());
+        let mut response = tokio::time::timeout(Duration::from_secs(60), write)
             .await
             .map_err(recovery_error)?
             .map_err(recovery_error)?;
-        if written.data.0.pop() != Some(Outcome::Done) {
+        if response.data.0.pop() != Some(Outcome::Done) {
             return Err(recovery_error("too many nodes to exclude from the cluster"));
         }
     }

@@ -15,8 +15,8 @@ use crate::recovery::single_node::{
     MemberAccess, RecoveryError, RejectingMember, StoredClusterInfo, Survivors,
 };
 
-/// Time for which a starting node waits for members that may be starting too, or have yet to miss
-/// their leader.
+/// Time for which a starting node waits for members that may be starting too, or have not yet
+/// noticed that their leader is lost.
 const MEMBER_WAIT: Duration = Duration::from_secs(30);
 
 /// Pause between two checks of a starting node.
@@ -75,7 +75,7 @@ impl TakeoverObjection {
 }
 
 /// An objection, and its identifier in a [`PreparedTakeover`].
-type Found = (TakeoverObjection, ObjectionId);
+type IdentifiedObjection = (TakeoverObjection, ObjectionId);
 
 impl StoredClusterInfo {
     /// Asks the other members whether the node may take over together with the members `site`.
@@ -95,7 +95,8 @@ impl StoredClusterInfo {
             .await?
             .into_iter()
             .unzip();
-        // A member needs some seconds to miss its leader. The check at the start waits for that.
+        // Ignore `HasLeader` here: a member needs some seconds to notice that its leader is lost,
+        // and the check at the start waits for that.
         objections
             .retain(|objection| !force && !matches!(objection, TakeoverObjection::HasLeader(_)));
 
@@ -105,7 +106,10 @@ impl StoredClusterInfo {
             site,
             overridden: force.then_some(identifiers),
         };
-        Ok(objections.into_iter().next().map_or(Ok(prepared), Err))
+        Ok(match objections.into_iter().next() {
+            Some(objection) => Err(objection),
+            None => Ok(prepared),
+        })
     }
 
     /// Returns all objections, the most important first.
@@ -113,14 +117,14 @@ impl StoredClusterInfo {
         &self,
         site: &BTreeSet<NodeId>,
         access: &MemberAccess<'_>,
-    ) -> Result<Vec<Found>, RecoveryError> {
+    ) -> Result<Vec<IdentifiedObjection>, RecoveryError> {
         use TakeoverObjection::{
             Excluded, HasLeader, HasMajority, Member, NewerData, OtherSiteResponds, Rejecting,
             Silent,
         };
 
         let (survey, rejecting) = self.survey(access, TAKEOVER_ATTEMPTS).await?;
-        let mut found = survey
+        let mut objections = survey
             .objection()
             .map(|objection| match objection {
                 MemberObjection::Excludes(name) => (Excluded(name), ObjectionId::Excluded),
@@ -130,7 +134,7 @@ impl StoredClusterInfo {
             .collect::<Vec<_>>();
         for member in rejecting {
             let identifier = ObjectionId::Silent(member.name.clone());
-            found.push((Rejecting(member), identifier));
+            objections.push((Rejecting(member), identifier));
         }
 
         let lost_voters = self
@@ -138,7 +142,7 @@ impl StoredClusterInfo {
             .iter()
             .filter(|(id, _, is_voter)| *is_voter && !site.contains(id));
         if 2 * lost_voters.count() < self.voters {
-            found.push((HasMajority, ObjectionId::Majority));
+            objections.push((HasMajority, ObjectionId::Majority));
         }
 
         let mut present = survey.present().collect::<Vec<_>>();
@@ -164,23 +168,23 @@ impl StoredClusterInfo {
                 name: name.clone(),
                 term,
             };
-            found.push((objection(name.clone()), identifier));
+            objections.push((objection(name.clone()), identifier));
         }
 
         for (id, member, _) in &self.others {
             if site.contains(id) && present.iter().all(|(other, _)| other.id != *id) {
-                found.push((
+                objections.push((
                     Silent(member.name.clone()),
                     ObjectionId::Silent(member.name.clone()),
                 ));
             }
         }
 
-        Ok(found)
+        Ok(objections)
     }
 
     /// Returns an objection that the operator has not overridden. Waits up to [`MEMBER_WAIT`] for
-    /// those that may pass.
+    /// transient objections to end.
     async fn new_objection(
         &self,
         prepared: &PreparedTakeover,
@@ -189,24 +193,25 @@ impl StoredClusterInfo {
         let deadline = Instant::now() + MEMBER_WAIT;
         let overridden = prepared.overridden.as_ref();
         loop {
-            let mut found = self.takeover_objections(&prepared.site, access).await?;
-            let is_late = Instant::now() >= deadline;
+            let mut objections = self.takeover_objections(&prepared.site, access).await?;
+            let has_timed_out = Instant::now() >= deadline;
             if let Some(overridden) = overridden {
-                found.retain(|(objection, identifier)| {
-                    !(overridden.contains(identifier) || is_late && objection.is_missing_response())
+                objections.retain(|(objection, identifier)| {
+                    !(overridden.contains(identifier)
+                        || has_timed_out && objection.is_missing_response())
                 });
             }
-            if found.is_empty() {
+            if objections.is_empty() {
                 return Ok(None);
             }
 
-            let may_pass = |objection: &TakeoverObjection| {
+            let is_transient = |objection: &TakeoverObjection| {
                 objection.is_missing_response()
                     || matches!(objection, TakeoverObjection::HasLeader(_))
             };
-            if let Some((objection, _)) = found
+            if let Some((objection, _)) = objections
                 .into_iter()
-                .find(|(objection, _)| is_late || !may_pass(objection))
+                .find(|(objection, _)| has_timed_out || !is_transient(objection))
             {
                 return Ok(Some(objection));
             }

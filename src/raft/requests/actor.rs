@@ -63,17 +63,17 @@ pub(crate) type ForwardFn =
 #[derive(Clone)]
 pub(crate) struct Proposer {
     actor: Addr<RaftStoreActor>,
-    log_turn: LogTurn,
+    log_write_lock: LogWriteLock,
 }
 
 /// Shared while this node writes an entry as the leader, and exclusive while those writes pause.
-type LogTurn = Arc<RwLock<()>>;
+type LogWriteLock = Arc<RwLock<()>>;
 
 impl Proposer {
     /// Waits until the entries in flight are committed. Further entries wait until the guard is
     /// dropped.
     pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
-        self.log_turn.write().await
+        self.log_write_lock.write().await
     }
 
     /// Queues `proposals`, to be forwarded to `leader` if another node is the leader. Once in
@@ -86,7 +86,7 @@ impl Proposer {
         leader: Option<(NodeId, Member)>,
         timeout: Duration,
     ) -> Result<oneshot::Receiver<Result<CommittedBatch, ProposeError>>, ClusterError> {
-        let (reply, replied) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let propose = Propose {
             proposals,
             moved_bytes,
@@ -97,7 +97,7 @@ impl Proposer {
         };
 
         match self.actor.try_send(propose) {
-            Ok(()) => Ok(replied),
+            Ok(()) => Ok(receiver),
             Err(actix::prelude::SendError::Full(_)) => Err(ClusterError::Overloaded),
             Err(actix::prelude::SendError::Closed(_)) => Err(ClusterError::SHUTTING_DOWN),
         }
@@ -105,10 +105,10 @@ impl Proposer {
 
     /// Stops accepting proposals, and waits for those that are queued or in flight.
     pub(crate) async fn stop(&self) {
-        let (reply, replied) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         if self.actor.try_send(Stop { reply }).is_ok() {
             // Ignore the error: it means that the actor has already stopped.
-            let _ = replied.await;
+            let _ = receiver.await;
         }
     }
 }
@@ -163,11 +163,11 @@ impl Queue {
     /// Fails all requests for this leader, because another call would take just as long to fail.
     fn fail_requests_for(&mut self, leader: NodeId, error: &ClusterError) {
         let waiting = std::mem::take(&mut self.waiting).into_iter();
-        let is_lost =
+        let is_for_leader =
             |waiter: &Propose| waiter.leader.as_ref().is_some_and(|(id, _)| *id == leader);
-        let (lost, others): (VecDeque<_>, VecDeque<_>) = waiting.partition(is_lost);
+        let (failed, others): (VecDeque<_>, VecDeque<_>) = waiting.partition(is_for_leader);
 
-        for waiter in lost {
+        for waiter in failed {
             self.proposals -= waiter.proposals.len();
             // Ignore the error: the caller has stopped waiting.
             let _ = waiter.reply.send(Err(error.clone().into()));
@@ -180,14 +180,14 @@ impl Queue {
 pub(crate) struct RaftStoreActor {
     raft: Raft,
     forward: ForwardFn,
-    log_turn: LogTurn,
+    log_write_lock: LogWriteLock,
     changes: Queue,
     revocations: Queue,
     /// Set while the next batch of `changes` is delayed to collect more proposals.
-    gathering: Option<BatchDelay>,
+    batch_delay: Option<BatchDelay>,
     stopping: Option<oneshot::Sender<()>>,
-    figures: Arc<RaftStats>,
-    watch: ActorExitGuard,
+    stats: Arc<RaftStats>,
+    exit_guard: ActorExitGuard,
 }
 
 impl RaftStoreActor {
@@ -196,25 +196,25 @@ impl RaftStoreActor {
     pub(crate) fn start_with(
         raft: Raft,
         forward: ForwardFn,
-        figures: Arc<RaftStats>,
-        watch: ActorExitGuard,
+        stats: Arc<RaftStats>,
+        exit_guard: ActorExitGuard,
     ) -> Proposer {
-        let log_turn = LogTurn::default();
+        let log_write_lock = LogWriteLock::default();
         let actor = Self {
             raft,
             forward,
-            log_turn: Arc::clone(&log_turn),
+            log_write_lock: Arc::clone(&log_write_lock),
             changes: Queue::default(),
             revocations: Queue::default(),
-            gathering: None,
+            batch_delay: None,
             stopping: None,
-            figures,
-            watch,
+            stats,
+            exit_guard,
         };
 
         Proposer {
             actor: actor.start(),
-            log_turn,
+            log_write_lock,
         }
     }
 
@@ -227,41 +227,46 @@ impl RaftStoreActor {
 
     /// Sends the next entry of each queue that has none in flight. If a stop was requested,
     /// completes it once all proposals have finished.
-    fn pump(&mut self, context: &mut Context<Self>) {
+    fn send_next_entries(&mut self, context: &mut Context<Self>) {
         self.send(QueueKind::Revocations, context);
 
-        if let Some(gathering) = &self.gathering {
-            if self.changes.proposals < gathering.expected {
+        if let Some(batch_delay) = &self.batch_delay {
+            if self.changes.proposals < batch_delay.expected {
                 return;
             }
-            context.cancel_future(gathering.timer);
-            self.gathering = None;
+            context.cancel_future(batch_delay.timer);
+            self.batch_delay = None;
         }
 
         self.send(QueueKind::Changes, context);
         let waiting = self.changes.proposals + self.revocations.proposals;
-        self.figures.waiting.store(waiting, Ordering::Relaxed);
+        self.stats.waiting.store(waiting, Ordering::Relaxed);
 
         if self.changes.is_idle()
             && self.revocations.is_idle()
             && let Some(reply) = self.stopping.take()
         {
-            self.watch.disarm();
+            self.exit_guard.disarm();
             let _ = reply.send(());
             context.stop();
         }
     }
 
     /// Delays the next batch so that clients that just got a response can submit new proposals.
-    /// `answered` is the number of such clients. The delay ends when proposals stop arriving, and
-    /// lasts no longer than the previous commit (`took`).
-    fn delay_next_batch(&mut self, answered: usize, took: Duration, context: &mut Context<Self>) {
-        let expected = (answered + self.changes.proposals).min(BATCH_PROPOSALS_MAX);
-        if expected > self.changes.proposals.max(1) && took > GATHER_AFTER {
-            self.gathering = Some(BatchDelay {
+    /// `client_count` is the number of such clients. The delay ends when proposals stop arriving,
+    /// and lasts no longer than the previous commit (`commit_time`).
+    fn delay_next_batch(
+        &mut self,
+        client_count: usize,
+        commit_time: Duration,
+        context: &mut Context<Self>,
+    ) {
+        let expected = (client_count + self.changes.proposals).min(BATCH_PROPOSALS_MAX);
+        if expected > self.changes.proposals.max(1) && commit_time > GATHER_AFTER {
+            self.batch_delay = Some(BatchDelay {
                 expected,
                 seen: self.changes.proposals,
-                until: Instant::now() + took,
+                until: Instant::now() + commit_time,
                 timer: Self::schedule_batch_check(context),
             });
         }
@@ -270,14 +275,16 @@ impl RaftStoreActor {
     fn schedule_batch_check(context: &mut Context<Self>) -> SpawnHandle {
         context.run_later(GATHER_PAUSE, |actor, context| {
             let waiting = actor.changes.proposals;
-            match &mut actor.gathering {
-                Some(gathering) if waiting > gathering.seen && Instant::now() < gathering.until => {
-                    gathering.seen = waiting;
-                    gathering.timer = Self::schedule_batch_check(context);
+            match &mut actor.batch_delay {
+                Some(batch_delay)
+                    if waiting > batch_delay.seen && Instant::now() < batch_delay.until =>
+                {
+                    batch_delay.seen = waiting;
+                    batch_delay.timer = Self::schedule_batch_check(context);
                 }
                 _ => {
-                    actor.gathering = None;
-                    actor.pump(context);
+                    actor.batch_delay = None;
+                    actor.send_next_entries(context);
                 }
             }
         })
@@ -333,7 +340,7 @@ impl RaftStoreActor {
         let raft = self.raft.clone();
         let command = Command { proposals };
 
-        let write = match leader {
+        let commit = match leader {
             Some(leader) => {
                 let id = leader.0;
                 let left = until.saturating_duration_since(started);
@@ -341,26 +348,25 @@ impl RaftStoreActor {
                 Either::Left(forward(raft, id, call).instrument(span))
             }
             None => {
-                self.figures.batches.observe(count as u64);
-                let log_turn = Arc::clone(&self.log_turn);
+                self.stats.batches.observe(count as u64);
+                let log_write_lock = Arc::clone(&self.log_write_lock);
                 Either::Right(async move {
-                    let _turn = log_turn.read().await;
+                    let _guard = log_write_lock.read().await;
                     Ok(write(&raft, command).await?)
                 })
             }
         };
 
-        let sent = write.into_actor(self);
-        context.spawn(sent.map(move |written, actor, context| {
-            if let (Some(leader), Err(ProposeError::Cluster(error))) = (leader_id, &written) {
+        context.spawn(commit.into_actor(self).map(move |result, actor, context| {
+            if let (Some(leader), Err(ProposeError::Cluster(error))) = (leader_id, &result) {
                 actor.queue(kind).fail_requests_for(leader, error);
             }
-            distribute(written, replies);
+            distribute(result, replies);
             actor.queue(kind).has_entry_in_flight = false;
             if kind == QueueKind::Changes {
                 actor.delay_next_batch(count, started.elapsed(), context);
             }
-            actor.pump(context);
+            actor.send_next_entries(context);
         }));
     }
 }
@@ -373,25 +379,25 @@ async fn forward(
     call: ForwardFuture,
 ) -> Result<CommittedBatch, ProposeError> {
     let mut metrics = raft.metrics();
-    let deposed = metrics.wait_for(|metrics| metrics.current_leader != Some(leader));
+    let leadership_lost = metrics.wait_for(|metrics| metrics.current_leader != Some(leader));
     tokio::select! {
         biased;
-        written = call => written,
-        _ = deposed => Err(ClusterError::NotLeader.into()),
+        result = call => result,
+        _ = leadership_lost => Err(ClusterError::NotLeader.into()),
     }
 }
 
 async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterError> {
-    let deposed = until_leadership_lost(raft.metrics());
-    let written = tokio::select! {
+    let leadership_lost = until_leadership_lost(raft.metrics());
+    let result = tokio::select! {
         biased;
-        written = raft.client_write(command.into()) => written,
+        result = raft.client_write(command.into()) => result,
         // openraft never responds if a Raft snapshot has replaced the entry. Only the new leader
         // knows the outcome.
-        () = deposed => return Err(ClusterError::NotLeader),
+        () = leadership_lost => return Err(ClusterError::NotLeader),
     };
 
-    match written {
+    match result {
         Ok(response) => {
             let Reply(outcomes) = response.data;
             Ok(CommittedBatch {
@@ -412,10 +418,10 @@ async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterE
 
 /// Sends each caller the outcomes of its own proposals.
 fn distribute(
-    written: Result<CommittedBatch, ProposeError>,
+    result: Result<CommittedBatch, ProposeError>,
     replies: Vec<(usize, oneshot::Sender<Result<CommittedBatch, ProposeError>>)>,
 ) {
-    let (mut outcomes, log_id) = match written {
+    let (mut outcomes, log_id) = match result {
         Ok(committed) => (committed.outcomes.into_iter(), committed.log_id),
         Err(error) => {
             for (_, reply) in replies {
@@ -426,10 +432,10 @@ fn distribute(
     };
 
     for (count, reply) in replies {
-        let share: Vec<Outcome> = outcomes.by_ref().take(count).collect();
-        let answer = if share.len() == count {
+        let own_outcomes: Vec<Outcome> = outcomes.by_ref().take(count).collect();
+        let result = if own_outcomes.len() == count {
             Ok(CommittedBatch {
-                outcomes: share,
+                outcomes: own_outcomes,
                 log_id,
             })
         } else {
@@ -438,7 +444,7 @@ fn distribute(
             ))
         };
         // Ignore the error: the caller has stopped waiting.
-        let _ = reply.send(answer);
+        let _ = reply.send(result);
     }
 }
 
@@ -475,7 +481,7 @@ impl Handler<Propose> for RaftStoreActor {
         let queue = self.queue(kind);
         queue.proposals += count;
         queue.waiting.push_back(message);
-        self.pump(context);
+        self.send_next_entries(context);
     }
 }
 
@@ -484,7 +490,7 @@ impl Handler<Stop> for RaftStoreActor {
 
     fn handle(&mut self, message: Stop, context: &mut Self::Context) {
         self.stopping = Some(message.reply);
-        self.pump(context);
+        self.send_next_entries(context);
     }
 }
 

@@ -69,11 +69,15 @@ impl CacheCatchUpTracker {
     /// Waits until the key cache has caught up to log entry `index` and the active policies to
     /// `revision`. Returns false if either has stopped updating.
     async fn until_caught_up(&self, index: u64, revision: u64) -> bool {
-        for (copy, wanted) in [(&self.keys, index), (&self.policies, revision)] {
-            let Some(mut copy) = copy.get().cloned() else {
+        for (progress, wanted) in [(&self.keys, index), (&self.policies, revision)] {
+            let Some(mut progress) = progress.get().cloned() else {
                 continue;
             };
-            if copy.wait_for(|reached| *reached >= wanted).await.is_err() {
+            if progress
+                .wait_for(|reached| *reached >= wanted)
+                .await
+                .is_err()
+            {
                 return false;
             }
         }
@@ -89,8 +93,8 @@ pub(crate) struct BarrierParts {
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
     pub(crate) storage: StorageHandle,
     pub(crate) contact: Arc<QuorumContactTracker>,
-    pub(crate) copies: Arc<CacheCatchUpTracker>,
-    pub(crate) refused: Arc<LeaderRejectionTracker>,
+    pub(crate) caches: Arc<CacheCatchUpTracker>,
+    pub(crate) leader_rejection: Arc<LeaderRejectionTracker>,
     pub(crate) retry_policy: LeaderRetryPolicy,
 }
 
@@ -104,7 +108,7 @@ pub(crate) fn barrier_rounds(runtime: &Handle, parts: BarrierParts) -> QueryBatc
 
 impl BarrierParts {
     async fn run_barrier(&self) -> Result<(), ClusterError> {
-        self.refused.check()?;
+        self.leader_rejection.check()?;
         let deadline = Instant::now() + BARRIER_TIMEOUT;
         let began = self.contact.now();
         let applied = self.storage.applied().load().index();
@@ -143,9 +147,9 @@ impl BarrierParts {
         };
 
         let contact = Arc::clone(&self.contact);
-        let copies = Arc::clone(&self.copies);
+        let caches = Arc::clone(&self.caches);
         drop(task::spawn(async move {
-            if copies.until_caught_up(index, revision).await {
+            if caches.until_caught_up(index, revision).await {
                 contact.record_confirmed(contact.now().saturating_sub(began));
             }
         }));
@@ -162,7 +166,7 @@ impl BarrierParts {
             tokio::time::sleep(CONFIRM_PAUSE).await;
         }
 
-        self.refused.check()
+        self.leader_rejection.check()
     }
 
     async fn read_index(&self) -> Result<Option<LogId>, ClusterError> {
@@ -174,12 +178,12 @@ impl BarrierParts {
 
                 // A silent leader closes no connection, so stop waiting when it has a successor.
                 let mut views = self.view.clone();
-                let replaced =
+                let new_leader =
                     views.wait_for(|view| view.leader.as_ref().is_some_and(|(new, _)| new != id));
                 tokio::select! {
                     biased;
                     index = self.peers.read_index(*id, member, timeout) => index,
-                    _ = replaced => Err(ClusterError::NotLeader),
+                    _ = new_leader => Err(ClusterError::NotLeader),
                 }
             }
             None if view.is_member() => Err(ClusterError::NoLeader),
@@ -230,21 +234,24 @@ mod tests {
 
     #[tokio::test]
     async fn catching_up_waits_for_both_keys_and_policies() {
-        let copies = CacheCatchUpTracker::default();
-        assert!(copies.until_caught_up(7, 3).await, "nobody has copies");
+        let caches = CacheCatchUpTracker::default();
+        assert!(caches.until_caught_up(7, 3).await, "no cache is registered");
         let (keys, policies) = (watch::Sender::new(6), watch::Sender::new(2));
-        copies.keys.set(keys.subscribe()).expect("the first");
-        copies
+        caches.keys.set(keys.subscribe()).expect("not set before");
+        caches
             .policies
             .set(policies.subscribe())
-            .expect("the first");
-        let mut followed = std::pin::pin!(copies.until_caught_up(7, 3));
-        for copy in [&keys, &policies] {
-            assert!(followed.as_mut().now_or_never().is_none());
-            copy.send_modify(|reached| *reached += 1);
+            .expect("not set before");
+        let mut catch_up = std::pin::pin!(caches.until_caught_up(7, 3));
+        for progress in [&keys, &policies] {
+            assert!(catch_up.as_mut().now_or_never().is_none());
+            progress.send_modify(|reached| *reached += 1);
         }
-        assert!(followed.await);
+        assert!(catch_up.await);
         drop(keys);
-        assert!(!copies.until_caught_up(8, 3).await, "its end");
+        assert!(
+            !caches.until_caught_up(8, 3).await,
+            "the key cache has stopped"
+        );
     }
 }

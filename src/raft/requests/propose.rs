@@ -32,7 +32,7 @@ pub struct Writes {
     recovery: Arc<Recovery>,
     pub(crate) proposer: Proposer,
     retry_policy: LeaderRetryPolicy,
-    pub(crate) figures: Arc<RaftStats>,
+    pub(crate) stats: Arc<RaftStats>,
 }
 
 impl Writes {
@@ -42,7 +42,7 @@ impl Writes {
         recovery: &Arc<Recovery>,
         proposer: Proposer,
         retry_policy: LeaderRetryPolicy,
-        figures: Arc<RaftStats>,
+        stats: Arc<RaftStats>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
@@ -50,7 +50,7 @@ impl Writes {
             recovery: Arc::clone(recovery),
             proposer,
             retry_policy,
-            figures,
+            stats,
         })
     }
 
@@ -120,12 +120,11 @@ impl Writes {
             .instrument(child_span!("raft.propose"))
             .await;
 
-        let figures = &self.figures;
-        let times = match result {
-            Ok(_) => &figures.decided,
-            Err(_) => &figures.failed,
+        let histogram = match result {
+            Ok(_) => &self.stats.decided,
+            Err(_) => &self.stats.failed,
         };
-        times.observe_time(started.elapsed());
+        histogram.observe_time(started.elapsed());
 
         result.map_err(|error| match error {
             ProposeError::Cluster(ClusterError::DiskFull(names)) if is_revocation => {
@@ -150,21 +149,21 @@ impl Writes {
         // The attempts that may have reached a log.
         let mut attempts = Vec::new();
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let time_left = deadline.saturating_duration_since(Instant::now());
             let view = self.local.view();
             let attempt = view.leader.is_some().then(Write::begin);
-            let written = match &view.leader {
+            let result = match &view.leader {
                 Some((id, _)) if *id == view.node_id => {
-                    self.propose_as_leader(proposals.clone(), left).await
+                    self.propose_as_leader(proposals.clone(), time_left).await
                 }
                 Some(leader) => {
-                    self.write(proposals.clone(), Some(leader.clone()), left)
+                    self.write(proposals.clone(), Some(leader.clone()), time_left)
                         .await
                 }
                 None => Err(self.local.no_leader_error().into()),
             };
 
-            let error = match written {
+            let error = match result {
                 Ok(committed) => {
                     self.retry_policy.reset_failures();
                     let storage = &self.local.storage;
@@ -187,7 +186,8 @@ impl Writes {
                 Err(other) => return Err(other),
             };
 
-            // After a timeout, a full disk is only the likely reason, and no refusal.
+            // After the deadline, `DiskFull` only guesses why the attempt has timed out. It doesn't
+            // prove that the change was refused.
             let lacks_space = Instant::now() < deadline
                 && matches!(
                     error,
@@ -240,16 +240,16 @@ impl Writes {
             .await?;
 
         // Trace only the first proposal, since all of them go into the same entry.
-        if let (Some(place), Some(first)) = (current_trace_context(), proposals.first()) {
+        if let (Some(trace_context), Some(first)) = (current_trace_context(), proposals.first()) {
             self.local
                 .storage
                 .traced_proposals()
-                .register(first.request_id, place);
+                .register(first.request_id, trace_context);
         }
 
         let committed = self.write(proposals, None, timeout).await?;
-        // The fsync of this entry may have been the first to notice the loss. The result is unknown
-        // then, and the next attempt reports the reason.
+        // The fsync of this entry may have been the first to notice that the data directory is
+        // gone. The result is unknown then, and the next attempt reports the reason.
         self.check_directory().map_err(|_| ClusterError::TimedOut)?;
         Ok(committed)
     }
@@ -269,11 +269,11 @@ impl Writes {
                 .map(|op| state.bytes_moved_by(op))
                 .sum()
         });
-        let replied = self
+        let receiver = self
             .proposer
             .propose(proposals, moved_bytes, leader, timeout)?;
-        match tokio::time::timeout(timeout, replied).await {
-            Ok(Ok(answer)) => answer,
+        match tokio::time::timeout(timeout, receiver).await {
+            Ok(Ok(result)) => result,
             Ok(Err(_dropped)) => Err(ClusterError::SHUTTING_DOWN.into()),
             Err(_elapsed) => Err(self.local.timeout_error().into()),
         }

@@ -27,13 +27,13 @@ impl<T> Clone for QueryBatcher<T> {
 }
 
 impl<T: Clone + Send + 'static> QueryBatcher<T> {
-    /// Spawns a task on `runtime` that calls `ask` once per round, until all clones are dropped.
-    pub(crate) fn start<F>(runtime: &Handle, ask: impl Fn() -> F + Send + 'static) -> Self
+    /// Spawns a task on `runtime` that calls `query` once per round, until all clones are dropped.
+    pub(crate) fn start<F>(runtime: &Handle, query: impl Fn() -> F + Send + 'static) -> Self
     where
         F: Future<Output = RoundResult<T>> + Send + 'static,
     {
-        let (waiters, waiting) = mpsc::channel(ROUND_WAITERS_MAX);
-        drop(task::spawn_on(runtime, run(waiting, ask)));
+        let (waiters, receiver) = mpsc::channel(ROUND_WAITERS_MAX);
+        drop(task::spawn_on(runtime, run(receiver, query)));
         Self(waiters)
     }
 
@@ -44,13 +44,13 @@ impl<T: Clone + Send + 'static> QueryBatcher<T> {
     ///
     /// The error of the round, or [`ClusterError::Overloaded`] if too many callers are waiting.
     pub(crate) async fn next(&self) -> RoundResult<T> {
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, receiver) = oneshot::channel();
         match self.0.try_send(waiter) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => return Err(ClusterError::Overloaded),
             Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopped()),
         }
-        answer.await.unwrap_or_else(|_dropped| Err(stopped()))
+        receiver.await.unwrap_or_else(|_dropped| Err(stopped()))
     }
 }
 
@@ -59,19 +59,19 @@ fn stopped() -> ClusterError {
 }
 
 async fn run<T, F>(
-    mut waiting: mpsc::Receiver<oneshot::Sender<RoundResult<T>>>,
-    ask: impl Fn() -> F + Send,
+    mut receiver: mpsc::Receiver<oneshot::Sender<RoundResult<T>>>,
+    query: impl Fn() -> F + Send,
 ) where
     T: Clone,
     F: Future<Output = RoundResult<T>>,
 {
     let mut round = Vec::new();
     // All current waiters share this round. Callers that arrive during it wait for the next one.
-    while waiting.recv_many(&mut round, ROUND_WAITERS_MAX).await > 0 {
-        let answer = ask().await;
+    while receiver.recv_many(&mut round, ROUND_WAITERS_MAX).await > 0 {
+        let result = query().await;
         for waiter in round.drain(..) {
             // Ignore the error: the caller has stopped waiting.
-            let _ = waiter.send(answer.clone());
+            let _ = waiter.send(result.clone());
         }
     }
 }
@@ -87,9 +87,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_that_arrives_during_a_round_joins_the_next() {
-        let asked = Arc::new(AtomicUsize::new(0));
+        let round_count = Arc::new(AtomicUsize::new(0));
         let gate = Arc::new(Semaphore::new(0));
-        let (count, wait) = (Arc::clone(&asked), Arc::clone(&gate));
+        let (count, wait) = (Arc::clone(&round_count), Arc::clone(&gate));
         let rounds = QueryBatcher::start(&Handle::current(), move || {
             let number = count.fetch_add(1, Ordering::SeqCst);
             let wait = Arc::clone(&wait);
@@ -98,17 +98,17 @@ mod tests {
                 Ok(number)
             }
         });
-        let ask = || {
+        let query = || {
             let rounds = rounds.clone();
             task::spawn(async move { rounds.next().await })
         };
 
-        let first = ask();
-        while asked.load(Ordering::SeqCst) == 0 {
+        let first = query();
+        while round_count.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
 
-        let late: Vec<_> = (0..50).map(|_| ask()).collect();
+        let late: Vec<_> = (0..50).map(|_| query()).collect();
         tokio::task::yield_now().await;
 
         gate.add_permits(2);
@@ -116,6 +116,6 @@ mod tests {
         for waiter in late {
             assert_eq!(waiter.await.expect("a task").expect("an answer"), 1);
         }
-        assert_eq!(asked.load(Ordering::SeqCst), 2);
+        assert_eq!(round_count.load(Ordering::SeqCst), 2);
     }
 }

@@ -30,7 +30,7 @@ pub struct Reads {
     leadership: QueryBatcher<Option<LogId>>,
     /// Batches this node's read barriers.
     barriers: QueryBatcher<()>,
-    copies: Arc<CacheCatchUpTracker>,
+    caches: Arc<CacheCatchUpTracker>,
 }
 
 impl Reads {
@@ -39,14 +39,14 @@ impl Reads {
         recovery: &Arc<Recovery>,
         leadership: QueryBatcher<Option<LogId>>,
         barriers: QueryBatcher<()>,
-        copies: Arc<CacheCatchUpTracker>,
+        caches: Arc<CacheCatchUpTracker>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
             recovery: Arc::clone(recovery),
             leadership,
             barriers,
-            copies,
+            caches,
         })
     }
 
@@ -94,9 +94,14 @@ impl Reads {
             .then(|| self.stale_reads_max().saturating_sub(age))
     }
 
-    /// Describes when this node will stop serving keys. Returns `None` if that is not ahead.
+    /// Describes when this node will stop serving keys. Returns `None` if it has no such deadline,
+    /// or has already stopped.
     pub fn read_deadline_warning(&self) -> Option<String> {
-        let left = display_seconds(self.reads_left().filter(|_| !self.is_stale())?.as_secs());
+        let left = display_seconds(self.reads_left()?.as_secs());
+        if self.is_stale() {
+            return None;
+        }
+
         let effect = if self.local.settings.decrypts_without_quorum {
             "will only decrypt"
         } else {
@@ -121,7 +126,7 @@ impl Reads {
 
         self.recovery.until_duplicates_are_known().await;
         match tokio::time::timeout(BARRIER_TIMEOUT, self.barriers.next()).await {
-            Ok(answer) => answer,
+            Ok(result) => result,
             Err(_elapsed) => Err(self.local.timeout_error()),
         }
     }
@@ -138,7 +143,7 @@ impl Reads {
     /// After losing contact with the quorum, this node counts as up to date only when the cache has
     /// caught up.
     pub fn register_key_cache_progress(&self, index: watch::Receiver<u64>) {
-        let _ = self.copies.keys.set(index);
+        let _ = self.caches.keys.set(index);
     }
 
     /// Registers a channel that reports which policy revision is being enforced.
@@ -146,20 +151,20 @@ impl Reads {
     /// After losing contact with the quorum, this node counts as up to date only when the policies
     /// have caught up. See also [`Self::register_key_cache_progress`].
     pub fn register_policy_progress(&self, revision: watch::Receiver<u64>) {
-        let _ = self.copies.policies.set(revision);
+        let _ = self.caches.policies.set(revision);
     }
 
     /// Waits until the key cache of this node reflects all entries that the node has applied.
     /// Returns `false` if that takes longer than [`PROPAGATION_TIMEOUT`].
     pub async fn until_key_cache_is_current(&self) -> bool {
         let index = self.local.applied_index();
-        let Some(mut followed) = self.copies.keys.get().cloned() else {
+        let Some(mut progress) = self.caches.keys.get().cloned() else {
             return true;
         };
 
-        let current = followed.wait_for(|followed| *followed >= index);
+        let catch_up = progress.wait_for(|cache_index| *cache_index >= index);
         matches!(
-            tokio::time::timeout(PROPAGATION_TIMEOUT, current).await,
+            tokio::time::timeout(PROPAGATION_TIMEOUT, catch_up).await,
             Ok(Ok(_))
         )
     }

@@ -24,7 +24,7 @@ struct Inner {
     elections: CampaignController,
     /// Upper bound on how long an election takes. A longer time without a majority means that the
     /// quorum is lost.
-    election: Duration,
+    election_duration_max: Duration,
     failures: Mutex<LeaderOutageTracker>,
 }
 
@@ -32,12 +32,12 @@ impl LeaderRetryPolicy {
     pub(crate) fn new(
         view: watch::Receiver<Arc<ClusterView>>,
         elections: CampaignController,
-        election: Duration,
+        election_duration_max: Duration,
     ) -> Self {
         Self(Arc::new(Inner {
             view,
             elections,
-            election,
+            election_duration_max,
             failures: Mutex::default(),
         }))
     }
@@ -58,7 +58,11 @@ impl LeaderRetryPolicy {
         deadline: Instant,
     ) -> Result<(), ClusterError> {
         if is_leader_unavailable(&error) {
-            if let Some(turnout) = self.0.elections.quorum_lost_for(self.0.election) {
+            if let Some(turnout) = self
+                .0
+                .elections
+                .quorum_lost_for(self.0.election_duration_max)
+            {
                 // Reset the failures, so that requests wait for the election once the voters are
                 // back.
                 self.reset_failures();
@@ -110,14 +114,17 @@ impl LeaderOutageTracker {
     /// Records a failure at `now`, and returns whether requests have failed continuously for longer
     /// than `PROPOSE_TIMEOUT`. Failures from long ago or from an earlier term don't count.
     fn record(&mut self, term: u64, silence: Duration, now: Instant) -> bool {
-        let is_same = |failing: &FailureStreak| {
-            let since = now.duration_since(failing.last);
+        let continues_streak = |streak: &FailureStreak| {
+            let since = now.duration_since(streak.last);
             // The leader was silent at the last failure, but has been heard from since.
-            let is_back = failing.silence > MEMBER_SILENCE_MAX && silence < since;
-            failing.term == term && since <= 2 * PROPOSE_TIMEOUT && !is_back
+            let is_back = streak.silence > MEMBER_SILENCE_MAX && silence < since;
+            streak.term == term && since <= 2 * PROPOSE_TIMEOUT && !is_back
         };
 
-        let first = self.0.filter(is_same).map_or(now, |failing| failing.first);
+        let first = self
+            .0
+            .filter(continues_streak)
+            .map_or(now, |streak| streak.first);
         self.0 = Some(FailureStreak {
             term,
             first,
@@ -204,10 +211,12 @@ mod tests {
         let after = |seconds| start + Duration::from_secs(seconds);
 
         let mut failures = LeaderOutageTracker::default();
-        for (seconds, is_over) in [(0, false), (5, false), (10, false), (11, true), (30, true)] {
+        for (seconds, should_give_up) in
+            [(0, false), (5, false), (10, false), (11, true), (30, true)]
+        {
             // This node hears from the leader, but can't call it.
-            let noted = failures.record(1, Duration::ZERO, after(seconds));
-            assert_eq!(noted, is_over, "{seconds}");
+            let result = failures.record(1, Duration::ZERO, after(seconds));
+            assert_eq!(result, should_give_up, "{seconds}");
         }
 
         // No request was made for a long time, so the leader may have been reachable in between.
@@ -219,14 +228,14 @@ mod tests {
         );
 
         let mut failures = LeaderOutageTracker::default();
-        for (seconds, is_over) in [(0, false), (5, false), (11, true)] {
+        for (seconds, should_give_up) in [(0, false), (5, false), (11, true)] {
             let silence = Duration::from_secs(seconds);
-            assert_eq!(failures.record(1, silence, after(seconds)), is_over);
+            assert_eq!(failures.record(1, silence, after(seconds)), should_give_up);
         }
-        let heard = Duration::from_millis(500);
+        let short_silence = Duration::from_millis(500);
         assert!(
-            !failures.record(1, heard, after(26)),
-            "it was there meanwhile"
+            !failures.record(1, short_silence, after(26)),
+            "the leader was heard from in between"
         );
     }
 }

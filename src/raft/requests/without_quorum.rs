@@ -55,10 +55,10 @@ impl ReadsWithoutQuorum {
         let position = self.position_if_isolated()?;
         let inspection = self.inspection.load();
         let inspection = Option::as_ref(&inspection)?;
-        inspection
-            .state
-            .clone()
-            .filter(|_| inspection.position == position)
+        if inspection.position != position {
+            return None;
+        }
+        inspection.state.clone()
     }
 
     /// Returns the position of the log if this node may decrypt without a quorum, as far as it
@@ -95,24 +95,24 @@ impl ReadsWithoutQuorum {
     /// changed in the meantime.
     async fn inspect(&self, log: &mut LogReader, position: LogPosition) -> Option<LogInspection> {
         let applied = self.local.storage.applied().load_full();
-        let (mut reached, last) = position;
-        if applied.last_applied != Some(reached) {
+        let (mut last_read, last) = position;
+        if applied.last_applied != Some(last_read) {
             return None;
         }
 
         let mut state = UnconfirmedState::new(applied.state.clone());
         let mut is_readable = true;
-        while reached.index < last.index {
+        while last_read.index < last.index {
             let entries = log
-                .limited_get_log_entries(reached.index + 1, last.index + 1)
+                .limited_get_log_entries(last_read.index + 1, last.index + 1)
                 .await
                 .ok()?;
-            if entries.first()?.log_id.index != reached.index + 1 {
+            if entries.first()?.log_id.index != last_read.index + 1 {
                 return None;
             }
 
             for entry in entries {
-                reached = entry.log_id;
+                last_read = entry.log_id;
                 match entry.payload {
                     EntryPayload::Normal(LoggedCommand::Known(command)) => {
                         state.add_unapplied(&command);
@@ -124,7 +124,7 @@ impl ReadsWithoutQuorum {
         }
 
         let state = (is_readable && state.is_usable()).then(|| Arc::new(state));
-        (reached == last).then_some(LogInspection { position, state })
+        (last_read == last).then_some(LogInspection { position, state })
     }
 }
 
@@ -135,11 +135,11 @@ pub(crate) async fn inspect_log_without_quorum(reads: Arc<ReadsWithoutQuorum>, m
         return;
     }
 
-    let mut inspected = None;
+    let mut inspected_position = None;
     loop {
-        let wanted = reads.position_if_isolated();
-        if wanted != inspected {
-            let inspection = match wanted {
+        let position = reads.position_if_isolated();
+        if position != inspected_position {
+            let inspection = match position {
                 Some(position) => reads.inspect(&mut log, position).await,
                 None => None,
             };
@@ -153,7 +153,7 @@ pub(crate) async fn inspect_log_without_quorum(reads: Arc<ReadsWithoutQuorum>, m
                 );
             }
 
-            inspected = inspection.as_ref().map(|inspection| inspection.position);
+            inspected_position = inspection.as_ref().map(|inspection| inspection.position);
             reads.inspection.publish(inspection);
         }
 

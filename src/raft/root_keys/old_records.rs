@@ -47,8 +47,8 @@ const OLD_RECORDS_TIMEOUT: Duration = Duration::from_secs(60);
 /// means that leadership is transferred only once.
 const LEADER_DEFERRALS_MAX: u32 = 30;
 
-/// Ratio of the pause before the database is rewritten only to shrink it, to the duration of the
-/// last rewrite.
+/// After a rewrite, the node waits this many times its duration before it rewrites the database
+/// only to shrink it.
 const SHRINKING_PAUSE_PER_WORK: u32 = 5;
 
 /// Why the database is rewritten.
@@ -90,19 +90,19 @@ impl Shrinking {
 enum CleanupError {
     /// Old records remain in these files, which are kept because an operator may need them.
     #[error("they are in {}: move that off the host; delete it only to erase a key", list(.0))]
-    Left(Vec<PathBuf>),
+    Leftovers(Vec<PathBuf>),
     /// The database couldn't be rewritten.
     #[error(transparent)]
     Renewal(#[from] RenewalError),
     /// Pausing this node would leave the cluster without a majority.
     #[error("too few other members answer")]
-    Needed,
+    NoMajority,
     /// The old log entries were not purged in time.
     #[error("the log was not removed within {} s", OLD_RECORDS_TIMEOUT.as_secs())]
-    Late,
+    PurgeTimedOut,
     /// This node is stopping.
     #[error("consensus has ended")]
-    Ended,
+    Stopping,
 }
 
 impl CleanupError {
@@ -110,7 +110,7 @@ impl CleanupError {
     fn is_cheap_to_retry(&self) -> bool {
         matches!(
             self,
-            Self::Left(_) | Self::Renewal(RenewalError::InsufficientSpace { .. })
+            Self::Leftovers(_) | Self::Renewal(RenewalError::InsufficientSpace { .. })
         )
     }
 }
@@ -175,10 +175,10 @@ impl OldRecords {
     /// Returns whether this node can clean its disk now. It must be a healthy member and know a
     /// leader. No root key rotation or restore may be in progress.
     fn can_remove_old_records(&self) -> bool {
-        let has_none =
+        let is_state_settled =
             |state: &State| state.roots().len() == 1 && state.restore_in_progress().is_none();
         let view = self.local.view();
-        self.local.with_state(has_none)
+        self.local.with_state(is_state_settled)
             && view.is_member()
             && view.leader.is_some()
             && !self.recovery.refuses_leader()
@@ -191,9 +191,9 @@ impl OldRecords {
 /// purge, and shrinks the database. Exits when the storage is closed.
 pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
     let storage = &old_records.local.storage;
-    let mut turns_left = LEADER_DEFERRALS_MAX;
+    let mut deferrals_left = LEADER_DEFERRALS_MAX;
     // The last warning that was logged.
-    let mut told = String::new();
+    let mut last_warning = String::new();
     let mut has_removed = false;
     let mut pause_after_failure = OLD_RECORDS_PAUSE;
     let mut shrinking = Shrinking {
@@ -217,7 +217,7 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
         let outcome = match (purpose, location) {
             (Some(purpose), _) if old_records.can_remove_old_records() => {
                 let started = Instant::now();
-                let rewritten = rewrite_in_turn(&old_records, purpose, &mut turns_left).await;
+                let rewritten = rewrite_in_turn(&old_records, purpose, &mut deferrals_left).await;
                 if matches!(rewritten, Ok(true)) {
                     has_removed |= purpose == Purpose::Erase;
                     shrinking = Shrinking::after_rewrite(storage, started);
@@ -228,34 +228,36 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
             (None, OldRecordLocation::Left(left)) => {
                 has_removed = true;
                 let storage = storage.clone();
-                let look = move || {
+                let remove_leftovers = move || {
                     // Ignore the error: the next start retries the removal.
                     let _ = storage.remove_unfinished_renewal();
                     storage.prune_leftover_paths();
                 };
-                clean_up(&old_records, look).await;
-                Err(CleanupError::Left(left))
+                clean_up(&old_records, remove_leftovers).await;
+                Err(CleanupError::Leftovers(left))
             }
             (None, _) => {
-                turns_left = LEADER_DEFERRALS_MAX;
+                deferrals_left = LEADER_DEFERRALS_MAX;
                 pause_after_failure = OLD_RECORDS_PAUSE;
-                told.clear();
+                last_warning.clear();
                 Ok(())
             }
         };
 
         let pause = match outcome {
             Ok(()) => OLD_RECORDS_INTERVAL,
-            Err(CleanupError::Ended | CleanupError::Renewal(RenewalError::Db(DbError::Closed))) => {
+            Err(
+                CleanupError::Stopping | CleanupError::Renewal(RenewalError::Db(DbError::Closed)),
+            ) => {
                 return;
             }
             Err(error) => {
                 let warning = describe_failure(purpose, &error);
                 // The free space changes all the time, so leave it out of the comparison.
                 let kind = warning.replace(|letter: char| letter.is_ascii_digit(), "");
-                if kind != told {
+                if kind != last_warning {
                     tracing::warn!("{warning}");
-                    told = kind;
+                    last_warning = kind;
                 }
 
                 if error.is_cheap_to_retry() {
@@ -287,11 +289,11 @@ fn describe_failure(purpose: Option<Purpose>, error: &CleanupError) -> String {
 async fn rewrite_in_turn(
     old_records: &OldRecords,
     purpose: Purpose,
-    turns_left: &mut u32,
+    deferrals_left: &mut u32,
 ) -> Result<bool, CleanupError> {
     // Announce the rewrite before querying the other nodes. If two nodes start at the same time, at
     // least one then sees the other.
-    let _turn = RewriteGuard::begin(&old_records.renews_database);
+    let _guard = RewriteGuard::begin(&old_records.renews_database);
     let others = query_peers(old_records).await;
     if !can_pause_safely(&others) || others.iter().any(|other| other.renews_database) {
         return Ok(false);
@@ -299,16 +301,16 @@ async fn rewrite_in_turn(
 
     // Members don't report that they will shrink their databases, but all have similar ones.
     let may_shrink = |other: &PeerRewriteStatus| purpose == Purpose::Shrink && other.is_voter;
-    let is_anybody_before = others
+    let has_others_waiting = others
         .iter()
         .any(|other| other.has_old_records || may_shrink(other));
-    if old_records.local.view().is_leader() && is_anybody_before && *turns_left > 0 {
-        *turns_left -= 1;
+    if old_records.local.view().is_leader() && has_others_waiting && *deferrals_left > 0 {
+        *deferrals_left -= 1;
         return Ok(false);
     }
 
-    let renewed = rewrite_database(old_records).await;
-    if renewed.is_err() {
+    let result = rewrite_database(old_records).await;
+    if result.is_err() {
         let storage = old_records.local.storage.clone();
         // Ignore the error: the next start or the next attempt cleans up.
         clean_up(old_records, move || {
@@ -316,18 +318,18 @@ async fn rewrite_in_turn(
         })
         .await;
     }
-    renewed.map(|()| true)
+    result.map(|()| true)
 }
 
 /// Runs `work`, which removes leftovers of a database rewrite, on a thread that may block.
 async fn clean_up(old_records: &OldRecords, work: impl FnOnce() + Send + 'static) {
     let jobs = old_records.local.storage.blocking();
-    let cleaned = jobs.run("remove a copy of the database", move || {
+    let job = jobs.run("remove a copy of the database", move || {
         work();
         Ok(())
     });
     // Ignore the error: the runtime is shutting down.
-    let _ = cleaned.await;
+    let _ = job.await;
 }
 
 /// While this guard exists, the node reports to its peers that it is rewriting its database.
@@ -358,12 +360,12 @@ struct PeerRewriteStatus {
 }
 
 impl PeerRewriteStatus {
-    fn new(member: &MemberView, answer: Option<&NodeDescription>, epoch: Option<Epoch>) -> Self {
-        let clean_epoch = answer.and_then(|answer| answer.clean_epoch);
+    fn new(member: &MemberView, status: Option<&NodeDescription>, epoch: Option<Epoch>) -> Self {
+        let clean_epoch = status.and_then(|status| status.clean_epoch);
         Self {
             is_voter: member.is_voter,
-            responds: answer.is_some(),
-            renews_database: answer.is_some_and(|answer| answer.renews_database),
+            responds: status.is_some(),
+            renews_database: status.is_some_and(|status| status.renews_database),
             has_old_records: clean_epoch.is_some() && clean_epoch != epoch,
         }
     }
@@ -373,10 +375,10 @@ async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
     let epoch = old_records
         .local
         .with_state(|state| state.current_root().map(|root| root.epoch));
-    let asked = old_records.members.query_members().await;
-    asked
+    let statuses = old_records.members.query_members().await;
+    statuses
         .iter()
-        .map(|(member, answer)| PeerRewriteStatus::new(member, answer.as_ref(), epoch))
+        .map(|(member, status)| PeerRewriteStatus::new(member, status.as_ref(), epoch))
         .collect()
 }
 
@@ -385,22 +387,23 @@ async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
 /// which simply waits.
 fn can_pause_safely(others: &[PeerRewriteStatus]) -> bool {
     let voters = others.iter().filter(|other| other.is_voter);
-    let there = voters.clone().filter(|voter| voter.responds).count();
-    let all = voters.count();
-    there == all || 2 * there > all + 1
+    let responding = voters.clone().filter(|voter| voter.responds).count();
+    let total = voters.count();
+    // `total + 1` counts this node too.
+    responding == total || 2 * responding > total + 1
 }
 
 async fn rewrite_database(old_records: &OldRecords) -> Result<(), CleanupError> {
     let mut renewal = old_records.local.storage.begin_renewal().await?;
     let deadline = Instant::now() + OLD_RECORDS_TIMEOUT;
     // Try to keep the last entry. With it, the node can still detect a leader whose log diverges.
-    let mut entries_left = 1;
+    let mut entries_to_keep = 1;
 
     loop {
-        if let Err(kept) = prepare(old_records, entries_left, deadline).await {
+        if let Err(error) = prepare(old_records, entries_to_keep, deadline).await {
             // Drop it on a blocking thread, because this closes a database.
             clean_up(old_records, move || drop(renewal)).await;
-            return Err(kept);
+            return Err(error);
         }
 
         match renewal.finish().await? {
@@ -410,22 +413,22 @@ async fn rewrite_database(old_records: &OldRecords) -> Result<(), CleanupError> 
             Some(unfinished) => renewal = unfinished,
         }
 
-        entries_left = 0;
+        entries_to_keep = 0;
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
 }
 
 /// Prepares the database rewrite by giving up leadership and compacting the log into a Raft
-/// snapshot. Keeps the last `entries_left` applied entries.
+/// snapshot. Keeps the last `entries_to_keep` applied entries.
 async fn prepare(
     old_records: &OldRecords,
-    entries_left: u64,
+    entries_to_keep: u64,
     deadline: Instant,
 ) -> Result<(), CleanupError> {
     // Check again, because members may have failed since this node's turn began.
     while !can_pause_safely(&query_peers(old_records).await) {
         if Instant::now() >= deadline {
-            return Err(CleanupError::Needed);
+            return Err(CleanupError::NoMajority);
         }
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
@@ -435,7 +438,7 @@ async fn prepare(
     let raft = &old_records.local.raft;
     let mut metrics = raft.metrics();
     let applied = metrics.borrow().last_applied;
-    let end = next_index(applied).saturating_sub(entries_left);
+    let end = next_index(applied).saturating_sub(entries_to_keep);
 
     while Instant::now() < deadline {
         let (snapshot, purged) = {
@@ -445,21 +448,21 @@ async fn prepare(
 
         // Triggering again is harmless, because openraft ignores it while the operation is in
         // progress.
-        let asked = match end.checked_sub(1) {
+        let result = match end.checked_sub(1) {
             _ if snapshot < applied => raft.trigger().snapshot().await,
             Some(last) if next_index(purged) < end => raft.trigger().purge_log(last).await,
             _ => return Ok(()),
         };
-        asked.map_err(|_| CleanupError::Ended)?;
+        result.map_err(|_| CleanupError::Stopping)?;
 
         // Don't wait for just any update of the metrics, because the trigger itself causes one.
-        let progressed = metrics.wait_for(|now| (now.snapshot, now.purged) != (snapshot, purged));
-        if let Ok(Err(_ended)) = tokio::time::timeout(VIEW_INTERVAL, progressed).await {
-            return Err(CleanupError::Ended);
+        let progress = metrics.wait_for(|now| (now.snapshot, now.purged) != (snapshot, purged));
+        if let Ok(Err(_ended)) = tokio::time::timeout(VIEW_INTERVAL, progress).await {
+            return Err(CleanupError::Stopping);
         }
     }
 
-    Err(CleanupError::Late)
+    Err(CleanupError::PurgeTimedOut)
 }
 
 async fn yield_leadership(old_records: &OldRecords) {
@@ -473,9 +476,9 @@ async fn yield_leadership(old_records: &OldRecords) {
     old_records.local.raft.runtime_config().heartbeat(true);
 
     let mut views = old_records.local.watch_view();
-    let follows = views.wait_for(|view| view.leader.is_some() && !view.is_leader());
+    let is_follower = views.wait_for(|view| view.leader.is_some() && !view.is_leader());
     // Ignore a timeout: the other nodes elect a new leader if this one is silent for too long.
-    let _ = tokio::time::timeout(PROPOSE_TIMEOUT, follows).await;
+    let _ = tokio::time::timeout(PROPOSE_TIMEOUT, is_follower).await;
 }
 
 #[cfg(test)]
@@ -517,9 +520,9 @@ mod tests {
     #[test]
     fn the_rewrite_flag_is_set_while_the_guard_exists() {
         let renews_database = AtomicBool::new(false);
-        let turn = RewriteGuard::begin(&renews_database);
+        let guard = RewriteGuard::begin(&renews_database);
         assert!(renews_database.load(Ordering::SeqCst));
-        drop(turn);
+        drop(guard);
         assert!(!renews_database.load(Ordering::SeqCst));
     }
 }

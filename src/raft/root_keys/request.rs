@@ -57,9 +57,9 @@ impl RootKeys {
     /// effect.
     pub fn set_root_key_request_handler(
         &self,
-        answer: impl Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync + 'static,
+        handler: impl Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync + 'static,
     ) {
-        let _ = self.root_key.set(Box::new(answer));
+        let _ = self.root_key.set(Box::new(handler));
     }
 
     /// Handles a root key request from `node`. Refuses former members, because they may be
@@ -72,15 +72,15 @@ impl RootKeys {
         self.reads.read_barrier().await?;
         let applied = self.local.storage.applied().load();
         let id = request.root_key;
-        let refuse = |who: &str| {
+        let log_refusal = |requester: &str| {
             // Log only the first refusal, because the node keeps retrying.
             if self.refused_root_key.swap(node, Ordering::Relaxed) != node {
-                tracing::warn!("refused root key {id} to {who}");
+                tracing::warn!("refused root key {id} to {requester}");
             }
         };
 
         let Some(member) = applied.membership.membership().get_node(&node) else {
-            refuse(&format!(
+            log_refusal(&format!(
                 "node {node:016x}, which is not a member of the cluster"
             ));
             return Ok(None);
@@ -88,27 +88,31 @@ impl RootKeys {
 
         let name = &member.name;
         let address = &member.cluster_address;
-        let answer = self.root_key.get().and_then(|answer| answer(node, request));
-        match answer {
+        let response = self
+            .root_key
+            .get()
+            .and_then(|handler| handler(node, request));
+        match response {
             Some(_) => {
                 self.refused_root_key.store(0, Ordering::Relaxed);
                 tracing::info!(
                     "gave root key {id} back to member '{name}' ({address}), which was restarted"
                 );
             }
-            None => refuse(&format!(
+            None => log_refusal(&format!(
                 "member '{name}' ({address}): this node does not have the key, or the member did \
                  not prove that it has had it"
             )),
         }
 
-        Ok(answer)
+        Ok(response)
     }
 
     /// Returns the key shares of `root_key` that were entered on this node, for the sealed
     /// `member`.
     pub(crate) fn key_shares_for(&self, member: &Member, root_key: RootKeyId) -> Option<Vec<u8>> {
-        self.key_shares.get()?(member, root_key)
+        let handler = self.key_shares.get()?;
+        handler(member, root_key)
     }
 }
 
@@ -162,8 +166,8 @@ impl SealedNodePeerClient {
             .iter()
             .map(|(id, member)| async move {
                 let node = NodeRef::new(*id, member);
-                let answer = self.dialer.request_root_key(node, request, TIMEOUT).await;
-                Some((member.name.as_str(), answer?))
+                let response = self.dialer.request_root_key(node, request, TIMEOUT).await;
+                Some((member.name.as_str(), response?))
             })
             .collect::<FuturesUnordered<_>>()
             .filter_map(ready)
@@ -176,11 +180,11 @@ impl SealedNodePeerClient {
             .iter()
             .map(move |(id, member)| async move {
                 let node = NodeRef::new(*id, member);
-                let answer = self
+                let response = self
                     .dialer
                     .request_key_shares(node, root_key, TIMEOUT)
                     .await;
-                Some((member.name.as_str(), answer?))
+                Some((member.name.as_str(), response?))
             })
             .collect::<FuturesUnordered<_>>()
             .filter_map(ready)

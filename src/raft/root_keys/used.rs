@@ -107,10 +107,10 @@ impl UsedRootKeys {
             .is_unreadable
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let mut known = UsedRootKeysFile::clone(&self.used.load());
-        if known.cluster_id.is_empty() {
+        let mut previous = UsedRootKeysFile::clone(&self.used.load());
+        if previous.cluster_id.is_empty() {
             match std::fs::read(&self.path) {
-                Ok(bytes) => known = UsedRootKeysFile::parse(&String::from_utf8_lossy(&bytes)),
+                Ok(bytes) => previous = UsedRootKeysFile::parse(&String::from_utf8_lossy(&bytes)),
                 // The file doesn't exist until the first root key is recorded.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
@@ -125,7 +125,7 @@ impl UsedRootKeys {
             }
         }
 
-        let mut used = known.clone();
+        let mut used = previous.clone();
         if used.cluster_id != cluster_id.to_string() {
             used = UsedRootKeysFile {
                 cluster_id: cluster_id.to_string(),
@@ -135,13 +135,13 @@ impl UsedRootKeys {
 
         for root in state.roots() {
             let id = RootKeyId(root.key_id);
-            used.ids.retain(|known| *known != id);
+            used.ids.retain(|other| *other != id);
             used.ids.push(id);
         }
         let surplus = used.ids.len().saturating_sub(USED_ROOT_KEYS_MAX);
         used.ids.drain(..surplus);
 
-        if used != known
+        if used != previous
             && !*is_unreadable
             && let Err(error) = replace_file(&self.path, used.to_text().as_bytes())
         {
@@ -188,9 +188,9 @@ impl RootKeys {
             .query_members()
             .await
             .into_iter()
-            .map(|(member, answer)| {
-                let (loaded, used) = answer
-                    .map(|answer| (answer.root_keys, answer.used_root_keys))
+            .map(|(member, status)| {
+                let (loaded, used) = status
+                    .map(|status| (status.root_keys, status.used_root_keys))
                     .unzip();
                 MemberRootKeys {
                     name: member.member.name,
@@ -236,12 +236,12 @@ mod tests {
 
     fn initialized_state(cluster: u8, key: u8) -> State {
         let mut state = State::default();
-        let found = Op::Bootstrap {
+        let bootstrap = Op::Bootstrap {
             cluster_id: ClusterId([cluster; 16]),
             root: root(1, key),
             keys_elsewhere: false,
         };
-        apply(&mut state, found);
+        apply(&mut state, bootstrap);
         state
     }
 

@@ -114,8 +114,8 @@ pub(super) struct Core {
     local: Arc<LocalNode>,
     peers: Arc<dyn PeerClient>,
     campaigns: CampaignController,
-    figures: Arc<RaftStats>,
-    refused: Arc<LeaderRejectionTracker>,
+    stats: Arc<RaftStats>,
+    leader_rejection: Arc<LeaderRejectionTracker>,
     views: watch::Sender<Arc<ClusterView>>,
 }
 
@@ -123,7 +123,7 @@ pub(super) struct Core {
 pub(super) struct RequestQueues {
     leadership: QueryBatcher<Option<LogId>>,
     barriers: QueryBatcher<()>,
-    copies: Arc<CacheCatchUpTracker>,
+    caches: Arc<CacheCatchUpTracker>,
     retry_policy: LeaderRetryPolicy,
     proposer: Proposer,
 }
@@ -142,11 +142,11 @@ impl Core {
         let campaigns =
             CampaignController::new(raft.clone(), Arc::clone(&peers), timing, write_delay);
 
-        let figures = Arc::new(RaftStats::new());
+        let stats = Arc::new(RaftStats::new());
         let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
-        let refused = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
+        let leader_rejection = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
         if Departure::Excluded.is_stored_in(storage.directory()) {
-            refused.exclude().await;
+            leader_rejection.exclude().await;
         }
         if first_view.is_only_voter() {
             campaigns.campaign().await;
@@ -166,8 +166,8 @@ impl Core {
             local,
             peers,
             campaigns,
-            figures,
-            refused,
+            stats,
+            leader_rejection,
             views,
         }
     }
@@ -176,7 +176,7 @@ impl Core {
     pub(super) fn start_request_queues(
         &self,
         runtime: &Handle,
-        watch: impl Fn(&'static str) -> ActorExitGuard,
+        exit_guard: impl Fn(&'static str) -> ActorExitGuard,
     ) -> RequestQueues {
         let local = &self.local;
         let leadership = leadership_rounds(
@@ -190,7 +190,7 @@ impl Core {
             local.settings.election_duration_max(),
         );
 
-        let copies = Arc::<CacheCatchUpTracker>::default();
+        let caches = Arc::<CacheCatchUpTracker>::default();
         let barriers = BarrierParts {
             retry_policy: retry_policy.clone(),
             leadership: leadership.clone(),
@@ -198,8 +198,8 @@ impl Core {
             view: local.view.clone(),
             storage: local.storage.clone(),
             contact: Arc::clone(&local.contact),
-            copies: Arc::clone(&copies),
-            refused: Arc::clone(&self.refused),
+            caches: Arc::clone(&caches),
+            leader_rejection: Arc::clone(&self.leader_rejection),
         };
 
         let forwarder = Arc::clone(&self.peers);
@@ -211,14 +211,14 @@ impl Core {
         let proposer = RaftStoreActor::start_with(
             local.raft.clone(),
             forward,
-            Arc::clone(&self.figures),
-            watch("cluster store"),
+            Arc::clone(&self.stats),
+            exit_guard("cluster store"),
         );
 
         RequestQueues {
             leadership,
             barriers,
-            copies,
+            caches,
             retry_policy,
             proposer,
         }
@@ -243,14 +243,19 @@ impl Core {
             self.transport.log_loss.clone(),
             queues.proposer.clone(),
         );
-        let recovery = Recovery::new(&local, &members, dialer.clone(), Arc::clone(&self.refused));
+        let recovery = Recovery::new(
+            &local,
+            &members,
+            dialer.clone(),
+            Arc::clone(&self.leader_rejection),
+        );
 
         let reads = Reads::new(
             &local,
             &recovery,
             queues.leadership.clone(),
             queues.barriers.clone(),
-            queues.copies.clone(),
+            queues.caches.clone(),
         );
         let writes = Writes::new(
             &local,
@@ -258,7 +263,7 @@ impl Core {
             &recovery,
             queues.proposer.clone(),
             queues.retry_policy.clone(),
-            Arc::clone(&self.figures),
+            Arc::clone(&self.stats),
         );
 
         let records = MemberRecorder::new(&local, &writes, &members);
@@ -305,7 +310,7 @@ impl Core {
             raft: self.local.raft.clone(),
             storage: self.local.storage.clone(),
             contact: Arc::clone(&self.local.contact),
-            refused: Arc::clone(&self.refused),
+            leader_rejection: Arc::clone(&self.leader_rejection),
             elections: self.campaigns.clone(),
             control: Arc::new(node.clone()),
             tls: self.transport.tls.clone(),
@@ -324,7 +329,7 @@ impl Core {
             self.campaigns.clone(),
             self.views,
             self.transport.contact,
-            self.figures,
+            self.stats,
             queues.barriers,
             LogCompactor::new(self.local.storage.clone()),
         );

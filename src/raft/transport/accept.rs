@@ -47,7 +47,7 @@ const LOGGED_ADDRESSES_MAX: usize = 16;
 #[derive(Debug, thiserror::Error)]
 enum AcceptError {
     #[error("TLS handshake timed out")]
-    Late,
+    TimedOut,
     #[error("TLS handshake failed: {reason}", reason = handshake_failure(.0))]
     Handshake(io::Error),
     #[error(transparent)]
@@ -61,10 +61,10 @@ enum AcceptError {
 /// Yields authenticated connections from other nodes.
 pub(super) struct Acceptor {
     listener: TcpListener,
-    parts: HandshakeContext,
+    context: HandshakeContext,
     handshakes: JoinSet<(SocketAddr, Result<NodeStream, AcceptError>)>,
     /// Handshakes in the order in which they started. Some may have finished.
-    order: VecDeque<AbortHandle>,
+    handshake_order: VecDeque<AbortHandle>,
     rejections: RejectionLogLimit,
 }
 
@@ -97,26 +97,27 @@ impl RejectionLogLimit {
 #[derive(Clone)]
 struct HandshakeContext {
     tls: ClusterTls,
-    places: Arc<Semaphore>,
-    is_cut: watch::Receiver<bool>,
+    connection_slots: Arc<Semaphore>,
+    /// Becomes true when the server closes all connections.
+    close_signal: watch::Receiver<bool>,
 }
 
 impl Acceptor {
     pub(super) fn new(
         listener: TcpListener,
         tls: ClusterTls,
-        is_cut: watch::Receiver<bool>,
+        close_signal: watch::Receiver<bool>,
     ) -> Self {
-        let places = Arc::new(Semaphore::new(CLUSTER_CONNECTIONS_MAX));
+        let connection_slots = Arc::new(Semaphore::new(CLUSTER_CONNECTIONS_MAX));
         Self {
             listener,
-            parts: HandshakeContext {
+            context: HandshakeContext {
                 tls,
-                places,
-                is_cut,
+                connection_slots,
+                close_signal,
             },
             handshakes: JoinSet::new(),
-            order: VecDeque::new(),
+            handshake_order: VecDeque::new(),
             rejections: RejectionLogLimit::default(),
         }
     }
@@ -141,11 +142,11 @@ impl Acceptor {
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
-                Some(done) = self.handshakes.join_next() => match done {
+                Some(result) = self.handshakes.join_next() => match result {
                     Ok((_, Ok(stream))) => return stream,
                     Ok((address, Err(refused))) => self.log_rejection(address, &refused),
                     // The handshake was aborted to make room for newer ones.
-                    Err(_cut) => {}
+                    Err(_aborted) => {}
                 },
             }
         }
@@ -153,16 +154,18 @@ impl Acceptor {
 
     /// Starts a handshake. Aborts the oldest one if too many are in progress.
     fn start_handshake(&mut self, tcp: TcpStream, address: SocketAddr) {
-        self.order.retain(|handshake| !handshake.is_finished());
-        if self.order.len() >= CLUSTER_HANDSHAKES_MAX
-            && let Some(oldest) = self.order.pop_front()
+        self.handshake_order
+            .retain(|handshake| !handshake.is_finished());
+        if self.handshake_order.len() >= CLUSTER_HANDSHAKES_MAX
+            && let Some(oldest) = self.handshake_order.pop_front()
         {
             oldest.abort();
         }
 
-        let parts = self.parts.clone();
-        let handshake = async move { (address, parts.perform_handshake(tcp).await) };
-        self.order.push_back(self.handshakes.spawn(handshake));
+        let context = self.context.clone();
+        let handshake = async move { (address, context.perform_handshake(tcp).await) };
+        self.handshake_order
+            .push_back(self.handshakes.spawn(handshake));
     }
 
     fn log_rejection(&mut self, address: SocketAddr, refused: &AcceptError) {
@@ -194,10 +197,10 @@ impl HandshakeContext {
         // Disable Nagle's algorithm, because messages are small and the sender waits for each.
         tcp.set_nodelay(true).map_err(AcceptError::Handshake)?;
 
-        let accepting = TlsAcceptor::from(self.tls.server_config()).accept(tcp);
-        let stream = match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, accepting).await {
+        let handshake = TlsAcceptor::from(self.tls.server_config()).accept(tcp);
+        let stream = match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
             Ok(accepted) => accepted.map_err(AcceptError::Handshake)?,
-            Err(_elapsed) => return Err(AcceptError::Late),
+            Err(_elapsed) => return Err(AcceptError::TimedOut),
         };
 
         let connection = stream.get_ref().1;
@@ -206,16 +209,16 @@ impl HandshakeContext {
         }
         let peer = self.tls.peer_of(connection, false)?;
 
-        let place = Arc::clone(&self.places)
+        let slot = Arc::clone(&self.connection_slots)
             .try_acquire_owned()
             .map_err(|_| AcceptError::TooMany)?;
-        let cut = self.until_cut(peer.authority);
-        Ok(NodeStream::new(stream, peer, place, cut))
+        let close_due = self.until_must_close(peer.authority);
+        Ok(NodeStream::new(stream, peer, slot, close_due))
     }
 
     /// Waits until the server stops, or `authority` is no longer trusted. Otherwise an attacker
     /// with a former secret could keep all connection slots occupied.
-    async fn until_cut(mut self, authority: AuthorityId) {
+    async fn until_must_close(mut self, authority: AuthorityId) {
         let distrusted = async {
             while self.tls.trusts(authority) {
                 tokio::time::sleep(TRUST_CHECK_INTERVAL).await;
@@ -225,7 +228,7 @@ impl HandshakeContext {
 
         tokio::select! {
             () = distrusted => {}
-            _ = self.is_cut.wait_for(|is_cut| *is_cut) => {}
+            _ = self.close_signal.wait_for(|must_close| *must_close) => {}
         }
     }
 }

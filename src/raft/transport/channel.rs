@@ -80,7 +80,7 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// Returns the cause, as far as it has its own advice.
+    /// Classifies the error. Only causes with specific advice for the operator differ from `Other`.
     pub(super) fn cause(&self) -> AbsenceCause {
         match self {
             Self::Handshake(_, error) if may_be_due_to_clock(error) => AbsenceCause::Clock,

@@ -158,8 +158,8 @@ fn voters_from(
     nodes: &BTreeMap<NodeId, Member>,
 ) -> Option<BTreeSet<NodeId>> {
     let ids = &set.node_ids;
-    let is_whole = !ids.is_empty() && ids.iter().all(|id| nodes.contains_key(id));
-    is_whole.then(|| ids.iter().copied().collect())
+    let is_valid = !ids.is_empty() && ids.iter().all(|id| nodes.contains_key(id));
+    is_valid.then(|| ids.iter().copied().collect())
 }
 
 fn stored_membership_to(stored: &StoredMembership) -> proto::StoredMembership {
@@ -300,8 +300,8 @@ pub(super) fn append_request_from(
     let mut entries: Vec<Entry> = Vec::with_capacity(request.entries.len());
     for entry in request.entries {
         let entry = entry_from(entry)?;
-        let before = entries.last().map(|entry| entry.log_id).or(prev_log_id);
-        if !follows(&entry.log_id, before.as_ref()) {
+        let previous = entries.last().map(|entry| entry.log_id).or(prev_log_id);
+        if !follows(&entry.log_id, previous.as_ref()) {
             return Err(ConvertError::Invalid("the order of the entries"));
         }
         entries.push(entry);
@@ -332,12 +332,14 @@ pub(super) fn decodable_append_request_from(
     }
 }
 
-/// Returns whether `entry` may directly follow `before`, or start the log if `before` is `None`.
-fn follows(entry: &LogId, before: Option<&LogId>) -> bool {
-    match before {
+/// Returns whether `entry` may directly follow `previous`, or start the log if `previous` is
+/// `None`.
+fn follows(entry: &LogId, previous: Option<&LogId>) -> bool {
+    match previous {
         None => entry.index == 0,
-        Some(before) => {
-            before.index.checked_add(1) == Some(entry.index) && before.leader_id <= entry.leader_id
+        Some(previous) => {
+            previous.index.checked_add(1) == Some(entry.index)
+                && previous.leader_id <= entry.leader_id
         }
     }
 }

@@ -133,14 +133,14 @@ impl Dialer {
     /// Returns the shared connections to `node`. They are opened on first use.
     pub(super) fn links(&self, node: NodeId, member: &Member) -> Arc<NodeLinks> {
         let address = self.map.address_of(member);
-        let mut known = self.lock_nodes();
-        if let Some(links) = known.get(&node).filter(|links| links.address == address) {
+        let mut nodes = self.lock_nodes();
+        if let Some(links) = nodes.get(&node).filter(|links| links.address == address) {
             return Arc::clone(links);
         }
 
         // Bound the map, which would otherwise keep former members forever.
-        if known.len() > 2 * CLUSTER_NODES_MAX {
-            known.clear();
+        if nodes.len() > 2 * CLUSTER_NODES_MAX {
+            nodes.clear();
         }
 
         let route = self.route(Some(node), address);
@@ -150,7 +150,7 @@ impl Dialer {
             calls: self.link(route.clone()),
             snapshots: self.link(route),
         });
-        known.insert(node, Arc::clone(&links));
+        nodes.insert(node, Arc::clone(&links));
         links
     }
 
@@ -242,7 +242,7 @@ impl Dialer {
         let call = self.control(leader, timeout, |mut client| async move {
             client.admit(request_with_timeout(request, timeout)).await
         });
-        membership_result(call.await.map(|answer| answer.log_id))
+        membership_result(call.await.map(|response| response.log_id))
     }
 
     /// Asks the leader to make a learner a voter.
@@ -258,7 +258,7 @@ impl Dialer {
             let request = proto::PromoteRequest { name, force };
             client.promote(request_with_timeout(request, timeout)).await
         });
-        membership_result(call.await.map(|answer| answer.log_id))
+        membership_result(call.await.map(|response| response.log_id))
     }
 
     /// Asks the leader to make a voter a learner.
@@ -273,7 +273,7 @@ impl Dialer {
             let request = proto::DemoteRequest { name };
             client.demote(request_with_timeout(request, timeout)).await
         });
-        membership_result(call.await.map(|answer| answer.log_id))
+        membership_result(call.await.map(|response| response.log_id))
     }
 
     /// Asks the leader to make the voter `name` the leader.
@@ -309,14 +309,14 @@ impl Dialer {
         let call = self.control(leader, timeout, |mut client| async move {
             client.remove(request_with_timeout(request, timeout)).await
         });
-        membership_result(call.await.map(|answer| answer.log_id))
+        membership_result(call.await.map(|response| response.log_id))
     }
 }
 
 fn membership_result(
-    answer: Result<Option<proto::LogId>, CallError>,
+    response: Result<Option<proto::LogId>, CallError>,
 ) -> Result<LogId, MembershipError> {
-    let log_id = answer.map_err(|error| membership_error(&error))?;
+    let log_id = response.map_err(|error| membership_error(&error))?;
     log_id
         .map(convert::log_id_from)
         .ok_or_else(|| ClusterError::LeaderUnreachable("empty response".to_owned().into()).into())

@@ -83,15 +83,15 @@ impl KeyShareService for SealedServer {
 impl SealedServer {
     /// Serves `listener`. Dropping the future closes all connections.
     pub(crate) async fn serve(self, listener: TcpListener) -> Infallible {
-        let (_cut, is_cut) = watch::channel(false);
-        let incoming = Acceptor::new(listener, self.tls.clone(), is_cut).into_stream();
+        let (_close_sender, close_signal) = watch::channel(false);
+        let incoming = Acceptor::new(listener, self.tls.clone(), close_signal).into_stream();
         let services = ServiceRouter {
             service: KeyShareServiceServer::new(self),
             others: SealedFallback,
         };
 
-        let served = builder().serve_with_incoming(services, incoming);
-        if let Err(error) = served.await {
+        let server = builder().serve_with_incoming(services, incoming);
+        if let Err(error) = server.await {
             tracing::error!("cluster listener failed: {error}");
         }
         std::future::pending().await

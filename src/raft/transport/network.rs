@@ -105,7 +105,7 @@ pub(crate) struct NodeClient {
     own: NodeId,
     name: String,
     links: Arc<NodeLinks>,
-    memory: Arc<Mutex<PeerReplicationStatus>>,
+    status: Arc<Mutex<PeerReplicationStatus>>,
     blocking: BlockingJobs,
     traced: TracedProposals,
     history: LogHistory,
@@ -114,8 +114,9 @@ pub(crate) struct NodeClient {
     log_loss: Arc<LogLossTracker>,
     applied: Published<AppliedState>,
     write_delay: WriteDelay,
-    /// Whether this client has made a call. openraft creates a client for each read barrier.
-    is_used: bool,
+    /// Whether this client has made a call. openraft creates a client for each read barrier, so a
+    /// first call without entries counts as the call of a barrier.
+    has_called: bool,
     search: SearchInterrupter,
     stall: StallInterrupter,
 }
@@ -170,12 +171,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             log_loss: Arc::clone(&self.log_loss),
             applied: self.applied.clone(),
             write_delay: self.write_delay.clone(),
-            is_used: false,
+            has_called: false,
             search: SearchInterrupter::default(),
             stall: StallInterrupter::default(),
             own: self.dialer.own_id(),
             name: node.name.clone(),
-            memory: Arc::clone(self.peers.entry(target).or_default()),
+            status: Arc::clone(self.peers.entry(target).or_default()),
             blocking: self.blocking.clone(),
             traced: self.traced.clone(),
             history: self.history.clone(),
@@ -210,7 +211,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
                 AppendEntriesResponse::Conflict => {
                     self.peer_state().lagging_under = Some(request.vote);
                 }
-                answer => return Ok(answer),
+                response => return Ok(response),
             }
         }
 
@@ -234,55 +235,56 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let call = self.call(RPCTypes::Vote, &option, |mut client| async move {
             client.request_vote(message).await
         });
-        let asked = request.vote;
-        let answer = match call.await {
-            Ok(answer) => answer,
+        let own_vote = request.vote;
+        let response = match call.await {
+            Ok(response) => response,
             Err(error) => {
-                self.first_vote.record_response(asked, false);
+                self.first_vote.record_response(own_vote, false);
                 return Err(error);
             }
         };
 
-        let unconfirmed = answer.unconfirmed;
-        let committed = answer.committed.map(convert::log_id_from);
-        let mut answer = convert::vote_response_from(answer).map_err(invalid_response_error)?;
+        let unconfirmed = response.unconfirmed;
+        let committed = response.committed.map(convert::log_id_from);
+        let mut response = convert::vote_response_from(response).map_err(invalid_response_error)?;
 
-        if answer.vote_granted {
+        if response.vote_granted {
             self.write_delay.record(started.elapsed());
-            self.first_vote.record_response(asked, false);
+            self.first_vote.record_response(own_vote, false);
 
             let applied = self.applied.load_full();
             let voters = applied.membership.membership().voter_ids().count();
-            let others = voters.saturating_sub(1);
-            let counts = self
+            let other_voters = voters.saturating_sub(1);
+            let may_count = self
                 .first_vote
-                .may_count_vote(asked, others, unconfirmed, deadline)
+                .may_count_vote(own_vote, other_voters, unconfirmed, deadline)
                 .await;
-            if !counts {
+            if !may_count {
                 return Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError)));
             }
-            return Ok(answer);
+            return Ok(response);
         }
 
-        let has_led = answer.vote.committed && answer.vote.leader_id == asked.leader_id;
-        let knows_more = committed > request.last_log_id;
+        let was_leader_in_term =
+            response.vote.committed && response.vote.leader_id == own_vote.leader_id;
+        let has_newer_commits = committed > request.last_log_id;
         self.first_vote
-            .record_response(asked, has_led || knows_more);
-        if knows_more {
+            .record_response(own_vote, was_leader_in_term || has_newer_commits);
+        if has_newer_commits {
             tracing::info!(
                 "member {} has committed entries that are missing on this node",
                 self.name
             );
         }
 
-        if has_led {
+        if was_leader_in_term {
             // This node was already leader in this term, but its disk has lost the record of that.
             // Force a later term.
-            answer.vote = Vote::new(asked.leader_id.term + 1, self.links.node);
-        } else if answer.vote > asked {
-            answer.vote = self.replace_own_vote(answer.vote);
+            response.vote = Vote::new(own_vote.leader_id.term + 1, self.links.node);
+        } else if response.vote > own_vote {
+            response.vote = self.replace_own_vote(response.vote);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -294,9 +296,9 @@ impl RaftNetwork<TypeConfig> for NodeClient {
     ) -> Result<SnapshotResponse<NodeId>, SnapshotFailure> {
         let limit = SNAPSHOT_SEND_TIMEOUT
             + Duration::from_secs(snapshot.snapshot.bytes() / SNAPSHOT_SPEED_MIN);
-        let last = snapshot.meta.last_log_id;
-        let leaders = last.map_or_else(LeaderHistory::default, |last| {
-            self.history.leaders_up_to(last)
+        let last_log_id = snapshot.meta.last_log_id;
+        let leaders = last_log_id.map_or_else(LeaderHistory::default, |last_log_id| {
+            self.history.leaders_up_to(last_log_id)
         });
 
         let call = self.links.snapshots.call(limit, limit, |channel| async {
@@ -306,19 +308,20 @@ impl RaftNetwork<TypeConfig> for NodeClient {
                 .install_snapshot(self.request(parts, limit))
                 .await
         });
-        let answer = tokio::select! {
-            answer = call => answer,
+        let response = tokio::select! {
+            response = call => response,
             closed = cancel => return Err(closed.into()),
         };
 
-        let answer = answer.map_err(|error| Unreachable::new(&error))?;
-        let answered = convert::vote_from(answer.vote).map_err(|error| Unreachable::new(&error))?;
-        let answered = if answered > vote {
-            self.replace_own_vote(answered)
+        let response = response.map_err(|error| Unreachable::new(&error))?;
+        let peer_vote =
+            convert::vote_from(response.vote).map_err(|error| Unreachable::new(&error))?;
+        let peer_vote = if peer_vote > vote {
+            self.replace_own_vote(peer_vote)
         } else {
-            answered
+            peer_vote
         };
-        Ok(SnapshotResponse::new(answered))
+        Ok(SnapshotResponse::new(peer_vote))
     }
 
     fn backoff(&self) -> Backoff {
@@ -329,7 +332,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
 impl NodeClient {
     fn peer_state(&self) -> MutexGuard<'_, PeerReplicationStatus> {
         // Ignore poisoning: no operation leaves the value half-updated.
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn request<T>(&self, message: T, timeout: Duration) -> tonic::Request<T> {
@@ -362,12 +365,12 @@ impl NodeClient {
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
         let rpc = |channel| rpc(client(channel));
-        let called = self
+        let call = self
             .links
             .calls
             .call(option.soft_ttl(), call_timeout(option), rpc);
 
-        called.await.map_err(|error| match error {
+        call.await.map_err(|error| match error {
             CallError::TimedOut(timeout) => RPCError::Timeout(Timeout {
                 action,
                 id: self.own,
@@ -387,15 +390,15 @@ impl NodeClient {
     }
 
     fn log_refusal(&self, reason: String) {
-        let mut memory = self.peer_state();
-        if memory.refusal.as_ref() != Some(&reason) {
+        let mut status = self.peer_state();
+        if status.refusal.as_ref() != Some(&reason) {
             tracing::error!(
                 "member {0} rejects this node as leader: {reason}. Keep the data directory of {0}: \
                  it may be the only one with the newest keys. For the next steps see 'An old disk' \
                  in repair/recovery.md",
                 self.name
             );
-            memory.refusal = Some(reason);
+            status.refusal = Some(reason);
         }
     }
 }

@@ -35,24 +35,24 @@ impl Dialer {
 
         let deadline = Instant::now() + timeout;
         let call = |request| {
-            let left = deadline.saturating_duration_since(Instant::now());
-            self.control(node, left, move |mut client| async move {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            self.control(node, time_left, move |mut client| async move {
                 client
-                    .probe_keystore(request_with_timeout(request, left))
+                    .probe_keystore(request_with_timeout(request, time_left))
                     .await
             })
         };
 
-        let answer = match call(request.clone()).await {
+        let result = match call(request.clone()).await {
             // Retry once, because the connection may date from before a restart of the node.
             Err(CallError::Failed(status)) if status.code() != Code::Unimplemented => {
                 call(request).await
             }
-            answer => answer,
+            result => result,
         };
 
-        match answer {
-            Ok(answer) => match answer.answer() {
+        match result {
+            Ok(response) => match response.answer() {
                 Answer::Same => KeystoreProbeResult::Same,
                 Answer::Other => KeystoreProbeResult::Other,
                 Answer::Away => KeystoreProbeResult::Away,
@@ -76,8 +76,8 @@ pub(super) fn probe_from(request: proto::ProbeKeystoreRequest) -> SharedKeystore
     }
 }
 
-pub(super) fn probe_response_to(answer: KeystoreProbeResult) -> proto::ProbeKeystoreResponse {
-    let answer = match answer {
+pub(super) fn probe_response_to(result: KeystoreProbeResult) -> proto::ProbeKeystoreResponse {
+    let answer = match result {
         KeystoreProbeResult::Same => Answer::Same,
         KeystoreProbeResult::Other => Answer::Other,
         KeystoreProbeResult::Away => Answer::Away,

@@ -121,7 +121,7 @@ pub(crate) struct NodeServer {
     pub(crate) raft: Raft,
     pub(crate) storage: StorageHandle,
     pub(crate) contact: Arc<QuorumContactTracker>,
-    pub(crate) refused: Arc<LeaderRejectionTracker>,
+    pub(crate) leader_rejection: Arc<LeaderRejectionTracker>,
     pub(crate) elections: CampaignController,
     pub(crate) control: Arc<dyn ControlRpc>,
     pub(crate) tls: ClusterTls,
@@ -163,7 +163,7 @@ impl NodeServer {
 
     /// Returns the ID of the calling node, or an error if it is not a member. Required for calls
     /// that make or reveal changes.
-    fn member<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+    fn calling_member<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = self.caller(request)?;
         self.ensure_member(caller)?;
         Ok(caller)
@@ -190,7 +190,7 @@ impl NodeServer {
             && let Err(not_member) = self.ensure_member(peer.node)
         {
             match recovery_header::read(request) {
-                Some(theirs) if theirs < excluded => {
+                Some(excluded_by_caller) if excluded_by_caller < excluded => {
                     return Err(error_status(ClusterError::Excluded));
                 }
                 // Older releases don't send the header. A node that is in contact with a quorum
@@ -206,7 +206,8 @@ impl NodeServer {
     /// Checks that `peer` may change policies, as a leader or with a proposal. A join secret is not
     /// enough for that.
     ///
-    /// `needed` is the feature level of the change. An empty node doesn't know that of its cluster.
+    /// `needed` is the feature level of the change. It counts too, because an empty node doesn't
+    /// know the level of its cluster yet.
     fn ensure_may_change_policies(&self, peer: &Peer, needed: Level) -> Result<(), Status> {
         let level = self.storage.applied().load().state.level();
         if level.max(needed) < ROOT_KEY_PROOFS_LEVEL || self.tls.has_root_key(peer) {
@@ -245,20 +246,20 @@ impl NodeServer {
 
         request.entries.truncate(first_dropped);
         let last_kept = request.entries.last().map(|entry| entry.log_id);
-        let before = last_kept.or(request.prev_log_id);
+        let last_stored = last_kept.or(request.prev_log_id);
 
         let response = self.raft.append_entries(request).await;
         match response.map_err(unavailable_status)? {
             // A partial success needs a previous log ID, and there is none at the start of the log.
             // Return an error instead.
-            AppendEntriesResponse::Success if before.is_none() => {
+            AppendEntriesResponse::Success if last_stored.is_none() => {
                 let name = self.control.describe().await.member.name;
                 Err(error_status(ClusterError::DiskFull(name)))
             }
             AppendEntriesResponse::Success => {
                 // Delay the response, because the leader resends the entries immediately.
                 tokio::time::sleep(DISK_FULL_PAUSE).await;
-                Ok(AppendEntriesResponse::PartialSuccess(before))
+                Ok(AppendEntriesResponse::PartialSuccess(last_stored))
             }
             other => Ok(other),
         }
@@ -291,7 +292,7 @@ impl NodeServer {
         if urgent.is_empty() || !self.storage.has_reserve_for(urgent).await {
             return Some(first_command);
         }
-        (urgent_end..entries.len()).find(|place| is_new_command(&entries[*place]))
+        (urgent_end..entries.len()).find(|position| is_new_command(&entries[*position]))
     }
 
     /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft
@@ -303,21 +304,25 @@ impl NodeServer {
     ) -> Result<bool, Status> {
         let vote = &request.vote;
         let entries = &request.entries;
-        self.refused.check_leader(vote).map_err(error_status)?;
+        self.leader_rejection
+            .check_leader(vote)
+            .map_err(error_status)?;
 
         let history = self.storage.history();
         match history.compare(vote, request.prev_log_id, marks, entries) {
-            Ok(has_all) => {
-                if has_all {
-                    self.refused.accept(vote);
+            Ok(has_committed_entries) => {
+                if has_committed_entries {
+                    self.leader_rejection.accept(vote);
                 }
-                Ok(has_all)
+                Ok(has_committed_entries)
             }
-            Err(found) => Err(self.refuse(vote, found)),
+            Err(contradiction) => Err(self.reject_leader(vote, contradiction)),
         }
     }
 
-    fn refuse(&self, vote: &Vote, found: Contradiction) -> Status {
+    /// Starts rejecting the leader of `vote` because of `contradiction`, and returns the status to
+    /// respond with.
+    fn reject_leader(&self, vote: &Vote, contradiction: Contradiction) -> Status {
         let leader = vote.leader_id.node_id;
         let name = {
             let metrics = self.raft.metrics();
@@ -326,8 +331,8 @@ impl NodeServer {
             member.map_or_else(|| format!("{leader:016x}"), |member| member.name.clone())
         };
 
-        self.refused.refuse(*vote, name, found);
-        match self.refused.check_leader(vote) {
+        self.leader_rejection.reject(*vote, name, contradiction);
+        match self.leader_rejection.check_leader(vote) {
             Err(error) => error_status(error),
             Ok(()) => unavailable_status("the leader has changed"),
         }
@@ -351,8 +356,9 @@ impl NodeServer {
     }
 }
 
-/// Returns the number of entries in front of the leader's first one, or 0 if no read waits for
-/// them. After the leader's first commit, a node that lags far behind keeps its reserve.
+/// Returns how many entries of `request` precede the current leader's first entry. Reads wait until
+/// they are committed, so they may use the reserved disk space. Returns 0 if the request has only
+/// such entries and the leader has already committed an entry of its own.
 fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let is_of_leader = |log_id: LogId| log_id.leader_id == request.vote.leader_id;
     let entries = &request.entries;
@@ -408,7 +414,7 @@ async fn with_time_limit<T>(
 ) -> Result<Response<T>, Status> {
     let limit = limit.min(CLUSTER_CALL_TIMEOUT_MAX.max(MEMBERSHIP_TIMEOUT));
     match tokio::time::timeout(limit, call).await {
-        Ok(answer) => answer.map(Response::new),
+        Ok(result) => result.map(Response::new),
         Err(_elapsed) => Err(error_status(ClusterError::TimedOut)),
     }
 }

@@ -36,12 +36,12 @@ pub(super) fn parts(
     snapshot: &Snapshot,
     leaders: &LeaderHistory,
 ) -> mpsc::Receiver<InstallSnapshotRequest> {
-    let (send, parts) = mpsc::channel(PARTS_AHEAD);
+    let (sender, parts) = mpsc::channel(PARTS_AHEAD);
     let file: RaftSnapshotFile = (*snapshot.snapshot).clone();
     let header = convert::snapshot_header_to(vote, &snapshot.meta, file.bytes(), leaders);
     // The task ends early if the receiver is dropped or a read fails. The peer rejects an
     // incomplete snapshot.
-    drop(task::spawn(read_parts(jobs, file, header, send)));
+    drop(task::spawn(read_parts(jobs, file, header, sender)));
     parts
 }
 
@@ -49,21 +49,21 @@ async fn read_parts(
     jobs: BlockingJobs,
     file: RaftSnapshotFile,
     header: super::proto::SnapshotHeader,
-    send: mpsc::Sender<InstallSnapshotRequest>,
+    sender: mpsc::Sender<InstallSnapshotRequest>,
 ) -> Option<()> {
-    let put = |part| send.send(InstallSnapshotRequest { part: Some(part) });
-    put(Part::Header(header)).await.ok()?;
+    let send_part = |part| sender.send(InstallSnapshotRequest { part: Some(part) });
+    send_part(Part::Header(header)).await.ok()?;
 
     let mut digest = Sha256::new();
     let mut offset = 0_u64;
     while offset < file.bytes() {
         let file = file.clone();
-        let read = jobs.run("read a snapshot", move || {
+        let job = jobs.run("read a snapshot", move || {
             Ok(read_chunk(&file, offset, digest))
         });
         let chunk;
-        (chunk, digest) = match read.await.ok()? {
-            Ok(read) => read,
+        (chunk, digest) = match job.await.ok()? {
+            Ok(chunk_and_digest) => chunk_and_digest,
             Err(error) => {
                 tracing::error!("failed to read a snapshot to send: {error}");
                 return None;
@@ -71,11 +71,13 @@ async fn read_parts(
         };
 
         offset += u64::try_from(chunk.len()).ok()?;
-        put(Part::Chunk(chunk)).await.ok()?;
+        send_part(Part::Chunk(chunk)).await.ok()?;
     }
 
     let digest = Bytes::copy_from_slice(&digest.finalize());
-    put(Part::Trailer(SnapshotTrailer { digest })).await.ok()
+    send_part(Part::Trailer(SnapshotTrailer { digest }))
+        .await
+        .ok()
 }
 
 /// Reads the chunk at `offset`, which must be before the end of the file, and adds it to `digest`.
@@ -85,8 +87,8 @@ fn read_chunk(
     offset: u64,
     mut digest: Sha256,
 ) -> io::Result<(Bytes, Sha256)> {
-    let left = usize::try_from(file.bytes() - offset).unwrap_or(usize::MAX);
-    let mut chunk = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
+    let remaining = usize::try_from(file.bytes() - offset).unwrap_or(usize::MAX);
+    let mut chunk = vec![0; remaining.min(SNAPSHOT_CHUNK_BYTES)];
     if file.read_at(offset, &mut chunk)? < chunk.len() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
@@ -111,7 +113,7 @@ pub(super) struct ReceivedSnapshot {
 pub(super) async fn receive_header(
     parts: &mut Streaming<InstallSnapshotRequest>,
 ) -> Result<DecodedSnapshotHeader, Status> {
-    let Part::Header(header) = next(parts).await? else {
+    let Part::Header(header) = next_part(parts).await? else {
         return Err(ConvertError::Missing("the header of the snapshot").into());
     };
     let header = convert::snapshot_header_from(header)?;
@@ -132,13 +134,13 @@ pub(super) async fn receive(
     check(&header.vote)?;
 
     let bytes = header.image_bytes;
-    let receiving = storage.clone();
-    let mut file = blocking(storage, move || receiving.receive_snapshot()).await?;
+    let handle = storage.clone();
+    let mut file = run_blocking(storage, move || handle.receive_snapshot()).await?;
     let mut digest = Sha256::new();
     let mut received = 0_u64;
 
     loop {
-        match next(parts).await? {
+        match next_part(parts).await? {
             Part::Chunk(chunk) => {
                 check(&header.vote)?;
                 received += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
@@ -147,11 +149,11 @@ pub(super) async fn receive(
                 }
 
                 digest.update(&chunk);
-                file = blocking(storage, move || file.append(&chunk).map(|()| file)).await?;
+                file = run_blocking(storage, move || file.append(&chunk).map(|()| file)).await?;
             }
             Part::Trailer(trailer) => {
-                let is_whole = received == bytes && digest.finalize()[..] == trailer.digest[..];
-                if !is_whole {
+                let is_intact = received == bytes && digest.finalize()[..] == trailer.digest[..];
+                if !is_intact {
                     return Err(ConvertError::Invalid("the digest of the snapshot").into());
                 }
                 return verify_snapshot(header, file, storage).await;
@@ -168,15 +170,15 @@ async fn verify_snapshot(
     file: RaftSnapshotFile,
     storage: &StorageHandle,
 ) -> Result<ReceivedSnapshot, Status> {
-    let described = header.meta.clone();
-    let own = storage.applied().load_full();
+    let meta = header.meta.clone();
+    let applied = storage.applied().load_full();
     // An I/O error is this node's failure. Any other error means that the received data is invalid.
-    let verified = blocking(storage, move || {
+    let verification = run_blocking(storage, move || {
         let mut has_admins = false;
-        let verified = file.verify_as_successor(&described, &own, |state| {
+        let result = file.verify_as_successor(&meta, &applied, |state| {
             has_admins = state.admins().next().is_some();
         });
-        match verified {
+        match result {
             Ok(fits) => Ok(Ok((file, fits, has_admins))),
             Err(error @ (DbError::Io { .. } | DbError::Closed)) => Err(error),
             Err(error) => {
@@ -190,7 +192,7 @@ async fn verify_snapshot(
             }
         }
     });
-    let (file, fits, has_admins) = verified.await??;
+    let (file, fits, has_admins) = verification.await??;
 
     let snapshot = RaftSnapshot {
         meta: header.meta,
@@ -205,7 +207,7 @@ async fn verify_snapshot(
     })
 }
 
-async fn next(parts: &mut Streaming<InstallSnapshotRequest>) -> Result<Part, Status> {
+async fn next_part(parts: &mut Streaming<InstallSnapshotRequest>) -> Result<Part, Status> {
     match tokio::time::timeout(SNAPSHOT_PART_TIMEOUT, parts.message()).await {
         Ok(part) => part?
             .and_then(|part| part.part)
@@ -214,7 +216,7 @@ async fn next(parts: &mut Streaming<InstallSnapshotRequest>) -> Result<Part, Sta
     }
 }
 
-async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
+async fn run_blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     storage: &StorageHandle,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Status> {

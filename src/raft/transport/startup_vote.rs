@@ -20,7 +20,7 @@ use crate::view::QuorumContactTracker;
 #[derive(Clone)]
 pub(super) struct VoteResponseTracker {
     contact: Arc<QuorumContactTracker>,
-    answers: Arc<watch::Sender<VoteResponses>>,
+    responses: Arc<watch::Sender<VoteResponses>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -38,26 +38,26 @@ impl VoteResponseTracker {
     pub(super) fn new(contact: Arc<QuorumContactTracker>) -> Self {
         Self {
             contact,
-            answers: Arc::new(watch::Sender::new(VoteResponses::default())),
+            responses: Arc::new(watch::Sender::new(VoteResponses::default())),
         }
     }
 
     /// Records that a node has responded to the vote request, or is unreachable. `overrules` is
     /// true if that node objects to this candidate.
     pub(super) fn record_response(&self, vote: Vote, overrules: bool) {
-        self.answers.send_modify(|answers| {
-            if answers.vote.leader_id.term > vote.leader_id.term {
+        self.responses.send_modify(|responses| {
+            if responses.vote.leader_id.term > vote.leader_id.term {
                 return;
             }
 
-            if answers.vote != vote {
-                *answers = VoteResponses {
+            if responses.vote != vote {
+                *responses = VoteResponses {
                     vote,
                     ..VoteResponses::default()
                 };
             }
-            answers.count += 1;
-            answers.is_overruled |= overrules;
+            responses.count += 1;
+            responses.is_overruled |= overrules;
         });
     }
 
@@ -70,23 +70,23 @@ impl VoteResponseTracker {
     pub(super) async fn may_count_vote(
         &self,
         vote: Vote,
-        others: usize,
+        other_voters: usize,
         unconfirmed: bool,
         deadline: Instant,
     ) -> bool {
         if !unconfirmed && self.contact.has_matched_leader() {
-            let answers = *self.answers.borrow();
-            return answers.vote != vote || !answers.is_overruled;
+            let responses = *self.responses.borrow();
+            return responses.vote != vote || !responses.is_overruled;
         }
 
-        let mut answers = self.answers.subscribe();
-        let is_known = |answers: &VoteResponses| {
-            answers.vote != vote || answers.is_overruled || answers.count >= others
+        let mut responses = self.responses.subscribe();
+        let is_decided = |responses: &VoteResponses| {
+            responses.vote != vote || responses.is_overruled || responses.count >= other_voters
         };
         // Ignore a timeout: voters that haven't responded by then count as unreachable.
-        let _ = tokio::time::timeout_at(deadline, answers.wait_for(is_known)).await;
+        let _ = tokio::time::timeout_at(deadline, responses.wait_for(is_decided)).await;
 
-        let answers = *answers.borrow();
-        answers.vote == vote && !answers.is_overruled
+        let responses = *responses.borrow();
+        responses.vote == vote && !responses.is_overruled
     }
 }

@@ -20,33 +20,35 @@ pub(super) struct NodeStream {
     tls: TlsStream<TcpStream>,
     peer: Peer,
     /// Signal to close the connection. `None` once the server has closed it.
-    cut: Option<CloseSignal>,
+    close_signal: Option<CloseSignal>,
     /// Permit that counts this connection towards the connection limit.
-    _place: OwnedSemaphorePermit,
+    _slot: OwnedSemaphorePermit,
 }
 
 impl NodeStream {
-    /// Wraps `tls` in a stream that fails as soon as `cut` has completed.
+    /// Wraps `tls` in a stream that fails as soon as `close_signal` has completed.
     pub(super) fn new(
         tls: TlsStream<TcpStream>,
         peer: Peer,
-        place: OwnedSemaphorePermit,
-        cut: impl Future<Output = ()> + Send + 'static,
+        slot: OwnedSemaphorePermit,
+        close_signal: impl Future<Output = ()> + Send + 'static,
     ) -> Self {
         Self {
             tls,
             peer,
-            cut: Some(Box::pin(cut)),
-            _place: place,
+            close_signal: Some(Box::pin(close_signal)),
+            _slot: slot,
         }
     }
 
-    fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if let Some(cut) = &mut self.cut {
-            if cut.as_mut().poll(context).is_pending() {
+    /// Fails once the signal to close the connection has completed. Until then, the signal wakes
+    /// the task of `context`.
+    fn check_open(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if let Some(close_signal) = &mut self.close_signal {
+            if close_signal.as_mut().poll(context).is_pending() {
                 return Ok(());
             }
-            self.cut = None;
+            self.close_signal = None;
         }
         Err(io::ErrorKind::ConnectionAborted.into())
     }
@@ -66,7 +68,7 @@ impl AsyncRead for NodeStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.tls).poll_read(context, buffer)
     }
 }
@@ -77,17 +79,17 @@ impl AsyncWrite for NodeStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.tls).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.tls).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.tls).poll_shutdown(context)
     }
 }

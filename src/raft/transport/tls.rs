@@ -109,7 +109,7 @@ struct TlsGeneration {
     own: Peer,
     proof_keys: ProofKeys,
     trust: Arc<TrustedAuthorities>,
-    shown: Arc<OwnCertificate>,
+    certificate: Arc<OwnCertificate>,
     issued_at: UnixTime,
     /// Expiry times of the node certificate and the CA certificate, as Unix timestamps.
     expiries: [(&'static str, i64); 2],
@@ -167,12 +167,12 @@ impl ClusterTls {
     /// [`TlsError`] in the same cases as [`Self::new`]. Nothing is changed after an error.
     pub(crate) fn replace_authorities(&self, authorities: Vec<Authority>) -> Result<(), TlsError> {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
-        let mut held = self.lock_authorities();
+        let mut trusted = self.lock_authorities();
         self.publish(&authorities, None)?;
 
         let preferred = |list: &[Arc<Authority>]| list.first().map(|authority| authority.id());
         if let Some(id) = preferred(&authorities)
-            && preferred(&held) != Some(id)
+            && preferred(&trusted) != Some(id)
         {
             tracing::info!(
                 "this node now identifies itself to the others by authority {}, which follows from \
@@ -181,7 +181,7 @@ impl ClusterTls {
             );
         }
 
-        *held = authorities;
+        *trusted = authorities;
         Ok(())
     }
 
@@ -192,12 +192,12 @@ impl ClusterTls {
     ///
     /// [`TlsError`] if the certificate can't be created. Nothing is changed in that case.
     pub fn prove_root_keys(&self, keyring: &Keyring) -> Result<(), TlsError> {
-        let held = self.lock_authorities();
+        let trusted = self.lock_authorities();
         let keys = ProofKeys::of(keyring);
         if self.0.current.load().proof_keys == keys {
             Ok(())
         } else {
-            self.publish(&held, Some(keys))
+            self.publish(&trusted, Some(keys))
         }
     }
 
@@ -224,13 +224,13 @@ impl ClusterTls {
     /// [`TlsError`] if the certificate can't be created. The old one stays in use.
     pub(crate) fn renew_if_due(&self) -> Result<bool, TlsError> {
         let now = self.now()?;
-        let held = self.lock_authorities();
+        let trusted = self.lock_authorities();
         let issued_at = self.0.current.load().issued_at;
         if now.as_secs().abs_diff(issued_at.as_secs()) < RENEWAL_AGE.as_secs() {
             return Ok(false);
         }
 
-        self.publish(&held, None)?;
+        self.publish(&trusted, None)?;
         Ok(true)
     }
 
@@ -308,13 +308,13 @@ impl ClusterTls {
         let current = shared.current.load();
         let clock = Arc::clone(&shared.clock);
         let verifier = PeerCertificateVerifier::new(Arc::clone(&current.trust), expected);
-        let shown: Arc<dyn ResolvesClientCert> = current.shown.clone();
+        let certificate: Arc<dyn ResolvesClientCert> = current.certificate.clone();
 
         let mut config = ClientConfig::builder_with_details(Arc::clone(&shared.provider), clock)
             .with_protocol_versions(&[&version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
-            .with_client_cert_resolver(shown);
+            .with_client_cert_resolver(certificate);
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
@@ -329,19 +329,19 @@ impl ClusterTls {
         connection: &rustls::CommonState,
         dialed: bool,
     ) -> Result<Peer, PeerCertificateError> {
-        let shown_by = if dialed {
+        let presented_by = if dialed {
             PresentedBy::Server
         } else {
             PresentedBy::Client
         };
         let certificates: &[CertificateDer<'_>] = connection.peer_certificates().unwrap_or(&[]);
-        let (own, others) = certificates
+        let (certificate, intermediates) = certificates
             .split_first()
             .ok_or(PeerCertificateError::NoCertificate)?;
 
         let now = self.now().map_err(|_| webpki::Error::BadDerTime)?;
         let trust = Arc::clone(&self.0.current.load().trust);
-        trust.verify(own, others, shown_by, now)
+        trust.verify(certificate, intermediates, presented_by, now)
     }
 }
 
@@ -364,15 +364,15 @@ impl TlsGeneration {
         let issued_at = clock.current_time().ok_or(TlsError::NoTime)?;
         let preferred = authorities.first().ok_or(TlsError::NoAuthority)?;
         let (certified, root_key_proofs) = preferred.issue(node, &proof_keys, issued_at)?;
-        let shown = Arc::new(OwnCertificate(Arc::new(certified)));
+        let certificate = Arc::new(OwnCertificate(Arc::new(certified)));
         let expiries = [
-            ("cluster_node", expiry(shown.0.end_entity_cert()?)),
+            ("cluster_node", expiry(certificate.0.end_entity_cert()?)),
             ("cluster_authority", expiry(preferred.certificate())),
         ];
 
         let trust = Arc::new(TrustedAuthorities::new(authorities));
         let verifier = PeerCertificateVerifier::new(Arc::clone(&trust), None);
-        let resolver: Arc<dyn ResolvesServerCert> = shown.clone();
+        let resolver: Arc<dyn ResolvesServerCert> = certificate.clone();
         let mut server =
             ServerConfig::builder_with_details(Arc::clone(provider), Arc::clone(clock))
                 .with_protocol_versions(&[&version::TLS13])?
@@ -391,7 +391,7 @@ impl TlsGeneration {
             },
             proof_keys,
             trust,
-            shown,
+            certificate,
             issued_at,
             expiries,
             server: Arc::new(server),

@@ -38,11 +38,11 @@ pub(super) fn call_span(method: &'static str, peer: &str, address: &str) -> Span
 
 /// Creates the server span for a call of `method` from another node, continuing the caller's trace.
 pub(super) fn server_span<T>(request: &Request<T>, method: &'static str) -> Span {
-    let place = request
+    let context = request
         .metadata()
         .get(TRACEPARENT)
         .and_then(|value| TraceContext::parse(value.to_str().ok()?));
-    resume(place, || {
+    resume(context, || {
         entry_span!(
             "served call",
             otel.name = format!("kes.cluster.v1.ControlService/{method}"),
@@ -57,7 +57,8 @@ pub(super) fn server_span<T>(request: &Request<T>, method: &'static str) -> Span
 
 /// Adds the trace context of `span` to the headers of a call.
 pub(super) fn inject_trace_context(span: &Span, headers: &mut MetadataMap) {
-    if let Some(value) = context_of(span).and_then(|place| to_header_value(&place.to_string())) {
+    if let Some(value) = context_of(span).and_then(|context| to_header_value(&context.to_string()))
+    {
         headers.insert(TRACEPARENT, value);
     }
 }
@@ -74,9 +75,9 @@ impl ReplicationSpans {
         let spans = proposals
             .into_iter()
             .take(TRACED_PROPOSALS_PER_MESSAGE)
-            .map(|(id, place)| {
+            .map(|(id, context)| {
                 let (host, port) = host_and_port(address);
-                let open = || {
+                let create_span = || {
                     entry_span!(
                         "replicate",
                         otel.name = "raft.replicate",
@@ -89,7 +90,7 @@ impl ReplicationSpans {
                         kes.peer = peer,
                     )
                 };
-                (id, resume(Some(place), open))
+                (id, resume(Some(context), create_span))
             });
 
         Self(spans.collect())
@@ -98,8 +99,8 @@ impl ReplicationSpans {
     /// Adds the trace context of each proposal to the headers of the message.
     pub(super) fn inject_trace_contexts(&self, headers: &mut MetadataMap) {
         for (id, span) in &self.0 {
-            let value =
-                context_of(span).and_then(|place| to_header_value(&format!("{id:032x} {place}")));
+            let value = context_of(span)
+                .and_then(|context| to_header_value(&format!("{id:032x} {context}")));
             if let Some(value) = value {
                 headers.append(MetadataKey::from_static(PROPOSAL_HEADER), value);
             }
@@ -118,9 +119,9 @@ pub(super) fn received_proposal_spans<T>(
         .into_iter()
         .take(TRACED_PROPOSALS_PER_MESSAGE)
         .filter_map(|value| {
-            let (id, place) = value.to_str().ok()?.split_once(' ')?;
+            let (id, context) = value.to_str().ok()?.split_once(' ')?;
             let id = RequestId::from_str_radix(id, 16).ok()?;
-            let span = resume(TraceContext::parse(place), || {
+            let span = resume(TraceContext::parse(context), || {
                 entry_span!(
                     "append entries",
                     otel.name = "kes.cluster.v1.RaftService/AppendEntries",

@@ -17,8 +17,8 @@ use crate::peers::ProcessId;
 /// How long a copy is remembered after it and the original were last seen at the same time.
 const COPY_EXPIRY: Duration = Duration::from_secs(30);
 
-/// How long a copy must have been seen before it is reported. A late call from before a member's
-/// restart looks the same.
+/// How long a copy must have been seen before it is reported. A delayed call from the process that
+/// a member ran before its restart also looks like a copy.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// The copies that have called this node recently.
@@ -42,17 +42,17 @@ impl MemberCopies {
             copies.pop_first();
         }
 
-        let new = || MemberCopy {
+        let new_copy = || MemberCopy {
             name: member.name.clone(),
             first_seen: now,
             last_seen: now,
             is_reported: false,
         };
-        let copy = copies.entry((node, process)).or_insert_with(new);
+        let copy = copies.entry((node, process)).or_insert_with(new_copy);
         copy.last_seen = now;
 
-        if now - copy.first_seen >= REPORT_DELAY && !std::mem::replace(&mut copy.is_reported, true)
-        {
+        if now - copy.first_seen >= REPORT_DELAY && !copy.is_reported {
+            copy.is_reported = true;
             tracing::warn!(
                 "a copy of member {} runs at another address than {}, and gets no votes; stop the \
                  copy",
@@ -73,6 +73,7 @@ impl MemberCopies {
         process.is_some_and(|process| self.recent().contains_key(&(node, process)))
     }
 
+    /// Returns the names of the members whose copies have been reported in the log.
     pub(super) fn names(&self) -> BTreeSet<String> {
         let copies = self.recent();
         copies
@@ -82,6 +83,7 @@ impl MemberCopies {
             .collect()
     }
 
+    /// Locks the map, and drops the copies that have expired.
     fn recent(&self) -> MutexGuard<'_, BTreeMap<(NodeId, ProcessId), MemberCopy>> {
         // Ignore poisoning: no operation leaves the map half-updated.
         let mut copies = self.0.lock().unwrap_or_else(PoisonError::into_inner);

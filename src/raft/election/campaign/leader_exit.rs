@@ -95,10 +95,11 @@ impl CampaignController {
         electorate: &Electorate,
         vote: Vote,
     ) -> ElectionStep {
-        let earlier = electorate.earlier_candidates(exit.vote.leader_id.node_id);
-        let turn = exit.noticed_at + FIRST_CANDIDATE_DELAY + NEXT_CANDIDATE_DELAY * earlier;
-        if Instant::now() < turn {
-            return ElectionStep::Wait(turn - Instant::now());
+        let earlier_candidates = electorate.earlier_candidates(exit.vote.leader_id.node_id);
+        let campaign_at =
+            exit.noticed_at + FIRST_CANDIDATE_DELAY + NEXT_CANDIDATE_DELAY * earlier_candidates;
+        if Instant::now() < campaign_at {
+            return ElectionStep::Wait(campaign_at - Instant::now());
         }
 
         match self.campaign_after_pre_vote(electorate, vote, 0).await {

@@ -74,7 +74,7 @@ struct Inner {
     calls: RwLock<()>,
     started: Instant,
     /// When this node last heard from a leader.
-    heard: QuorumContactTracker<SystemClock>,
+    leader_contact: QuorumContactTracker<SystemClock>,
     leader_exit: Mutex<Option<leader_exit::LeaderExit>>,
     /// Wakes the election loop after `leader_exit` was set.
     exit_noticed: Notify,
@@ -84,9 +84,9 @@ struct Inner {
     /// Locked while a candidate is checked for being a copy.
     copy_check: Arc<tokio::sync::Mutex<()>>,
     /// Set while fewer than a majority of the voters respond to this node.
-    alone: Mutex<Option<FailedPreVoteStreak>>,
+    failed_pre_votes: Mutex<Option<FailedPreVoteStreak>>,
     /// Whether this node rejects the current leader and must not campaign against it.
-    is_barred: AtomicBool,
+    is_campaign_banned: AtomicBool,
     /// Whether this node must never campaign again.
     is_retired: AtomicBool,
     /// Whether this node has campaigned since it started.
@@ -103,7 +103,7 @@ enum ElectionStep {
     /// No majority would vote for this node.
     Refused,
     /// This node has started an election.
-    Stands,
+    Campaigning,
 }
 
 impl CampaignController {
@@ -120,14 +120,14 @@ impl CampaignController {
             write_delay,
             calls: RwLock::new(()),
             started: Instant::now(),
-            heard: QuorumContactTracker::with_clock(SystemClock::start()),
+            leader_contact: QuorumContactTracker::with_clock(SystemClock::start()),
             leader_exit: Mutex::new(None),
             exit_noticed: Notify::new(),
             paused_until: Mutex::new(None),
             gave_way_at: Mutex::new(None),
             copy_check: Arc::default(),
-            alone: Mutex::new(None),
-            is_barred: AtomicBool::new(false),
+            failed_pre_votes: Mutex::new(None),
+            is_campaign_banned: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             has_campaigned: AtomicBool::new(false),
             resumptions: RecentEvents::default(),
@@ -137,14 +137,14 @@ impl CampaignController {
 
     /// Records that this node has heard from the leader, which may be busy sending a snapshot.
     pub(crate) fn record_leader_contact(&self) {
-        self.0.heard.record_confirmed(Duration::ZERO);
+        self.0.leader_contact.record_confirmed(Duration::ZERO);
         *self.leader_exit() = None;
     }
 
     /// Returns whether this node has not heard from any leader for a long time. openraft doesn't
     /// notice this: it reports the last leader until there is a new one.
     pub(crate) fn is_leaderless(&self) -> bool {
-        let silence = self.0.heard.age();
+        let silence = self.0.leader_contact.age();
         let limit = 2 * self.0.timing.election_timeout + self.0.write_delay.extra_timeout();
         silence.unwrap_or_else(|| self.0.started.elapsed()) >= limit
     }
@@ -152,9 +152,9 @@ impl CampaignController {
     /// Returns the number of responding voters if a majority has been unreachable for longer than
     /// `limit`, or `None` otherwise.
     pub(crate) fn quorum_lost_for(&self, limit: Duration) -> Option<RespondingVoterCount> {
-        let alone = self.quorum_loss().clone()?;
-        let is_heard = self.time_since_leader_contact() < self.0.timing.lease;
-        (!is_heard && alone.time > limit).then_some(alone.turnout)
+        let streak = self.quorum_loss().clone()?;
+        let has_leader = self.time_since_leader_contact() < self.0.timing.lease;
+        (!has_leader && streak.time > limit).then_some(streak.turnout)
     }
 
     /// Records that a majority of the voters is reachable.
@@ -170,11 +170,11 @@ impl CampaignController {
         // was suspended.
         let longest = pre_vote_timeout(lease) + lease * 2;
 
-        let mut alone = self.quorum_loss();
-        let (time, last) = alone
+        let mut streak = self.quorum_loss();
+        let (time, last) = streak
             .as_ref()
-            .map_or((Duration::ZERO, began), |alone| (alone.time, alone.last));
-        *alone = Some(FailedPreVoteStreak {
+            .map_or((Duration::ZERO, began), |streak| (streak.time, streak.last));
+        *streak = Some(FailedPreVoteStreak {
             turnout,
             last: now,
             time: time + now.duration_since(last).min(longest),
@@ -183,12 +183,15 @@ impl CampaignController {
 
     fn quorum_loss(&self) -> MutexGuard<'_, Option<FailedPreVoteStreak>> {
         // Ignore poisoning: the value is always replaced as a whole.
-        self.0.alone.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .failed_pre_votes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns how long ago this node last heard from a leader, or `Duration::MAX` if it never has.
     pub(crate) fn time_since_leader_contact(&self) -> Duration {
-        self.0.heard.age().unwrap_or(Duration::MAX)
+        self.0.leader_contact.age().unwrap_or(Duration::MAX)
     }
 
     /// Prevents this node from campaigning for the given duration.
@@ -214,8 +217,8 @@ impl CampaignController {
 
     /// Forbids or allows campaigning against a leader that this node rejects. The ban is lifted if
     /// that leader goes silent, because it then has no followers.
-    pub(crate) fn set_campaign_ban(&self, is_barred: bool) {
-        self.0.is_barred.store(is_barred, Ordering::SeqCst);
+    pub(crate) fn set_campaign_ban(&self, is_banned: bool) {
+        self.0.is_campaign_banned.store(is_banned, Ordering::SeqCst);
     }
 
     /// Steps down if this node is the leader, and never campaigns again.
@@ -259,7 +262,7 @@ impl CampaignController {
     async fn run_elections(&self) -> Infallible {
         let lease = self.0.timing.lease;
         let mut refusals = 0;
-        let mut led_since = None;
+        let mut leader_since = None;
         let mut last_vote = None;
 
         loop {
@@ -276,7 +279,7 @@ impl CampaignController {
                 self.pause(self.0.write_delay.extra_timeout());
             }
 
-            let pause = match self.next(&metrics, refusals, &mut led_since).await {
+            let pause = match self.next_step(&metrics, refusals, &mut leader_since).await {
                 ElectionStep::Wait(time) => {
                     refusals = 0;
                     time
@@ -288,7 +291,7 @@ impl CampaignController {
                 }
                 // Wait longer than an election takes, plus jitter, so that two candidates don't
                 // campaign at the same time.
-                ElectionStep::Stands => lease + random_up_to(lease),
+                ElectionStep::Campaigning => lease + random_up_to(lease),
             };
 
             let due = Instant::now() + pause;
@@ -300,11 +303,13 @@ impl CampaignController {
         }
     }
 
-    async fn next(
+    /// Runs one iteration of the election loop. `refusals` is the number of consecutive failed
+    /// pre-votes. `leader_since` keeps, between the calls, when this node became the leader.
+    async fn next_step(
         &self,
         metrics: &RaftMetrics<NodeId, Member>,
         refusals: u32,
-        led_since: &mut Option<Instant>,
+        leader_since: &mut Option<Instant>,
     ) -> ElectionStep {
         let Timing {
             lease,
@@ -312,15 +317,17 @@ impl CampaignController {
         } = self.0.timing;
 
         if metrics.state == ServerState::Leader {
-            let since = *led_since.get_or_insert_with(Instant::now);
+            let since = *leader_since.get_or_insert_with(Instant::now);
             self.record_quorum();
             self.step_down_if_needed(metrics, since).await;
             return ElectionStep::Wait(lease);
         }
-        *led_since = None;
+        *leader_since = None;
 
-        let electorate = Electorate::new(metrics).filter(|_| !self.is_retired());
-        let Some(electorate) = electorate else {
+        if self.is_retired() {
+            return ElectionStep::Wait(lease);
+        }
+        let Some(electorate) = Electorate::new(metrics) else {
             return ElectionStep::Wait(lease);
         };
 
@@ -333,7 +340,7 @@ impl CampaignController {
 
         let election_timeout = election_timeout + self.0.write_delay.extra_timeout();
         let silence = self.time_since_leader_contact();
-        if self.0.is_barred.load(Ordering::SeqCst) && silence < election_timeout {
+        if self.0.is_campaign_banned.load(Ordering::SeqCst) && silence < election_timeout {
             return ElectionStep::Wait(lease);
         }
 
@@ -392,7 +399,7 @@ impl CampaignController {
             return ElectionStep::Wait(lease / 4);
         }
 
-        match self.0.heard.age() {
+        match self.0.leader_contact.age() {
             _ if self.has_leader_exited(vote) => {
                 tracing::info!("starting an election: the leader refuses connections");
             }
@@ -407,7 +414,7 @@ impl CampaignController {
         // Wait until the vote is stored, because the requests are only sent afterwards.
         self.stored_vote().await;
         self.pause_for_election();
-        ElectionStep::Stands
+        ElectionStep::Campaigning
     }
 
     /// Campaigns immediately, because the leader transfers leadership to this node.
@@ -416,7 +423,7 @@ impl CampaignController {
     ///
     /// [`ClusterError::Local`] if this node must not lead, or if Raft has ended.
     pub(crate) async fn campaign_for_transfer(&self) -> Result<(), ClusterError> {
-        if self.is_retired() || self.0.is_barred.load(Ordering::SeqCst) {
+        if self.is_retired() || self.0.is_campaign_banned.load(Ordering::SeqCst) {
             return Err(ClusterError::Local(LocalFailure::CannotLead));
         }
 
@@ -441,8 +448,8 @@ impl CampaignController {
         }
 
         let now = u64::try_from(Timestamp::now().seconds).unwrap_or(0);
-        let is_first =
-            !self.0.has_campaigned.swap(true, Ordering::SeqCst) && self.0.heard.age().is_none();
+        let is_first = !self.0.has_campaigned.swap(true, Ordering::SeqCst)
+            && self.0.leader_contact.age().is_none();
         // Ignore both errors: they mean that Raft has stopped, which is reported elsewhere.
         if is_first && self.term() + 1 < now {
             let _ = self.forget_leader_of(now - 1).await;
@@ -467,11 +474,11 @@ impl CampaignController {
             return true;
         };
 
-        let asked = Instant::now();
+        let began = Instant::now();
         let limit = self.0.timing.lease;
         match self.0.peers.describe(&member.cluster_address, limit).await {
-            Ok(answer) => answer.id != id,
-            Err(_) => asked.elapsed() < limit,
+            Ok(status) => status.id != id,
+            Err(_) => began.elapsed() < limit,
         }
     }
 
@@ -479,10 +486,10 @@ impl CampaignController {
     /// responded for [`LEADER_QUORUM_TIMEOUT`]. A node that must not lead can still be elected if
     /// an older release transfers leadership to it.
     async fn step_down_if_needed(&self, metrics: &RaftMetrics<NodeId, Member>, since: Instant) {
-        let is_alone = metrics.membership_config.membership().voter_ids().count() == 1;
+        let is_only_voter = metrics.membership_config.membership().voter_ids().count() == 1;
         // openraft doesn't update this value while it waits for the disk, but it sends no
         // heartbeats then either.
-        let unanswered = metrics
+        let quorum_silence = metrics
             .millis_since_quorum_ack
             .map(Duration::from_millis)
             .unwrap_or(Duration::MAX)
@@ -491,7 +498,7 @@ impl CampaignController {
 
         let reason = if self.is_retired() {
             "this node does not serve"
-        } else if is_alone || unanswered < limit {
+        } else if is_only_voter || quorum_silence < limit {
             return;
         } else if !self.0.resumptions.within(limit).is_empty() {
             "this process did not run for a while"
@@ -514,14 +521,15 @@ impl CampaignController {
         self.forget_leader_of(self.term() + 1).await
     }
 
+    /// Like [`Self::forget_leader`], but makes Raft adopt the term `next_term`.
     async fn forget_leader_of(&self, next_term: u64) -> Result<(), ClusterError> {
-        let nowhere = LogId::new(
+        let nonexistent_log_id = LogId::new(
             CommittedLeaderId::new(next_term, PLACEHOLDER_NODE_ID),
             u64::MAX / 2,
         );
         let request = AppendEntriesRequest {
             vote: Vote::new(next_term, PLACEHOLDER_NODE_ID),
-            prev_log_id: Some(nowhere),
+            prev_log_id: Some(nonexistent_log_id),
             entries: Vec::new(),
             leader_commit: None,
         };
@@ -539,8 +547,8 @@ impl CampaignController {
         &self,
         leader: NodeId,
     ) -> Result<(), ClusterError> {
-        let known = self.0.raft.metrics().borrow().current_leader;
-        if known.is_none_or(|known| known == leader) {
+        let current = self.0.raft.metrics().borrow().current_leader;
+        if current.is_none_or(|current| current == leader) {
             self.forget_leader().await
         } else {
             Err(ClusterError::NotLeader)

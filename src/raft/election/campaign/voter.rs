@@ -56,8 +56,8 @@ impl CampaignController {
     /// waits for its response, and the last leader's lease is over.
     fn may_vote(&self) -> bool {
         let is_leader = self.0.raft.metrics().borrow().state == ServerState::Leader;
-        let is_called = self.0.calls.try_write().is_err();
-        !is_leader && !is_called && self.is_lease_over()
+        let has_call_in_progress = self.0.calls.try_write().is_err();
+        !is_leader && !has_call_in_progress && self.is_lease_over()
     }
 
     /// Answers a pre-vote (trial election). Reports whether this node can reach the candidate and
@@ -68,9 +68,9 @@ impl CampaignController {
         process: Option<ProcessId>,
         last_log_id: Option<LogId>,
     ) -> PreVoteReply {
-        let own = self.0.raft.data_metrics().borrow().last_log;
+        let own_last_log_id = self.0.raft.data_metrics().borrow().last_log;
 
-        if !self.may_vote() || last_log_id < own {
+        if !self.may_vote() || last_log_id < own_last_log_id {
             // Look for a copy now, because the original may not respond when the next election is
             // due.
             self.look_for_copy(candidate, process);
@@ -95,11 +95,11 @@ impl CampaignController {
     /// time; candidates retry.
     fn look_for_copy(&self, candidate: NodeId, process: Option<ProcessId>) {
         if process.is_some()
-            && let Ok(turn) = Arc::clone(&self.0.copy_check).try_lock_owned()
+            && let Ok(check_guard) = Arc::clone(&self.0.copy_check).try_lock_owned()
         {
             let this = self.clone();
             drop(task::spawn(async move {
-                let _turn = turn;
+                let _check_guard = check_guard;
                 this.call_back(candidate, process, REACH_CANDIDATE_TIMEOUT)
                     .await
             }));
@@ -115,14 +115,14 @@ impl CampaignController {
     fn give_way_to_candidate(&self) {
         let vote = self.0.raft.metrics().borrow().vote;
         // Ignore poisoning: the value is always replaced as a whole.
-        let former = self
+        let previous_vote = self
             .0
             .gave_way_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .replace(vote);
 
-        if former != Some(vote) {
+        if previous_vote != Some(vote) {
             self.pause(self.0.write_delay.extra_timeout() / 2);
         }
     }

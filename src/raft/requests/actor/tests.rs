@@ -31,9 +31,9 @@ fn proposals(number: u32) -> Vec<Proposal> {
 }
 
 /// Starts the actor for `raft`. Forwarded commands never get a response.
-fn start(raft: Raft, watch: ActorExitGuard) -> Proposer {
+fn start(raft: Raft, exit_guard: ActorExitGuard) -> Proposer {
     let forward: ForwardFn = Arc::new(|_, _, _| Box::pin(std::future::pending()));
-    RaftStoreActor::start_with(raft, forward, Arc::new(RaftStats::new()), watch)
+    RaftStoreActor::start_with(raft, forward, Arc::new(RaftStats::new()), exit_guard)
 }
 
 async fn until(raft: &Raft, condition: impl Fn(&Metrics) -> bool + Send) {
@@ -74,15 +74,15 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     let [id, other_id] = [&ours, &theirs].map(|storage| storage.handle.node_id());
     let members = BTreeMap::from([id, other_id].map(|id| (id, Member::default())));
     let (takes_entries, silent) = FakeVoter::new(false);
-    let (_takes_all, present) = FakeVoter::new(true);
+    let (_accepts_entries, present) = FakeVoter::new(true);
     let raft = start_leader(ours, members.clone(), silent).await;
     let other = start_leader(theirs, members, present).await;
 
-    let watch = ActorExitGuard::new("cluster store", |_| {});
-    let proposer = start(raft.clone(), watch);
+    let exit_guard = ActorExitGuard::new("cluster store", |_| {});
+    let proposer = start(raft.clone(), exit_guard);
     let lost = proposer
         .propose(proposals(0), 0, None, PROPOSE_TIMEOUT)
-        .expect("it is taken");
+        .expect("the proposal is queued");
     until(&raft, |metrics| metrics.last_log_index >= Some(2)).await;
 
     for number in 1..10 {
@@ -103,22 +103,22 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
         .await
         .expect("installed");
 
-    let answer = within_test_timeout(lost).await.expect("an answer");
-    let is_logged = matches!(answer, Err(ProposeError::Cluster(ClusterError::NotLeader)));
-    assert!(is_logged, "{answer:?}");
+    let reply = within_test_timeout(lost).await.expect("a reply");
+    let is_expected = matches!(reply, Err(ProposeError::Cluster(ClusterError::NotLeader)));
+    assert!(is_expected, "{reply:?}");
     takes_entries.send_replace(true);
     raft.trigger().elect().await.expect("consensus");
     until(&raft, |metrics| metrics.current_leader == Some(id)).await;
     let written = proposer
         .propose(proposals(10), 0, None, PROPOSE_TIMEOUT)
-        .expect("it is taken");
+        .expect("the proposal is queued");
     let written = within_test_timeout(written)
         .await
-        .expect("an answer")
+        .expect("a reply")
         .expect("written");
     assert_eq!(written.outcomes.len(), 1);
     for raft in [raft, other] {
-        raft.shutdown().await.expect("a clean end");
+        raft.shutdown().await.expect("Raft shuts down");
     }
 }
 
@@ -141,10 +141,10 @@ async fn clients_that_propose_again_immediately_share_an_entry() {
     let folder = tempfile::tempdir().expect("a directory");
     let storage = open(folder.path(), Arc::new(SlowDisk)).await;
     let members = BTreeMap::from([(storage.handle.node_id(), Member::default())]);
-    let (_takes_all, nobody) = FakeVoter::new(true);
-    let raft = start_leader(storage, members, nobody).await;
-    let watch = ActorExitGuard::new("cluster store", |_| {});
-    let proposer = start(raft.clone(), watch);
+    let (_accepts_entries, voter) = FakeVoter::new(true);
+    let raft = start_leader(storage, members, voter).await;
+    let exit_guard = ActorExitGuard::new("cluster store", |_| {});
+    let proposer = start(raft.clone(), exit_guard);
 
     let by_entry = RefCell::new(BTreeMap::<u64, u32>::new());
     let all_share = || by_entry.borrow().values().any(|count| *count == CLIENTS);
@@ -155,9 +155,9 @@ async fn clients_that_propose_again_immediately_share_an_entry() {
             while !all_share() {
                 let written = proposer
                     .propose(proposals(number), 0, None, PROPOSE_TIMEOUT)
-                    .expect("it is taken")
+                    .expect("the proposal is queued")
                     .await
-                    .expect("an answer")
+                    .expect("a reply")
                     .expect("written");
                 *by_entry
                     .borrow_mut()
@@ -169,7 +169,7 @@ async fn clients_that_propose_again_immediately_share_an_entry() {
     });
     within_test_timeout(futures_util::future::join_all(clients)).await;
     proposer.stop().await;
-    raft.shutdown().await.expect("a clean end");
+    raft.shutdown().await.expect("Raft shuts down");
 }
 
 /// A follower forwards the proposals that arrive during a call together in the next call. It
@@ -180,30 +180,34 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     let storage = open(folder.path(), Arc::new(NoopDiskHooks)).await;
     let own = storage.handle.node_id();
     let members = BTreeMap::from([(own, Member::default())]);
-    let (_takes_all, nobody) = FakeVoter::new(true);
-    let raft = start_leader(storage, members, nobody).await;
+    let (_accepts_entries, voter) = FakeVoter::new(true);
+    let raft = start_leader(storage, members, voter).await;
 
-    let (called, mut calls) = tokio::sync::mpsc::unbounded_channel();
+    let (call_sender, mut calls) = tokio::sync::mpsc::unbounded_channel();
     let forward: ForwardFn = Arc::new(move |(leader, _), command, _| {
-        let (answer, answered) = tokio::sync::oneshot::channel();
-        called
-            .send((leader, command, answer))
+        let (reply, reply_receiver) = tokio::sync::oneshot::channel();
+        call_sender
+            .send((leader, command, reply))
             .expect("the test waits");
-        Box::pin(async move { answered.await.expect("an answer") })
+        Box::pin(async move { reply_receiver.await.expect("a reply") })
     });
 
-    let watch = ActorExitGuard::new("cluster store", |_| {});
-    let proposer =
-        RaftStoreActor::start_with(raft.clone(), forward, Arc::new(RaftStats::new()), watch);
+    let exit_guard = ActorExitGuard::new("cluster store", |_| {});
+    let proposer = RaftStoreActor::start_with(
+        raft.clone(),
+        forward,
+        Arc::new(RaftStats::new()),
+        exit_guard,
+    );
     let propose = |number, leader| {
         let leader = Some((leader, Member::default()));
         proposer
             .propose(proposals(number), 0, leader, PROPOSE_TIMEOUT)
-            .expect("it is taken")
+            .expect("the proposal is queued")
     };
 
     let first = propose(0, own);
-    let (leader, command, answer) = within_test_timeout(calls.recv()).await.expect("a call");
+    let (leader, command, reply) = within_test_timeout(calls.recv()).await.expect("a call");
     assert_eq!((leader, command.proposals.len()), (own, 1));
 
     let later = [propose(1, own), propose(2, own)];
@@ -213,23 +217,23 @@ async fn queued_proposals_are_forwarded_in_one_call() {
         outcomes: command.proposals.iter().map(|_| Outcome::Done).collect(),
         log_id: keswick_storage::LogId::default(),
     };
-    answer
+    reply
         .send(Ok(committed(&command)))
-        .expect("it is waited for");
+        .expect("the actor waits for the reply");
     within_test_timeout(first)
         .await
-        .expect("an answer")
+        .expect("a reply")
         .expect("written");
 
-    let (_, command, answer) = within_test_timeout(calls.recv()).await.expect("a call");
+    let (_, command, reply) = within_test_timeout(calls.recv()).await.expect("a call");
     assert_eq!(command.proposals.len(), 2);
-    answer
+    reply
         .send(Ok(committed(&command)))
-        .expect("it is waited for");
+        .expect("the actor waits for the reply");
     for later in later {
         let written = within_test_timeout(later)
             .await
-            .expect("an answer")
+            .expect("a reply")
             .expect("written");
         assert_eq!(written.outcomes, [Outcome::Done]);
     }
@@ -237,24 +241,26 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     // When the leader is unreachable, queued proposals fail immediately instead of waiting for
     // another call.
     let unreachable = [propose(4, own), propose(5, own)];
-    let (_, _, answer) = within_test_timeout(calls.recv()).await.expect("a call");
+    let (_, _, reply) = within_test_timeout(calls.recv()).await.expect("a call");
     let error = ClusterError::LeaderUnreachable("away".to_owned().into());
-    answer.send(Err(error.into())).expect("it is waited for");
+    reply
+        .send(Err(error.into()))
+        .expect("the actor waits for the reply");
     for failed in unreachable {
-        let failed = within_test_timeout(failed).await.expect("an answer");
-        let is_logged = matches!(
+        let failed = within_test_timeout(failed).await.expect("a reply");
+        let is_expected = matches!(
             failed,
             Err(ProposeError::Cluster(ClusterError::LeaderUnreachable(_)))
         );
-        assert!(is_logged, "{failed:?}");
+        assert!(is_expected, "{failed:?}");
     }
 
     let lost = within_test_timeout(propose(3, own + 1))
         .await
-        .expect("an answer");
-    let is_logged = matches!(lost, Err(ProposeError::Cluster(ClusterError::NotLeader)));
-    assert!(is_logged, "{lost:?}");
+        .expect("a reply");
+    let is_expected = matches!(lost, Err(ProposeError::Cluster(ClusterError::NotLeader)));
+    assert!(is_expected, "{lost:?}");
 
     proposer.stop().await;
-    raft.shutdown().await.expect("a clean end");
+    raft.shutdown().await.expect("Raft shuts down");
 }

@@ -27,13 +27,13 @@ impl Route {
     /// Opens a connection, trying the fallback address if the first one fails. Each attempt is
     /// limited to [`CLUSTER_CONNECT_TIMEOUT`].
     pub(super) async fn open(&self) -> Result<Connection, DialError> {
-        let opened = self.open_with_timeout(&self.map.route(&self.address)).await;
-        match (opened, self.map.moved_to(&self.address)) {
-            (Err(error), Some(other)) => self
-                .open_with_timeout(&self.map.route(&other))
+        let result = self.open_with_timeout(&self.map.route(&self.address)).await;
+        match (result, self.map.moved_to(&self.address)) {
+            (Err(error), Some(fallback)) => self
+                .open_with_timeout(&self.map.route(&fallback))
                 .await
                 .or(Err(error)),
-            (opened, _) => opened,
+            (result, _) => result,
         }
     }
 
@@ -70,9 +70,9 @@ impl Route {
     }
 
     async fn open_with_timeout(&self, address: &str) -> Result<Connection, DialError> {
-        let opened = self.connector.connect(address, &self.tls, self.expected);
-        match tokio::time::timeout(CLUSTER_CONNECT_TIMEOUT, opened).await {
-            Ok(opened) => opened,
+        let attempt = self.connector.connect(address, &self.tls, self.expected);
+        match tokio::time::timeout(CLUSTER_CONNECT_TIMEOUT, attempt).await {
+            Ok(result) => result,
             Err(_elapsed) => Err(DialError::Late(address.to_owned())),
         }
     }

@@ -22,7 +22,9 @@ impl DialFailures {
         let is_due = self.is_outage(now)
             && self.logged.len() < REASONS_MAX
             && !self.logged.iter().any(|logged| logged == reason);
-        self.logged.extend(is_due.then(|| reason.to_owned()));
+        if is_due {
+            self.logged.push(reason.to_owned());
+        }
         is_due
     }
 

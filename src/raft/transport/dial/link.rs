@@ -72,7 +72,7 @@ pub(in crate::transport) struct Link {
     route: Route,
     runtime: Handle,
     connections: Mutex<Connections>,
-    pause: Arc<Mutex<DialBackoff>>,
+    backoff: Arc<Mutex<DialBackoff>>,
     failures: Arc<Mutex<DialFailures>>,
     /// Set when the peer reports that a disaster recovery excluded this node.
     is_excluded: Arc<watch::Sender<bool>>,
@@ -89,7 +89,7 @@ impl Link {
             route,
             runtime,
             connections: Mutex::default(),
-            pause: Arc::default(),
+            backoff: Arc::default(),
             failures: Arc::default(),
         }
     }
@@ -108,11 +108,11 @@ impl Link {
         let deadline = Instant::now() + timeout;
         let connection = self.connection(connect_timeout).await?;
 
-        let answer = call_over(connection.channel, deadline, timeout, rpc).await;
-        if answer.as_ref().is_err_and(is_exclusion) {
+        let result = call_over(connection.channel, deadline, timeout, rpc).await;
+        if result.as_ref().is_err_and(is_exclusion) {
             self.is_excluded.send_replace(true);
         }
-        answer
+        result
     }
 
     /// Returns the connection for a call: the current one if it opens in time, and otherwise the
@@ -123,11 +123,11 @@ impl Link {
             Some(fallback) => fallback.remaining_wait().min(connect_timeout / 2),
             None => connect_timeout,
         };
-        let opened = tokio::time::timeout(wait_limit, attempt).await;
+        let result = tokio::time::timeout(wait_limit, attempt).await;
 
         // Check again, because the trusted CAs may have changed during the wait.
         let fallback = fallback.filter(|fallback| fallback.is_usable(&self.route));
-        match (opened, fallback) {
+        match (result, fallback) {
             (Ok(Ok(connection)), _) => Ok(connection),
             (_, Some(fallback)) => Ok(fallback.connection),
             (Ok(Err(error)), None) => Err(CallError::Unreachable(self.route.explain(&error))),
@@ -179,17 +179,17 @@ impl Link {
     /// Over a slow network, a connection would never open within the timeout of a heartbeat.
     fn start_attempt(&self) -> Attempt {
         let route = self.route.clone();
-        let pause = Arc::clone(&self.pause);
+        let backoff = Arc::clone(&self.backoff);
         let failures = Arc::clone(&self.failures);
 
         let task = task::spawn_unsupervised_on(&self.runtime, async move {
-            let begin_at = lock(&pause).next(Instant::now());
+            let begin_at = lock(&backoff).next(Instant::now());
             tokio::time::sleep_until(begin_at).await;
 
-            let opened = route.open().await;
-            match &opened {
+            let result = route.open().await;
+            match &result {
                 Ok(_) => {
-                    lock(&pause).record_success(Instant::now());
+                    lock(&backoff).record_success(Instant::now());
                     *lock(&failures) = DialFailures::default();
                 }
                 Err(error) => {
@@ -202,10 +202,10 @@ impl Link {
                     }
                 }
             }
-            opened.map_err(Arc::new)
+            result.map_err(Arc::new)
         });
 
-        task.map(|done| done.unwrap_or_else(|_| Err(Arc::new(DialError::Cancelled))))
+        task.map(|result| result.unwrap_or_else(|_| Err(Arc::new(DialError::Cancelled))))
             .boxed()
             .shared()
     }
@@ -288,7 +288,7 @@ where
     F: Future<Output = Result<Response<T>, Status>>,
 {
     match tokio::time::timeout_at(deadline, rpc(channel)).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) if is_grpc_timeout(&status) => Err(CallError::TimedOut(timeout)),
         Ok(Err(status)) => Err(CallError::Failed(status)),
         Err(_elapsed) => Err(CallError::TimedOut(timeout)),

@@ -51,24 +51,24 @@ mod tests {
 
     #[test]
     fn the_backoff_doubles_up_to_the_maximum() {
-        let mut pause = DialBackoff::default();
+        let mut backoff = DialBackoff::default();
         let now = Instant::now();
-        let waits: Vec<Duration> = (0..8).map(|_| pause.next(now) - now).collect();
+        let waits: Vec<Duration> = (0..8).map(|_| backoff.next(now) - now).collect();
         let millis = [0, 20, 40, 80, 160, 320, 500, 500];
         assert_eq!(waits, millis.map(Duration::from_millis));
     }
 
     #[test]
     fn only_a_lasting_connection_resets_the_backoff() {
-        let mut pause = DialBackoff::default();
+        let mut backoff = DialBackoff::default();
         let now = Instant::now();
         for _ in 0..3 {
-            pause.next(now);
+            backoff.next(now);
         }
-        pause.record_success(now);
-        assert_eq!(pause.next(now), now + Duration::from_millis(80));
-        pause.record_success(now);
+        backoff.record_success(now);
+        assert_eq!(backoff.next(now), now + Duration::from_millis(80));
+        backoff.record_success(now);
         let later = now + Duration::from_secs(1);
-        assert_eq!(pause.next(later), later);
+        assert_eq!(backoff.next(later), later);
     }
 }

@@ -40,11 +40,11 @@ impl PeerClient for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
         Box::pin(async move {
-            let (answer, proven) = self
+            let (response, certificate_id) = self
                 .describe_address(address, timeout)
                 .await
                 .map_err(|error| cluster_error(&error))?;
-            description(answer, proven)
+            description(response, certificate_id)
         })
     }
 
@@ -56,7 +56,7 @@ impl PeerClient for Dialer {
     ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
         Box::pin(async move {
             let request = request_with_timeout(proto::DescribeRequest::default(), timeout);
-            let answer = self
+            let response = self
                 .control(
                     NodeRef::new(node, member),
                     timeout,
@@ -64,7 +64,7 @@ impl PeerClient for Dialer {
                 )
                 .await
                 .map_err(|error| cluster_error(&error))?;
-            description(answer, node)
+            description(response, node)
         })
     }
 
@@ -111,7 +111,7 @@ impl PeerClient for Dialer {
             let mut request = request_with_timeout(request, timeout);
             inject_trace_context(&span, request.metadata_mut());
 
-            let answer = self
+            let response = self
                 .control(
                     NodeRef::new(leader, member),
                     timeout,
@@ -124,13 +124,13 @@ impl PeerClient for Dialer {
                     cluster_error(&error)
                 })?;
 
-            let Reply(outcomes) = codec::decode(&answer.reply)?;
-            let log_id = answer.log_id.map(convert::log_id_from);
-            let garbled =
+            let Reply(outcomes) = codec::decode(&response.reply)?;
+            let log_id = response.log_id.map(convert::log_id_from);
+            let invalid_response =
                 || ProposeError::InvalidResponse("an entry without a log position".to_owned());
             Ok(CommittedBatch {
                 outcomes,
-                log_id: log_id.ok_or_else(garbled)?,
+                log_id: log_id.ok_or_else(invalid_response)?,
             })
         })
     }
@@ -143,7 +143,7 @@ impl PeerClient for Dialer {
     ) -> PeerFuture<'a, Result<Option<LogId>, ClusterError>> {
         Box::pin(async move {
             let request = request_with_timeout(proto::ReadBarrierRequest {}, timeout);
-            let answer = self
+            let response = self
                 .control(
                     NodeRef::new(leader, member),
                     timeout,
@@ -151,7 +151,7 @@ impl PeerClient for Dialer {
                 )
                 .await
                 .map_err(|error| cluster_error(&error))?;
-            Ok(answer.log_id.map(convert::log_id_from))
+            Ok(response.log_id.map(convert::log_id_from))
         })
     }
 
@@ -179,9 +179,9 @@ impl PeerClient for Dialer {
             );
 
             match call.await {
-                Ok(answer) => Ok(PreVoteReply {
-                    is_granted: answer.granted,
-                    can_reach: answer.can_reach,
+                Ok(response) => Ok(PreVoteReply {
+                    is_granted: response.granted,
+                    can_reach: response.can_reach,
                 }),
                 // Older releases don't support pre-votes. Treat the pre-vote as granted, and let
                 // the real election decide.
@@ -262,8 +262,8 @@ impl Dialer {
         let request = proto::DescribeRequest::default();
         let (connection, deadline) = self.open_any(address, timeout).await?;
         let node = connection.peer.node;
-        let answer = describe_over(connection, request, deadline, timeout).await?;
-        Ok((answer, node))
+        let response = describe_over(connection, request, deadline, timeout).await?;
+        Ok((response, node))
     }
 
     /// Opens a connection to whichever node of the cluster is at `address`. Also returns the end of
@@ -321,15 +321,17 @@ impl Dialer {
         let request = proto::DescribeRequest {
             recovered_as: own_name.to_owned(),
         };
-        let continues = |answer: &proto::DescribeResponse| answer.has_quorum && !answer.has_left;
+        let has_own_quorum =
+            |response: &proto::DescribeResponse| response.has_quorum && !response.has_left;
         match describe_over(connection.clone(), request.clone(), deadline, timeout).await {
-            Ok(answer) if continues(&answer) => {
+            Ok(response) if has_own_quorum(&response) => {
+                // The node may not know of its exclusion yet, so query it again later.
                 tokio::time::sleep(EXCLUSION_NOTICE_TIME).await;
-                let answer =
+                let response =
                     describe_over(connection, request, Instant::now() + timeout, timeout).await;
-                answer.is_ok_and(|answer| continues(&answer))
+                response.is_ok_and(|response| has_own_quorum(&response))
             }
-            answer => answer.is_err_and(|error| is_exclusion(&error)),
+            response => response.is_err_and(|error| is_exclusion(&error)),
         }
     }
 }
@@ -347,34 +349,38 @@ async fn describe_over(
     .await
 }
 
+/// Converts the `response` of the node whose certificate has the ID `certificate_id`.
 fn description(
-    answer: proto::DescribeResponse,
-    proven: NodeId,
+    response: proto::DescribeResponse,
+    certificate_id: NodeId,
 ) -> Result<NodeDescription, ClusterError> {
-    let garbled = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned().into());
+    let invalid_response = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned().into());
     // Treat an unknown status as already initialized, so that no new cluster is bootstrapped by
     // mistake.
-    let is_fresh = answer.state() == State::Fresh;
-    let unlisted_cluster_id = answer.unlisted_cluster_id[..]
+    let is_fresh = response.state() == State::Fresh;
+    let unlisted_cluster_id = response.unlisted_cluster_id[..]
         .try_into()
         .ok()
         .map(ClusterId);
-    let root_keys = ids_from(&answer.root_key_ids);
-    let used_root_keys = ids_from(&answer.used_root_key_ids);
-    let is_disk_full = answer.disk_full;
-    let can_migrate = answer.can_migrate;
-    let applied = answer.applied;
-    let version = answer.version;
-    let phase = answer.phase;
-    let clean_epoch = answer.clean_epoch;
-    let renews_database = answer.renews_database;
-    let duplicates = answer.duplicates;
+    let root_keys = ids_from(&response.root_key_ids);
+    let used_root_keys = ids_from(&response.used_root_key_ids);
+    let is_disk_full = response.disk_full;
+    let can_migrate = response.can_migrate;
+    let applied = response.applied;
+    let version = response.version;
+    let phase = response.phase;
+    let clean_epoch = response.clean_epoch;
+    let renews_database = response.renews_database;
+    let duplicates = response.duplicates;
 
-    let node = answer.node.ok_or_else(|| garbled("empty response"))?;
-    let (id, member) = convert::member_from(node).map_err(|error| garbled(&error.to_string()))?;
+    let node = response
+        .node
+        .ok_or_else(|| invalid_response("empty response"))?;
+    let (id, member) =
+        convert::member_from(node).map_err(|error| invalid_response(&error.to_string()))?;
 
-    if id != proven {
-        return Err(garbled(
+    if id != certificate_id {
+        return Err(invalid_response(
             "the node that answered is not the one named in its certificate",
         ));
     }
@@ -383,17 +389,17 @@ fn description(
         id,
         member,
         support: LevelSupport {
-            level: answer.level,
-            age: Duration::from_secs(answer.level_age_seconds),
-            delay: Duration::from_secs(answer.raise_level_after_seconds),
+            level: response.level,
+            age: Duration::from_secs(response.level_age_seconds),
+            delay: Duration::from_secs(response.raise_level_after_seconds),
         },
         is_fresh,
-        has_empty_log: answer.has_empty_log,
+        has_empty_log: response.has_empty_log,
         unlisted_cluster_id,
         root_keys,
         used_root_keys,
         is_disk_full,
-        takes_revocations: answer.takes_revocations,
+        takes_revocations: response.takes_revocations,
         can_migrate,
         applied,
         version,
@@ -401,29 +407,29 @@ fn description(
         clean_epoch,
         renews_database,
         duplicates,
-        expects_cluster: answer.expects_cluster,
-        rejects_leader: answer.rejects_leader,
+        expects_cluster: response.expects_cluster,
+        rejects_leader: response.rejects_leader,
         other_copies: OtherCopies {
-            paths: answer.other_copies,
-            inside_count: answer.copies_in_data_directory,
+            paths: response.other_copies,
+            inside_count: response.copies_in_data_directory,
         },
-        memory_limit: answer.memory_limit,
-        has_left: answer.has_left,
-        has_quorum: answer.has_quorum,
-        process_id: answer.process_id,
-        site: answer.site,
-        last_log_id: answer.last_log_id.map(convert::log_id_from),
-        backups: answer.backups.map(|status| SnapshotStatus {
+        memory_limit: response.memory_limit,
+        has_left: response.has_left,
+        has_quorum: response.has_quorum,
+        process_id: response.process_id,
+        site: response.site,
+        last_log_id: response.last_log_id.map(convert::log_id_from),
+        backups: response.backups.map(|status| SnapshotStatus {
             interval_seconds: status.interval_seconds,
             latest: status.latest,
             checked_at: status.checked_at,
             is_candidate: status.is_candidate,
             is_writing: status.is_writing,
         }),
-        settings: answer.stale_reads_ms.map(|millis| MemberSettings {
+        settings: response.stale_reads_ms.map(|millis| MemberSettings {
             stale_reads: Duration::from_millis(millis),
-            keep_deleted_hours: answer.keep_deleted_hours.unwrap_or_default(),
-            rotate_every_hours: answer.rotate_every_hours.unwrap_or_default(),
+            keep_deleted_hours: response.keep_deleted_hours.unwrap_or_default(),
+            rotate_every_hours: response.rotate_every_hours.unwrap_or_default(),
         }),
     })
 }
@@ -436,7 +442,7 @@ mod tests {
 
     #[test]
     fn a_description_must_match_the_id_in_the_certificate() {
-        let answer = |node_id| proto::DescribeResponse {
+        let response = |node_id| proto::DescribeResponse {
             node: Some(proto::NodeMember {
                 node_id,
                 member: Some(proto::Member::default()),
@@ -474,21 +480,21 @@ mod tests {
             raise_level_after_seconds: 6,
         };
 
-        let described = description(answer(7), 7).expect("a description");
-        assert!(described.id == 7 && !described.is_fresh && described.is_disk_full);
-        assert!(described.can_join(Some(ClusterId([6; 16]))));
-        assert!(!described.can_join(Some(ClusterId([7; 16]))) && !described.can_join(None));
-        assert!(described.can_migrate && described.expects_cluster && described.rejects_leader);
-        assert_eq!((described.applied, &*described.version), (Some(9), "v"));
-        assert_eq!(described.phase, "sealed");
-        assert!(described.clean_epoch == Some(5) && described.renews_database);
+        let status = description(response(7), 7).expect("a description");
+        assert!(status.id == 7 && !status.is_fresh && status.is_disk_full);
+        assert!(status.can_join(Some(ClusterId([6; 16]))));
+        assert!(!status.can_join(Some(ClusterId([7; 16]))) && !status.can_join(None));
+        assert!(status.can_migrate && status.expects_cluster && status.rejects_leader);
+        assert_eq!((status.applied, &*status.version), (Some(9), "v"));
+        assert_eq!(status.phase, "sealed");
+        assert!(status.clean_epoch == Some(5) && status.renews_database);
         let age = Duration::from_secs(4);
         let (level, delay) = (3, Duration::from_secs(6));
-        assert_eq!(described.support, LevelSupport { level, age, delay });
-        assert_eq!(described.root_keys, [RootKeyId([1; 8])]);
-        assert_eq!(described.used_root_keys, [RootKeyId([3; 8])]);
+        assert_eq!(status.support, LevelSupport { level, age, delay });
+        assert_eq!(status.root_keys, [RootKeyId([1; 8])]);
+        assert_eq!(status.used_root_keys, [RootKeyId([3; 8])]);
 
-        assert!(description(answer(8), 7).is_err());
+        assert!(description(response(8), 7).is_err());
         assert!(description(proto::DescribeResponse::default(), 7).is_err());
     }
 }

@@ -58,12 +58,12 @@ async fn connect(
     tls: &ClusterTls,
     expected: Option<NodeId>,
 ) -> Result<Connection, DialError> {
-    let failed = |error| DialError::Tcp(address.to_owned(), error);
-    let (host, port) = split_address(address).map_err(failed)?;
+    let tcp_error = |error| DialError::Tcp(address.to_owned(), error);
+    let (host, port) = split_address(address).map_err(tcp_error)?;
     let tcp = Resolver::system()
         .connect(host, port, Security::Tls)
         .await
-        .map_err(failed)?;
+        .map_err(tcp_error)?;
 
     let (config, issued) = tls.client_config(expected)?;
     let stream = TlsConnector::from(config)
@@ -97,7 +97,7 @@ async fn connect(
 /// and where to connect.
 async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transport::Error> {
     let mut stream = Some(TokioIo::new(stream));
-    let once = tower::service_fn(move |_: http::Uri| {
+    let single_use_connector = tower::service_fn(move |_: http::Uri| {
         let unused = stream
             .take()
             .ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));
@@ -112,7 +112,7 @@ async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transp
         .http2_keep_alive_interval(CLUSTER_PING_INTERVAL)
         .keep_alive_timeout(CLUSTER_PING_TIMEOUT)
         .keep_alive_while_idle(true)
-        .connect_with_connector(once)
+        .connect_with_connector(single_use_connector)
         .await
 }
 

@@ -42,17 +42,19 @@ impl NodeClient {
         // Count the member as silent until it responds, because openraft may cancel this future
         // first.
         self.record_silence(request.vote, true);
-        let known = self.peer_state().last_acknowledged(&request.vote);
+        let acknowledged = self.peer_state().last_acknowledged(&request.vote);
 
-        let before = request.prev_log_id;
-        let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
+        let prev_log_id = request.prev_log_id;
+        let marks = prev_log_id.map_or_else(Vec::new, |prev_log_id| {
+            self.history.fingerprints_up_to(prev_log_id)
+        });
         let mut message = convert::append_request_to(request, marks, APPEND_BYTES_MAX)
             .map_err(invalid_response_error)?;
         message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
-        let sent = message.entries.len();
+        let sent_count = message.entries.len();
         let mut message = self.request(message, call_timeout(option));
 
-        let entries = request.entries.get(..sent).unwrap_or_default();
+        let entries = request.entries.get(..sent_count).unwrap_or_default();
         let traced = self.traced.contexts_of(entries);
         let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());
         spans.inject_trace_contexts(message.metadata_mut());
@@ -61,35 +63,34 @@ impl NodeClient {
             client.append_entries(message).await
         });
         let started = Instant::now();
-        let called = call.await;
+        let result = call.await;
         drop(spans);
 
-        if called.is_ok() {
+        if result.is_ok() {
             self.record_silence(request.vote, false);
-            if sent > 0 {
+            if sent_count > 0 {
                 self.write_delay.record(started.elapsed());
             }
         }
 
-        let answer =
-            validate_append_response(request, sent, called?).map_err(invalid_response_error)?;
-        let answer = self.replace_own_vote_in_response(answer);
-        let answer = match self.record_acknowledgement(request, &answer, known) {
-            Ok(()) => answer,
+        let response = validate_append_response(request, sent_count, result?)
+            .map_err(invalid_response_error)?;
+        let response = self.replace_own_vote_in_response(response);
+        let response = match self.record_acknowledgement(request, &response, acknowledged) {
+            Ok(()) => response,
             Err(_) if self.needs_members_with_log_loss() => {
                 // Force a new term, in which the leader has no record of this member's log and
                 // brings it up to date.
-                let later = request.vote.leader_id.term + 1;
-                let later = Vote::new(later, self.links.node);
-                AppendEntriesResponse::HigherVote(later)
+                let next_term = request.vote.leader_id.term + 1;
+                AppendEntriesResponse::HigherVote(Vote::new(next_term, self.links.node))
             }
-            Err(forgotten) => return Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
+            Err(error) => return Err(RPCError::Unreachable(Unreachable::new(&error))),
         };
 
-        if is_higher_vote_too_early(request, &answer) {
+        if is_higher_vote_too_early(request, &response) {
             return Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is
@@ -98,7 +99,8 @@ impl NodeClient {
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Result<Option<Arc<()>>, Unreachable> {
-        if std::mem::replace(&mut self.is_used, true) || !request.entries.is_empty() {
+        let is_first_call = !std::mem::replace(&mut self.has_called, true);
+        if !is_first_call || !request.entries.is_empty() {
             return Ok(None);
         }
 
@@ -115,7 +117,7 @@ impl NodeClient {
     /// its followers must not count as up to date for longer.
     fn overdue_quorum_age_ms(&self, vote: Vote) -> u32 {
         let first_call = &mut self.peer_state().first_call;
-        first_call.take_if(|(known, _)| *known != vote);
+        first_call.take_if(|(call_vote, _)| *call_vote != vote);
         let (_, since) = first_call.get_or_insert_with(|| (vote, Instant::now()));
 
         let age = self
@@ -132,26 +134,26 @@ impl NodeClient {
 
     fn replace_own_vote_in_response(
         &self,
-        answer: AppendEntriesResponse<NodeId>,
+        response: AppendEntriesResponse<NodeId>,
     ) -> AppendEntriesResponse<NodeId> {
-        match answer {
+        match response {
             AppendEntriesResponse::HigherVote(vote) => {
                 AppendEntriesResponse::HigherVote(self.replace_own_vote(vote))
             }
-            answer => answer,
+            response => response,
         }
     }
 
     /// Records whether the member has responded to this leader. Logs when the member has been
     /// unresponsive for a long time, and when it is back.
     fn record_silence(&self, vote: Vote, is_silent: bool) {
-        let news = self
+        let event = self
             .peer_state()
             .silence
             .record(vote, is_silent, Instant::now());
 
         let name = &self.name;
-        match news {
+        match event {
             Some(SilenceEvent::Silent(time)) => {
                 tracing::warn!(
                     "member {name} has not responded to this leader for {} s",

@@ -1,8 +1,9 @@
 //! Keeps the replication to a member with a nearly full disk from being stuck at one entry.
 //!
 //! openraft repeats the same entries until the member takes them, and doesn't purge them in the
-//! meantime. The member would never get a later revocation, for which it uses its reserve, and the
-//! leader's log would grow without a limit. After an error, openraft chooses the entries again.
+//! meantime. The member would never get a later revocation, for which it uses its reserved disk
+//! space, and the leader's log would grow without a limit. After an error, openraft chooses the
+//! entries again.
 
 use keswick_storage::{NodeId, TypeConfig};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};

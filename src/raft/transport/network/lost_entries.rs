@@ -17,8 +17,8 @@ const LOG_LOSS_ELECTION_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct LostEntriesError(String);
 
 impl NodeClient {
-    /// Records the last log entry that the member has acknowledged. `known` is the value from
-    /// before this request.
+    /// Records the last log entry that the member has acknowledged. `last_acknowledged` is the
+    /// value from before this request.
     ///
     /// Fails if the member has lost acknowledged entries. This means that its disk was replaced,
     /// which may have broken Raft's guarantees. openraft considers this impossible and must not see
@@ -26,24 +26,26 @@ impl NodeClient {
     pub(super) fn record_acknowledgement(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        answer: &AppendEntriesResponse<NodeId>,
-        known: Option<LogId>,
+        response: &AppendEntriesResponse<NodeId>,
+        last_acknowledged: Option<LogId>,
     ) -> Result<(), LostEntriesError> {
-        let before = request.prev_log_id;
+        let prev_log_id = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id);
-        let matching = match answer {
-            AppendEntriesResponse::Success => last.or(before),
+        let matching = match response {
+            AppendEntriesResponse::Success => last.or(prev_log_id),
             AppendEntriesResponse::PartialSuccess(matching) => *matching,
-            AppendEntriesResponse::Conflict if before.is_some() && before <= known => {
+            AppendEntriesResponse::Conflict
+                if prev_log_id.is_some() && prev_log_id <= last_acknowledged =>
+            {
                 self.report_log_loss(request.vote.leader_id.term);
                 return Err(LostEntriesError(self.name.clone()));
             }
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
 
-        let mut memory = self.peer_state();
-        if let Some(known) = matching.max(memory.last_acknowledged(&request.vote)) {
-            memory.acknowledged = Some((request.vote, known));
+        let mut status = self.peer_state();
+        if let Some(newest) = matching.max(status.last_acknowledged(&request.vote)) {
+            status.acknowledged = Some((request.vote, newest));
         }
         Ok(())
     }
@@ -51,11 +53,11 @@ impl NodeClient {
     /// Returns whether this leader has been without a majority for too long, and must bring back
     /// the members that lost log entries. Without a majority, it can't even remove them.
     pub(super) fn needs_members_with_log_loss(&self) -> bool {
-        let is_alone = self
+        let lacks_majority = self
             .contact
             .age()
             .is_none_or(|age| age > LOG_LOSS_ELECTION_DELAY);
-        if is_alone {
+        if lacks_majority {
             tracing::warn!(
                 "no majority without member {}, which is missing log entries that it had \
                  acknowledged: starting another election, so that a leader with all entries can \
@@ -63,7 +65,7 @@ impl NodeClient {
                 self.name
             );
         }
-        is_alone
+        lacks_majority
     }
 
     fn report_log_loss(&self, term: u64) {

@@ -6,7 +6,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use crate::transport::convert::{self, ConvertError};
 use crate::transport::proto;
 
-/// Returns whether `answer` is a higher vote in response to a heartbeat for a member that lacks
+/// Returns whether `response` is a higher vote in response to a heartbeat for a member that lacks
 /// committed entries.
 ///
 /// A higher vote ends openraft's replication task for that member. openraft may be about to give
@@ -14,9 +14,9 @@ use crate::transport::proto;
 /// when it gets the snapshot or entries.
 pub(super) fn is_higher_vote_too_early(
     request: &AppendEntriesRequest<TypeConfig>,
-    answer: &AppendEntriesResponse<NodeId>,
+    response: &AppendEntriesResponse<NodeId>,
 ) -> bool {
-    matches!(answer, AppendEntriesResponse::HigherVote(_))
+    matches!(response, AppendEntriesResponse::HigherVote(_))
         && request.entries.is_empty()
         && request.prev_log_id < request.leader_commit
 }
@@ -26,35 +26,37 @@ pub(super) fn is_higher_vote_too_early(
 pub(super) fn validate_append_response(
     request: &AppendEntriesRequest<TypeConfig>,
     sent: usize,
-    answer: proto::AppendEntriesResponse,
+    response: proto::AppendEntriesResponse,
 ) -> Result<AppendEntriesResponse<NodeId>, ConvertError> {
-    let before = request.prev_log_id;
-    let last = request
+    let prev_log_id = request.prev_log_id;
+    let last_sent = request
         .entries
         .iter()
         .take(sent)
         .next_back()
         .map(|entry| entry.log_id)
-        .or(before);
+        .or(prev_log_id);
 
-    match convert::append_response_from(answer)? {
+    match convert::append_response_from(response)? {
         AppendEntriesResponse::Success if sent < request.entries.len() => {
-            Ok(AppendEntriesResponse::PartialSuccess(last))
+            Ok(AppendEntriesResponse::PartialSuccess(last_sent))
         }
         AppendEntriesResponse::PartialSuccess(None) => Err(ConvertError::Invalid(
             "a partial success without a log position",
         )),
-        AppendEntriesResponse::PartialSuccess(matching) if matching < before || matching > last => {
+        AppendEntriesResponse::PartialSuccess(matching)
+            if matching < prev_log_id || matching > last_sent =>
+        {
             Err(ConvertError::Invalid(
                 "a partial success for entries that were not sent",
             ))
         }
-        AppendEntriesResponse::Conflict if before.is_none() => {
+        AppendEntriesResponse::Conflict if prev_log_id.is_none() => {
             Err(ConvertError::Invalid("a conflict at the start of the log"))
         }
         AppendEntriesResponse::HigherVote(vote) if vote <= request.vote => {
             Err(ConvertError::Invalid("a higher vote that is not higher"))
         }
-        answer => Ok(answer),
+        response => Ok(response),
     }
 }

@@ -35,23 +35,23 @@ impl SilenceTracker {
         is_silent: bool,
         now: Instant,
     ) -> Option<SilenceEvent> {
-        let silent = self.0.take().filter(|silent| silent.vote == vote);
+        let period = self.0.take().filter(|period| period.vote == vote);
         if !is_silent {
-            let told = silent.filter(|silent| silent.is_logged)?;
-            return Some(SilenceEvent::Back(now - told.since));
+            let logged_period = period.filter(|period| period.is_logged)?;
+            return Some(SilenceEvent::Back(now - logged_period.since));
         }
 
-        let silent = self.0.insert(silent.unwrap_or(SilencePeriod {
+        let period = self.0.insert(period.unwrap_or(SilencePeriod {
             vote,
             since: now,
             is_logged: false,
         }));
-        let time = now - silent.since;
-        if silent.is_logged || time < MEMBER_SILENCE_MAX {
+        let time = now - period.since;
+        if period.is_logged || time < MEMBER_SILENCE_MAX {
             return None;
         }
 
-        silent.is_logged = true;
+        period.is_logged = true;
         Some(SilenceEvent::Silent(time))
     }
 }
@@ -66,22 +66,26 @@ mod tests {
         let (vote, later) = (Vote::new_committed(1, 1), Vote::new_committed(3, 1));
         let limit = MEMBER_SILENCE_MAX;
         let mut silence = SilenceTracker::default();
-        let mut note = |vote, answers: bool, time| silence.record(vote, !answers, start + time);
-        assert_eq!(note(vote, false, Duration::ZERO), None);
-        assert_eq!(note(vote, true, limit), None, "a short one");
-        assert_eq!(note(vote, false, limit), None);
+        let mut record = |vote, responds: bool, time| silence.record(vote, !responds, start + time);
+        assert_eq!(record(vote, false, Duration::ZERO), None);
         assert_eq!(
-            note(vote, false, limit * 2),
+            record(vote, true, limit),
+            None,
+            "a short silence is not reported"
+        );
+        assert_eq!(record(vote, false, limit), None);
+        assert_eq!(
+            record(vote, false, limit * 2),
             Some(SilenceEvent::Silent(limit))
         );
-        assert_eq!(note(vote, false, limit * 3), None);
+        assert_eq!(record(vote, false, limit * 3), None);
         assert_eq!(
-            note(vote, true, limit * 4),
+            record(vote, true, limit * 4),
             Some(SilenceEvent::Back(limit * 3))
         );
-        assert_eq!(note(vote, true, limit * 5), None);
+        assert_eq!(record(vote, true, limit * 5), None);
         // Another node was leader in between, so the silence starts over.
-        assert_eq!(note(vote, false, limit * 5), None);
-        assert_eq!(note(later, false, limit * 9), None);
+        assert_eq!(record(vote, false, limit * 5), None);
+        assert_eq!(record(later, false, limit * 9), None);
     }
 }

@@ -12,28 +12,28 @@ fn log_id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(3, 1), index)
 }
 
-fn request(before: Option<u64>, entries: u64) -> AppendEntriesRequest<TypeConfig> {
-    let first = before.map_or(0, |index| index + 1);
+fn request(prev_index: Option<u64>, entries: u64) -> AppendEntriesRequest<TypeConfig> {
+    let first = prev_index.map_or(0, |index| index + 1);
     let entries = (first..first + entries).map(|index| Entry {
         log_id: log_id(index),
         payload: EntryPayload::Blank,
     });
     AppendEntriesRequest {
         vote: Vote::new_committed(3, 1),
-        prev_log_id: before.map(log_id),
+        prev_log_id: prev_index.map(log_id),
         entries: entries.collect(),
         leader_commit: None,
     }
 }
 
-/// Returns what openraft receives if the first `sent` entries of `request` get `answer`, or `None`
-/// if the response is rejected.
+/// Returns what openraft receives if the first `sent` entries of `request` get `response`, or
+/// `None` if the response is rejected.
 fn converted_response(
     request: &AppendEntriesRequest<TypeConfig>,
     sent: usize,
-    answer: &AppendEntriesResponse<NodeId>,
+    response: &AppendEntriesResponse<NodeId>,
 ) -> Option<AppendEntriesResponse<NodeId>> {
-    validate_append_response(request, sent, convert::append_response_to(answer)).ok()
+    validate_append_response(request, sent, convert::append_response_to(response)).ok()
 }
 
 #[test]
@@ -50,15 +50,15 @@ fn accepting_some_entries_is_only_a_partial_success() {
 fn a_match_outside_the_sent_entries_is_rejected() {
     let request = request(Some(4), 3);
     for (index, is_possible) in [(3, false), (4, true), (6, true), (7, false)] {
-        let answer = AppendEntriesResponse::PartialSuccess(Some(log_id(index)));
+        let response = AppendEntriesResponse::PartialSuccess(Some(log_id(index)));
         assert_eq!(
-            converted_response(&request, 2, &answer).is_some(),
+            converted_response(&request, 2, &response).is_some(),
             is_possible,
             "{index}"
         );
     }
-    let nothing = AppendEntriesResponse::PartialSuccess(None);
-    assert_eq!(converted_response(&request, 2, &nothing), None);
+    let without_log_id = AppendEntriesResponse::PartialSuccess(None);
+    assert_eq!(converted_response(&request, 2, &without_log_id), None);
 }
 
 #[test]
@@ -97,9 +97,9 @@ fn a_higher_vote_response_must_exceed_the_request_vote() {
         (Vote::new(3, 1), false),
         (Vote::new(2, 9), false),
     ] {
-        let answer = AppendEntriesResponse::HigherVote(vote);
+        let response = AppendEntriesResponse::HigherVote(vote);
         assert_eq!(
-            converted_response(&request, 0, &answer).is_some(),
+            converted_response(&request, 0, &response).is_some(),
             is_possible,
             "{vote}"
         );
@@ -116,13 +116,13 @@ fn the_backoff_starts_small_and_stays_short() {
     assert_eq!(millis, pauses);
 }
 
-fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
+fn client(status: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     let tls = ClusterTls::new(1, vec![authority()]).expect("settings");
     let routes = Arc::new(DialAddressOverrides::new(&[], &[]));
     let dialer = Dialer::new(tls, tokio::runtime::Handle::current(), routes);
     NodeClient {
         write_delay: WriteDelay::default(),
-        is_used: false,
+        has_called: false,
         search: SearchInterrupter::default(),
         stall: StallInterrupter::default(),
         traced: TracedProposals::default(),
@@ -135,7 +135,7 @@ fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
                 ..Member::default()
             },
         ),
-        memory: Arc::clone(memory),
+        status: Arc::clone(status),
         history: LogHistory::default(),
         blocking: BlockingJobs::default(),
         first_vote: VoteResponseTracker::new(Arc::new(QuorumContactTracker::new())),
@@ -145,22 +145,22 @@ fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     }
 }
 
-/// Returns whether each of `answers` is consistent with the earlier ones. Each goes through a new
+/// Returns whether each of `responses` is consistent with the earlier ones. Each goes through a new
 /// client, as after a membership change.
 fn check_consistency(
-    answers: &[(
+    responses: &[(
         &AppendEntriesRequest<TypeConfig>,
         AppendEntriesResponse<NodeId>,
     )],
 ) -> Vec<bool> {
-    let memory = Arc::default();
-    answers
+    let status = Arc::default();
+    responses
         .iter()
-        .map(|(request, answer)| {
-            let client = client(&memory);
-            let known = client.peer_state().last_acknowledged(&request.vote);
+        .map(|(request, response)| {
+            let client = client(&status);
+            let last_acknowledged = client.peer_state().last_acknowledged(&request.vote);
             client
-                .record_acknowledgement(request, answer, known)
+                .record_acknowledgement(request, response, last_acknowledged)
                 .is_ok()
         })
         .collect()
@@ -182,43 +182,43 @@ async fn a_response_never_returns_a_vote_for_this_node() {
 #[tokio::test(start_paused = true)]
 async fn the_first_election_can_be_overruled() {
     let contact = Arc::new(QuorumContactTracker::new());
-    let first = VoteResponseTracker::new(Arc::clone(&contact));
+    let tracker = VoteResponseTracker::new(Arc::clone(&contact));
     let vote = Vote::new(3, 1);
     let soon = || Instant::now() + Duration::from_secs(1);
 
     // No other voter responds.
-    first.record_response(vote, false);
-    assert!(first.may_count_vote(vote, 2, false, soon()).await);
+    tracker.record_response(vote, false);
+    assert!(tracker.may_count_vote(vote, 2, false, soon()).await);
 
     // Another voter objects a little later.
     let vote = Vote::new(4, 1);
-    first.record_response(vote, false);
-    let late = first.clone();
-    let (counts, ()) = tokio::join!(first.may_count_vote(vote, 2, false, soon()), async {
+    tracker.record_response(vote, false);
+    let shared_tracker = tracker.clone();
+    let (counts, ()) = tokio::join!(tracker.may_count_vote(vote, 2, false, soon()), async {
         tokio::task::yield_now().await;
-        late.record_response(vote, true);
+        shared_tracker.record_response(vote, true);
     });
     assert!(!counts);
 
     // An objection to an earlier election is ignored.
     let vote = Vote::new(5, 1);
-    first.record_response(vote, false);
-    first.record_response(Vote::new(4, 1), true);
-    first.record_response(vote, false);
-    assert!(first.may_count_vote(vote, 2, false, soon()).await);
+    tracker.record_response(vote, false);
+    tracker.record_response(Vote::new(4, 1), true);
+    tracker.record_response(vote, false);
+    assert!(tracker.may_count_vote(vote, 2, false, soon()).await);
 
     // The candidate has been a follower, but the voter has just started and may have lost entries
     // that a third node has.
     contact.record_confirmed(Duration::ZERO);
     let vote = Vote::new(6, 1);
-    first.record_response(vote, false);
-    assert!(first.may_count_vote(vote, 2, false, soon()).await);
-    let (counts, ()) = tokio::join!(first.may_count_vote(vote, 2, true, soon()), async {
+    tracker.record_response(vote, false);
+    assert!(tracker.may_count_vote(vote, 2, false, soon()).await);
+    let (counts, ()) = tokio::join!(tracker.may_count_vote(vote, 2, true, soon()), async {
         tokio::task::yield_now().await;
-        late.record_response(vote, true);
+        shared_tracker.record_response(vote, true);
     });
     assert!(!counts);
-    assert!(!first.may_count_vote(vote, 2, false, soon()).await);
+    assert!(!tracker.may_count_vote(vote, 2, false, soon()).await);
 }
 
 fn authority() -> Authority {
@@ -255,6 +255,9 @@ async fn losing_acknowledged_entries_is_detected() {
 /// openraft would panic on a partial success without a log ID.
 #[test]
 fn a_partial_success_without_a_log_id_is_rejected() {
-    let nothing = AppendEntriesResponse::PartialSuccess(None);
-    assert_eq!(converted_response(&request(None, 3), 3, &nothing), None);
+    let without_log_id = AppendEntriesResponse::PartialSuccess(None);
+    assert_eq!(
+        converted_response(&request(None, 3), 3, &without_log_id),
+        None
+    );
 }

@@ -79,10 +79,11 @@ impl ControlService for NodeServer {
             site: description.site,
             last_log_id: description.last_log_id.as_ref().map(convert::log_id_to),
             raise_level_after_seconds: description.support.delay.as_secs(),
-            stale_reads_ms: settings
-                .map(|one| u64::try_from(one.stale_reads.as_millis()).unwrap_or(u64::MAX)),
-            keep_deleted_hours: settings.map(|one| one.keep_deleted_hours),
-            rotate_every_hours: settings.map(|one| one.rotate_every_hours),
+            stale_reads_ms: settings.map(|settings| {
+                u64::try_from(settings.stale_reads.as_millis()).unwrap_or(u64::MAX)
+            }),
+            keep_deleted_hours: settings.map(|settings| settings.keep_deleted_hours),
+            rotate_every_hours: settings.map(|settings| settings.rotate_every_hours),
             backups: description.backups.map(|status| proto::BackupStatus {
                 interval_seconds: status.interval_seconds,
                 latest: status.latest,
@@ -136,9 +137,9 @@ impl ControlService for NodeServer {
         self.ensure_member(peer.node)?;
 
         let newer_than = request.get_ref().newer_than;
-        let listed = self.control.list_snapshot_files(newer_than).await;
+        let listing = self.control.list_snapshot_files(newer_than).await;
         Ok(Response::new(proto::ListSnapshotFilesResponse {
-            json: serde_json::to_vec(&listed).unwrap_or_default().into(),
+            json: serde_json::to_vec(&listing).unwrap_or_default().into(),
         }))
     }
 
@@ -183,7 +184,7 @@ impl ControlService for NodeServer {
         }
 
         let timeout = Duration::from_millis(request.timeout_ms.into()).min(PROPOSE_TIMEOUT);
-        let answered = async {
+        let handler = async {
             let committed = self.control.propose(command, timeout).await?;
             let reply = codec::encode(&Reply(committed.outcomes));
             Ok(proto::ProposeResponse {
@@ -192,7 +193,7 @@ impl ControlService for NodeServer {
             })
         };
 
-        with_time_limit(PROPOSE_TIMEOUT, answered)
+        with_time_limit(PROPOSE_TIMEOUT, handler)
             .instrument(span.clone())
             .await
             .inspect_err(|_| {
@@ -204,71 +205,71 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::ReadBarrierRequest>,
     ) -> Result<Response<proto::ReadBarrierResponse>, Status> {
-        self.member(&request)?;
-        let answered = async {
+        self.calling_member(&request)?;
+        let handler = async {
             let log_id = self.control.read_index().await.map_err(error_status)?;
             Ok(proto::ReadBarrierResponse {
                 log_id: log_id.as_ref().map(convert::log_id_to),
             })
         };
-        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
+        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, handler).await
     }
 
     async fn admit(
         &self,
         request: Request<proto::AdmitRequest>,
     ) -> Result<Response<proto::AdmitResponse>, Status> {
-        self.member(&request)?;
+        self.calling_member(&request)?;
         let request = request.into_inner();
         let name = request.name;
         let address = request.address;
 
-        let answered = async {
+        let handler = async {
             let log_id = self.control.admit(name, address, request.as_voter).await?;
             let log_id = Some(convert::log_id_to(&log_id));
             Ok(proto::AdmitResponse { log_id })
         };
-        with_time_limit(MEMBERSHIP_TIMEOUT, answered).await
+        with_time_limit(MEMBERSHIP_TIMEOUT, handler).await
     }
 
     async fn promote(
         &self,
         request: Request<proto::PromoteRequest>,
     ) -> Result<Response<proto::PromoteResponse>, Status> {
-        self.member(&request)?;
+        self.calling_member(&request)?;
         let proto::PromoteRequest { name, force } = request.into_inner();
-        let answered = async {
+        let handler = async {
             let log_id = self.control.promote(name, force).await?;
             let log_id = Some(convert::log_id_to(&log_id));
             Ok(proto::PromoteResponse { log_id })
         };
-        with_time_limit(MEMBERSHIP_TIMEOUT, answered).await
+        with_time_limit(MEMBERSHIP_TIMEOUT, handler).await
     }
 
     async fn demote(
         &self,
         request: Request<proto::DemoteRequest>,
     ) -> Result<Response<proto::DemoteResponse>, Status> {
-        self.member(&request)?;
-        let answered = async {
+        self.calling_member(&request)?;
+        let handler = async {
             let log_id = self.control.demote(request.into_inner().name).await?;
             let log_id = Some(convert::log_id_to(&log_id));
             Ok(proto::DemoteResponse { log_id })
         };
-        with_time_limit(MEMBERSHIP_TIMEOUT, answered).await
+        with_time_limit(MEMBERSHIP_TIMEOUT, handler).await
     }
 
     async fn transfer_leadership(
         &self,
         request: Request<proto::TransferLeadershipRequest>,
     ) -> Result<Response<proto::TransferLeadershipResponse>, Status> {
-        self.member(&request)?;
-        let answered = async {
+        self.calling_member(&request)?;
+        let handler = async {
             let name = request.into_inner().name;
             self.control.transfer_leadership(name).await?;
             Ok(proto::TransferLeadershipResponse {})
         };
-        with_time_limit(MEMBERSHIP_TIMEOUT, answered).await
+        with_time_limit(MEMBERSHIP_TIMEOUT, handler).await
     }
 
     async fn remove(
@@ -287,11 +288,11 @@ impl ControlService for NodeServer {
             id: request.node_id,
             force: request.force,
         };
-        let answered = async {
+        let handler = async {
             let log_id = Some(convert::log_id_to(&self.control.remove(removal).await?));
             Ok(proto::RemoveResponse { log_id })
         };
-        with_time_limit(MEMBERSHIP_TIMEOUT, answered).await
+        with_time_limit(MEMBERSHIP_TIMEOUT, handler).await
     }
 
     async fn pre_vote(
@@ -302,13 +303,13 @@ impl ControlService for NodeServer {
         let request = request.into_inner();
         let last_log_id = request.last_log_id.map(convert::log_id_from);
 
-        let answer = self
+        let reply = self
             .elections
             .pre_vote(candidate, request.process_id, last_log_id)
             .await;
         Ok(Response::new(proto::PreVoteResponse {
-            granted: answer.is_granted,
-            can_reach: answer.can_reach,
+            granted: reply.is_granted,
+            can_reach: reply.can_reach,
         }))
     }
 
@@ -316,7 +317,7 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::CallBackRequest>,
     ) -> Result<Response<proto::CallBackResponse>, Status> {
-        let caller = self.member(&request)?;
+        let caller = self.calling_member(&request)?;
         let request = request.into_inner();
         let timeout =
             Duration::from_millis(request.timeout_ms.into()).min(CLUSTER_CALL_TIMEOUT_MAX);
@@ -339,21 +340,21 @@ impl ControlService for NodeServer {
         request: Request<proto::ForgetLeaderRequest>,
     ) -> Result<Response<proto::ForgetLeaderResponse>, Status> {
         let leader = self.caller(&request)?;
-        let answered = async {
+        let handler = async {
             self.elections
                 .forget_leader_if_current(leader)
                 .await
                 .map_err(error_status)?;
             Ok(proto::ForgetLeaderResponse {})
         };
-        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
+        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, handler).await
     }
 
     async fn trigger_election(
         &self,
         request: Request<proto::TriggerElectionRequest>,
     ) -> Result<Response<proto::TriggerElectionResponse>, Status> {
-        self.member(&request)?;
+        self.calling_member(&request)?;
         self.control
             .trigger_election()
             .await
@@ -374,14 +375,14 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::ProbeKeystoreRequest>,
     ) -> Result<Response<proto::ProbeKeystoreResponse>, Status> {
-        self.member(&request)?;
+        self.calling_member(&request)?;
         let probe = probe::probe_from(request.into_inner());
-        let answered = async {
+        let handler = async {
             Ok(probe::probe_response_to(
                 self.control.probe_keystore(probe).await,
             ))
         };
-        with_time_limit(KEYSTORE_PROBE_TIMEOUT, answered).await
+        with_time_limit(KEYSTORE_PROBE_TIMEOUT, handler).await
     }
 
     async fn request_root_key(
@@ -394,7 +395,7 @@ impl ControlService for NodeServer {
             return Ok(Response::new(proto::RequestRootKeyResponse::default()));
         };
 
-        let answered = async {
+        let handler = async {
             let root_key = self
                 .control
                 .root_key_for(node, request)
@@ -404,6 +405,6 @@ impl ControlService for NodeServer {
                 .into();
             Ok(proto::RequestRootKeyResponse { root_key })
         };
-        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
+        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, handler).await
     }
 }

@@ -27,7 +27,7 @@ use crate::transport::{convert, proto, snapshot};
 pub(super) struct RaftApi {
     node: NodeServer,
     /// Limits the number of Raft snapshots received concurrently.
-    receiving: Arc<Semaphore>,
+    snapshot_slots: Arc<Semaphore>,
     /// Limits the messages that this node's release is too old for the cluster.
     outdated_errors: LogThrottle,
 }
@@ -37,10 +37,10 @@ const OUTDATED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl RaftApi {
     pub(super) fn new(node: NodeServer) -> Self {
-        let receiving = Arc::new(Semaphore::new(SNAPSHOTS_RECEIVED_MAX));
+        let snapshot_slots = Arc::new(Semaphore::new(SNAPSHOTS_RECEIVED_MAX));
         Self {
             node,
-            receiving,
+            snapshot_slots,
             outdated_errors: LogThrottle::default(),
         }
     }
@@ -51,9 +51,9 @@ impl RaftApi {
     async fn append_decodable(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-        unknown: &CodecError,
+        decode_error: &CodecError,
     ) -> Result<AppendEntriesResponse<NodeId>, Status> {
-        self.log_outdated_release(unknown);
+        self.log_outdated_release(decode_error);
         let last = request
             .entries
             .last()
@@ -61,7 +61,9 @@ impl RaftApi {
             .or(request.prev_log_id);
 
         match self.node.append(request).await? {
-            AppendEntriesResponse::Success if last.is_none() => Err(unavailable_status(unknown)),
+            AppendEntriesResponse::Success if last.is_none() => {
+                Err(unavailable_status(decode_error))
+            }
             AppendEntriesResponse::Success => {
                 // Delay the response, because the leader resends the remaining entries immediately.
                 tokio::time::sleep(DISK_FULL_PAUSE).await;
@@ -92,12 +94,12 @@ impl RaftApi {
         storage.measure_space_for(DiskUse::Compaction, output).await
     }
 
-    fn log_outdated_release(&self, unknown: &CodecError) {
+    fn log_outdated_release(&self, decode_error: &CodecError) {
         if self.outdated_errors.allow(OUTDATED_LOG_INTERVAL) {
             tracing::error!(
                 "the cluster has changes that version {VERSION} of this program cannot read \
-                 ({unknown}); update this node. Until then this node accepts no changes. Its data \
-                 is not corrupted"
+                 ({decode_error}); update this node. Until then this node accepts no changes. Its \
+                 data is not corrupted"
             );
         }
     }
@@ -125,11 +127,11 @@ impl RaftService for RaftApi {
 
         // The candidate belongs to the same former cluster, and learns of its own exclusion from
         // this error.
-        if self.node.refused.is_excluded() {
+        if self.node.leader_rejection.is_excluded() {
             return Err(error_status(ClusterError::Excluded));
         }
 
-        let answered = async {
+        let handler = async {
             let response = self
                 .node
                 .elections
@@ -139,7 +141,7 @@ impl RaftService for RaftApi {
 
             // A node that rejects its leader doesn't campaign, so it must not keep other nodes from
             // being elected.
-            let committed = if self.node.refused.is_refused() {
+            let committed = if self.node.leader_rejection.rejects_leader() {
                 None
             } else {
                 self.node.storage.history().last_committed()
@@ -147,7 +149,7 @@ impl RaftService for RaftApi {
             let unconfirmed = !self.node.contact.has_matched_leader();
             Ok(convert::vote_response_to(&response, committed, unconfirmed))
         };
-        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
+        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, handler).await
     }
 
     async fn append_entries(
@@ -158,10 +160,10 @@ impl RaftService for RaftApi {
         let traced = received_proposal_spans(&request);
         let mut request = request.into_inner();
         let marks = std::mem::take(&mut request.marks);
-        let received = self.node.contact.now();
+        let received_at = self.node.contact.now();
         let quorum_age = Duration::from_millis(request.quorum_age_ms.into());
 
-        let (request, unknown) = convert::decodable_append_request_from(request)?;
+        let (request, decode_error) = convert::decodable_append_request_from(request)?;
         NodeServer::ensure_sender(&request.vote, peer.node)?;
         let policy_changes = request.entries.iter().filter_map(level_of_policy_change);
         if let Some(level) = policy_changes.max() {
@@ -170,13 +172,16 @@ impl RaftService for RaftApi {
 
         // Record that the leader is alive before appending, because the disk may be slow.
         self.node.record_leader_contact(&request.vote);
-        let is_confirmed = self.node.check_log_divergence(&request, &marks)?;
+        let is_leader_verified = self.node.check_log_divergence(&request, &marks)?;
 
-        for (id, place, _) in &traced {
-            self.node.storage.traced_proposals().register(*id, *place);
+        for (id, trace_context, _) in &traced {
+            self.node
+                .storage
+                .traced_proposals()
+                .register(*id, *trace_context);
         }
 
-        let answered = async {
+        let handler = async {
             let _in_progress = self.node.elections.begin_call().await;
             let vote = request.vote;
             let last = request
@@ -191,7 +196,7 @@ impl RaftService for RaftApi {
                 .leader_commit
                 .filter(|committed| committed.leader_id == vote.leader_id);
 
-            let response = match unknown {
+            let response = match decode_error {
                 None => self.node.append(request).await?,
                 Some(error) => self.append_decodable(request, &error).await?,
             };
@@ -200,30 +205,30 @@ impl RaftService for RaftApi {
 
             // A node that lacks committed entries may serve deleted keys, so it must not count as
             // up to date. Entries that wait for disk space on a majority are not committed.
-            let has_all = match &response {
+            let has_committed_entries = match &response {
                 AppendEntriesResponse::Success => leader_commit <= last,
                 AppendEntriesResponse::PartialSuccess(stored) => leader_commit <= *stored,
                 _ => false,
             };
-            let is_applied = !self.node.storage.is_outdated();
-            if has_all
-                && is_confirmed
-                && is_applied
+            let can_apply = !self.node.storage.is_outdated();
+            if has_committed_entries
+                && is_leader_verified
+                && can_apply
                 && let Some(committed) = committed
                 && self.has_caught_up_since_start(committed).await
             {
                 // This node has everything that the leader has committed, so its state is not
                 // stale.
-                let waited = self.node.contact.now().saturating_sub(received);
+                let waited = self.node.contact.now().saturating_sub(received_at);
                 self.node.contact.record_message(quorum_age + waited);
             }
 
             Ok(convert::append_response_to(&response))
         };
 
-        let answer = with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await;
+        let result = with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, handler).await;
         drop(traced);
-        answer
+        result
     }
 
     async fn install_snapshot(
@@ -233,8 +238,8 @@ impl RaftService for RaftApi {
         let peer = self.node.raft_peer(&request)?;
         self.node.ensure_may_change_policies(&peer, 0)?;
 
-        let _place = self
-            .receiving
+        let _slot = self
+            .snapshot_slots
             .try_acquire()
             .map_err(|_| error_status(ClusterError::Overloaded))?;
 
@@ -247,7 +252,7 @@ impl RaftService for RaftApi {
             return Err(error_status(ClusterError::DiskFull(name)));
         }
 
-        let received = snapshot::receive(header, &mut parts, &self.node.storage, |vote| {
+        let transfer = snapshot::receive(header, &mut parts, &self.node.storage, |vote| {
             // Treat each chunk as a heartbeat, because openraft sends none during a snapshot
             // transfer.
             self.node.record_leader_contact(vote);
@@ -259,21 +264,21 @@ impl RaftService for RaftApi {
             fits,
             has_admins,
             leaders,
-        } = received.await?;
+        } = transfer.await?;
         if has_admins {
             self.node
                 .ensure_may_change_policies(&peer, NAMED_ADMINS_LEVEL)?;
         }
 
         self.node
-            .refused
+            .leader_rejection
             .check_leader(&vote)
             .map_err(error_status)?;
         if let Some(last) = snapshot.meta.last_log_id {
             let history = self.node.storage.history();
             history
                 .compare_snapshot(&vote, last, fits, leaders)
-                .map_err(|found| self.node.refuse(&vote, found))?;
+                .map_err(|contradiction| self.node.reject_leader(&vote, contradiction))?;
         }
 
         let response = self

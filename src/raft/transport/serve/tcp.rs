@@ -43,35 +43,35 @@ async fn serve(
     tls: ClusterTls,
     stop: BoxFuture<'static, ()>,
 ) {
-    let (cut, is_cut) = watch::channel(false);
-    let incoming = Acceptor::new(listener, tls, is_cut).into_stream();
+    let (close_sender, close_signal) = watch::channel(false);
+    let incoming = Acceptor::new(listener, tls, close_signal).into_stream();
 
-    let (stopping, stopped) = oneshot::channel();
+    let (stop_sender, stop_signal) = oneshot::channel();
     let stop = async move {
         stop.await;
-        let _ = stopping.send(());
+        let _ = stop_sender.send(());
     };
 
     let serving = builder().serve_with_incoming_shutdown(services, incoming, stop);
     tokio::select! {
-        served = serving => {
-            if let Err(error) = served {
+        result = serving => {
+            if let Err(error) = result {
                 tracing::error!("cluster listener failed: {error}");
             }
         }
-        never = close_after_grace_period(stopped, cut) => match never {},
+        never = close_after_grace_period(stop_signal, close_sender) => match never {},
     }
 }
 
 /// Closes the connections that are still open when the shutdown grace period ends.
 async fn close_after_grace_period(
-    stopped: oneshot::Receiver<()>,
-    cut: watch::Sender<bool>,
+    stop_signal: oneshot::Receiver<()>,
+    close_sender: watch::Sender<bool>,
 ) -> Infallible {
-    if stopped.await.is_ok() {
+    if stop_signal.await.is_ok() {
         tokio::time::sleep(SHUTDOWN_GRACE).await;
         // Ignore the error: it means that all connections are already closed.
-        let _ = cut.send(true);
+        let _ = close_sender.send(true);
     }
     std::future::pending().await
 }

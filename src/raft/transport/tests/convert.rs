@@ -84,12 +84,12 @@ proptest! {
         candidate in candidate(), vote in vote(), last in prop::option::of(log_id()), granted: bool,
     ) {
         let request = VoteRequest { vote: candidate, last_log_id: last };
-        let back = convert::vote_request_from(round_trip(&convert::vote_request_to(&request)));
-        prop_assert_eq!(back.expect("a request"), request);
+        let decoded = convert::vote_request_from(round_trip(&convert::vote_request_to(&request)));
+        prop_assert_eq!(decoded.expect("a request"), request);
         let response = VoteResponse { vote, vote_granted: granted, last_log_id: last };
         let message = convert::vote_response_to(&response, None, false);
-        let back = convert::vote_response_from(round_trip(&message));
-        prop_assert_eq!(back.expect("a response"), response);
+        let decoded = convert::vote_response_from(round_trip(&message));
+        prop_assert_eq!(decoded.expect("a response"), response);
     }
 
     #[test]
@@ -114,18 +114,18 @@ proptest! {
         };
         let message =
             convert::append_request_to(&request, vec![1, 2], usize::MAX).expect("a message");
-        let back = convert::append_request_from(round_trip(&message)).expect("a request");
-        prop_assert_eq!(back.vote, request.vote);
-        prop_assert_eq!(back.prev_log_id, request.prev_log_id);
-        prop_assert_eq!(back.leader_commit, request.leader_commit);
-        prop_assert_eq!(&back.entries, &request.entries);
+        let decoded = convert::append_request_from(round_trip(&message)).expect("a request");
+        prop_assert_eq!(decoded.vote, request.vote);
+        prop_assert_eq!(decoded.prev_log_id, request.prev_log_id);
+        prop_assert_eq!(decoded.leader_commit, request.leader_commit);
+        prop_assert_eq!(&decoded.entries, &request.entries);
         // With any size limit, the message has a prefix of the entries, and at least one entry.
         for bytes_max in [0, 40, 200] {
             let message =
                 convert::append_request_to(&request, Vec::new(), bytes_max).expect("a message");
-            let taken = convert::append_request_from(message).expect("a request").entries;
-            prop_assert!(request.entries.starts_with(&taken));
-            prop_assert_eq!(taken.is_empty(), request.entries.is_empty());
+            let sent_entries = convert::append_request_from(message).expect("a request").entries;
+            prop_assert!(request.entries.starts_with(&sent_entries));
+            prop_assert_eq!(sent_entries.is_empty(), request.entries.is_empty());
         }
     }
 
@@ -138,8 +138,8 @@ proptest! {
             AppendEntriesResponse::HigherVote(vote),
         ] {
             let message = convert::append_response_to(&response);
-            let back = convert::append_response_from(round_trip(&message));
-            prop_assert_eq!(back.expect("a response"), response);
+            let decoded = convert::append_response_from(round_trip(&message));
+            prop_assert_eq!(decoded.expect("a response"), response);
         }
     }
 
@@ -148,7 +148,7 @@ proptest! {
         vote in leader(), last in log_id(), at in prop::option::of(log_id()),
         membership in prop_oneof![membership(), Just(Membership::default())],
         id in "[a-z0-9-]{0,40}", bytes: u64,
-        firsts in prop::collection::btree_map(1..99_u64, 1..9_u64, 0..9),
+        first_entries in prop::collection::btree_map(1..99_u64, 1..9_u64, 0..9),
     ) {
         let meta = SnapshotMeta {
             last_log_id: Some(last),
@@ -156,15 +156,15 @@ proptest! {
             snapshot_id: id,
         };
         let mut index = 0;
-        let firsts = firsts.into_iter().map(|(term, entries)| {
+        let first_entries = first_entries.into_iter().map(|(term, entries)| {
             index += entries;
             LogId::new(CommittedLeaderId::new(term, term), index)
         });
-        let leaders = LeaderHistory::new(firsts.collect()).expect("leaders of a log");
+        let leaders = LeaderHistory::new(first_entries.collect()).expect("leaders of a log");
         let message = convert::snapshot_header_to(&vote, &meta, bytes, &leaders);
-        let back = convert::snapshot_header_from(round_trip(&message)).expect("a header");
-        prop_assert_eq!((back.vote, back.meta, back.image_bytes), (vote, meta, bytes));
-        prop_assert_eq!(back.leaders, leaders);
+        let decoded = convert::snapshot_header_from(round_trip(&message)).expect("a header");
+        prop_assert_eq!((decoded.vote, decoded.meta, decoded.image_bytes), (vote, meta, bytes));
+        prop_assert_eq!(decoded.leaders, leaders);
     }
 
     #[test]
@@ -251,9 +251,9 @@ fn only_leaders_have_a_committed_vote() {
     let mut uncommitted = append(Vec::new());
     uncommitted.vote = request(false).vote;
     assert!(convert::append_request_from(uncommitted).is_err());
-    let mut without = append(Vec::new());
-    without.vote = None;
-    assert!(convert::append_request_from(without).is_err());
+    let mut without_vote = append(Vec::new());
+    without_vote.vote = None;
+    assert!(convert::append_request_from(without_vote).is_err());
 }
 
 #[test]
@@ -265,15 +265,21 @@ fn invalid_memberships_are_rejected() {
     let set = |node_ids: &[u64]| proto::VoterSet {
         node_ids: node_ids.to_vec(),
     };
-    let taken = |configs: Vec<proto::VoterSet>, nodes: Vec<proto::NodeMember>| {
+    let is_accepted = |configs: Vec<proto::VoterSet>, nodes: Vec<proto::NodeMember>| {
         let membership = proto::Membership { configs, nodes };
         let payload = proto::entry::Payload::Membership(membership);
         let entries = vec![entry(position(1, 0), payload)];
         convert::append_request_from(append(entries)).is_ok()
     };
 
-    assert!(taken(vec![set(&[1, 2])], vec![node(1), node(2), node(3)]));
-    assert!(taken(vec![set(&[1]), set(&[2])], vec![node(1), node(2)]));
+    assert!(is_accepted(
+        vec![set(&[1, 2])],
+        vec![node(1), node(2), node(3)]
+    ));
+    assert!(is_accepted(
+        vec![set(&[1]), set(&[2])],
+        vec![node(1), node(2)]
+    ));
 
     for (configs, nodes) in [
         (vec![], vec![]),
@@ -286,7 +292,7 @@ fn invalid_memberships_are_rejected() {
         (vec![set(&[1]), set(&[1]), set(&[1])], vec![node(1)]),
         (vec![set(&[1])], (1..100).map(node).collect()),
     ] {
-        assert!(!taken(configs, nodes));
+        assert!(!is_accepted(configs, nodes));
     }
 }
 
@@ -299,9 +305,9 @@ fn entries_are_dropped_from_the_first_one_of_a_newer_release() {
             entry(position(1, 1), command(bytes)),
             blank(1, 2),
         ];
-        let known = convert::decodable_append_request_from(append(entries))
+        let result = convert::decodable_append_request_from(append(entries))
             .map(|(request, unknown)| (request.entries.len(), unknown.is_some()));
-        assert_eq!(known.ok(), is_newer.then_some((1, true)), "{bytes:?}");
+        assert_eq!(result.ok(), is_newer.then_some((1, true)), "{bytes:?}");
     }
 }
 
@@ -312,7 +318,7 @@ fn an_entry_with_an_invalid_command_is_rejected() {
         let entries = vec![entry(position(1, 0), payload)];
         assert!(convert::append_request_from(append(entries)).is_err());
     }
-    let mut nothing = blank(1, 0);
-    nothing.payload = None;
-    assert!(convert::append_request_from(append(vec![nothing])).is_err());
+    let mut without_payload = blank(1, 0);
+    without_payload.payload = None;
+    assert!(convert::append_request_from(append(vec![without_payload])).is_err());
 }

@@ -42,9 +42,11 @@ impl DiskHooks for Disk {
 }
 
 impl Disk {
-    fn fill(&self, node: &Node, is_full: bool) {
+    fn set_full(&self, node: &Node, is_full: bool) {
         self.is_full.store(is_full, Ordering::SeqCst);
-        node.storage.measure_free_space().expect("an answer");
+        node.storage
+            .measure_free_space()
+            .expect("the free space is measured");
     }
 }
 
@@ -77,7 +79,7 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     // These nodes run no read barriers, so record the contact that the first barrier would confirm.
     nodes[2].contact.record_confirmed(Duration::ZERO);
 
-    disks[2].fill(&nodes[2], true);
+    disks[2].set_full(&nodes[2], true);
     let mut last = 0;
     for number in 1..20 {
         last = nodes[0].write(number).await;
@@ -87,11 +89,15 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
         .expect("applied");
 
     // Keep writing for longer than the follower's election timeout.
-    let heard = Instant::now();
-    while heard.elapsed() < Duration::from_secs(5) {
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(5) {
         last = nodes[0].write(99).await;
         let metrics = nodes[2].raft.metrics().borrow().clone();
-        assert_eq!(metrics.last_log_index, Some(written), "it took entries");
+        assert_eq!(
+            metrics.last_log_index,
+            Some(written),
+            "the full follower must accept no entries"
+        );
         assert_eq!(
             (metrics.current_term, metrics.current_leader),
             (term, Some(nodes[0].id))
@@ -99,10 +105,13 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     }
 
     // The follower may have missed a deletion, so heartbeats must not make it count as up to date.
-    let age = nodes[2].contact.age().expect("it heard of a leader once");
+    let age = nodes[2]
+        .contact
+        .age()
+        .expect("an earlier contact with the leader");
     assert!(age > Duration::from_secs(4), "{age:?}");
 
-    disks[2].fill(&nodes[2], false);
+    disks[2].set_full(&nodes[2], false);
     within_test_timeout(nodes[2].storage.wait_applied(last))
         .await
         .expect("applied");
@@ -116,13 +125,13 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_committed_while_a_majority_has_full_disks() {
     let (nodes, disks) = start_three_voters(&config()).await;
-    disks[1].fill(&nodes[1], true);
-    disks[2].fill(&nodes[2], true);
+    disks[1].set_full(&nodes[1], true);
+    disks[2].set_full(&nodes[2], true);
     let write = nodes[0].write(1);
     tokio::pin!(write);
     let early = tokio::time::timeout(Duration::from_secs(2), &mut write).await;
     assert!(early.is_err(), "acknowledged by a minority");
-    disks[2].fill(&nodes[2], false);
+    disks[2].set_full(&nodes[2], false);
     let written = within_test_timeout(write).await;
     within_test_timeout(nodes[2].storage.wait_applied(written))
         .await
@@ -134,7 +143,7 @@ async fn nearly_full_followers_store_a_revocation_and_the_entry_in_front_of_it()
     let (nodes, disks) = start_three_voters(&config()).await;
     for (node, disk) in nodes.iter().zip(&disks).skip(1) {
         disk.reserve.store(20 << 20, Ordering::SeqCst);
-        disk.fill(node, true);
+        disk.set_full(node, true);
     }
 
     let change = nodes[0].write(1);
@@ -162,7 +171,7 @@ async fn a_new_leader_commits_its_blank_entry_although_all_disks_are_full() {
         within_test_timeout(node.storage.wait_applied(written))
             .await
             .expect("applied");
-        disk.fill(node, true);
+        disk.set_full(node, true);
     }
     nodes[0].raft.shutdown().await.expect("stopped");
     for node in &nodes[1..] {
@@ -199,16 +208,19 @@ fn default_timing() -> Arc<openraft::Config> {
 /// Writes an entry on the current leader. Returns `None` if there is no leader or it steps down,
 /// because a former leader may never report the outcome.
 async fn write_at_leader(nodes: &[Node], number: u32) -> Option<u64> {
-    let led = nodes
+    let leaders = nodes
         .iter()
         .map(|node| (node.raft.metrics(), node))
         .filter(|(metrics, _)| metrics.borrow().state.is_leader());
-    let (_, leader) = led.max_by_key(|(metrics, _)| metrics.borrow().current_term)?;
-    let deposed = leader.raft.wait(Some(PROPOSE_TIMEOUT));
-    let deposed = deposed.metrics(|metrics| !metrics.state.is_leader(), "it leads no longer");
+    let (_, leader) = leaders.max_by_key(|(metrics, _)| metrics.borrow().current_term)?;
+    let step_down = leader.raft.wait(Some(PROPOSE_TIMEOUT));
+    let step_down = step_down.metrics(
+        |metrics| !metrics.state.is_leader(),
+        "the leader steps down",
+    );
     tokio::select! {
         written = leader.try_write(number) => written,
-        _ = deposed => None,
+        _ = step_down => None,
     }
 }
 
@@ -232,7 +244,7 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
     }
     let (mut last, mut late_writes) = (0, 0);
     for number in 0..6 {
-        let asked = Instant::now();
+        let started = Instant::now();
         let written = async {
             loop {
                 if let Some(written) = write_at_leader(&nodes, number).await {
@@ -244,7 +256,7 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
         last = tokio::time::timeout(3 * PROPOSE_TIMEOUT, written)
             .await
             .expect("an acknowledged write");
-        late_writes += usize::from(asked.elapsed() >= PROPOSE_TIMEOUT);
+        late_writes += usize::from(started.elapsed() >= PROPOSE_TIMEOUT);
     }
     for node in &nodes {
         within_test_timeout(node.storage.wait_applied(last))
@@ -302,11 +314,16 @@ async fn a_candidate_on_a_slow_disk_discovers_the_leader() {
     let candidate = &nodes[2];
     let before = candidate.raft.metrics().borrow().current_term;
     disks[2].fsync_ms.store(1000, Ordering::SeqCst);
-    candidate.raft.trigger().elect().await.expect("asked");
-    let is_led = candidate.raft.wait(None);
-    let is_led = is_led.metrics(
+    candidate
+        .raft
+        .trigger()
+        .elect()
+        .await
+        .expect("Raft is running");
+    let leader_known = candidate.raft.wait(None);
+    let leader_known = leader_known.metrics(
         |metrics| metrics.current_term > before && metrics.current_leader.is_some(),
         "a leader after the election",
     );
-    within_test_timeout(is_led).await.expect("a leader");
+    within_test_timeout(leader_known).await.expect("a leader");
 }

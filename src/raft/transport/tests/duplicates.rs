@@ -47,34 +47,35 @@ enum RecordedCall {
 struct CallRecorder(Arc<Mutex<Vec<(NodeId, Member, RecordedCall)>>>);
 
 impl CallRecorder {
-    fn put(&self, target: NodeId, member: &Member, letter: RecordedCall) {
-        let mut letters = self.0.lock().expect("a bag");
-        let at = letters.len() % RECORDED_CALLS_MAX;
-        match letters.len() {
+    fn record(&self, target: NodeId, member: &Member, call: RecordedCall) {
+        let mut calls = self.0.lock().expect("the lock");
+        let at = calls.len() % RECORDED_CALLS_MAX;
+        match calls.len() {
             RECORDED_CALLS_MAX => {
-                letters[RECORDED_CALLS_MAX / 2 + at / 2] = (target, member.clone(), letter);
+                calls[RECORDED_CALLS_MAX / 2 + at / 2] = (target, member.clone(), call);
             }
-            _ => letters.push((target, member.clone(), letter)),
+            _ => calls.push((target, member.clone(), call)),
         }
     }
 
     fn pick(&self, number: usize) -> Option<(NodeId, Member, RecordedCall)> {
-        let letters = self.0.lock().expect("a bag");
-        letters.get(number * 7919 % letters.len().max(1)).cloned()
+        let calls = self.0.lock().expect("the lock");
+        // Multiply by a prime, so that consecutive numbers pick scattered calls.
+        calls.get(number * 7919 % calls.len().max(1)).cloned()
     }
 }
 
 /// Network that sends every call twice, and records it.
 struct DuplicatingNetwork {
     network: Network,
-    bag: CallRecorder,
+    recorder: CallRecorder,
 }
 
 struct DuplicatingClient {
     client: NodeClient,
     target: NodeId,
     member: Member,
-    bag: CallRecorder,
+    recorder: CallRecorder,
 }
 
 impl RaftNetworkFactory<TypeConfig> for DuplicatingNetwork {
@@ -85,7 +86,7 @@ impl RaftNetworkFactory<TypeConfig> for DuplicatingNetwork {
             client: self.network.new_client(target, member).await,
             target,
             member: member.clone(),
-            bag: self.bag.clone(),
+            recorder: self.recorder.clone(),
         }
     }
 }
@@ -98,8 +99,8 @@ impl RaftNetwork<TypeConfig> for DuplicatingClient {
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
         // Don't record heartbeats, which would crowd out all other calls.
         if !request.entries.is_empty() {
-            let letter = RecordedCall::Append(request.clone());
-            self.bag.put(self.target, &self.member, letter);
+            let call = RecordedCall::Append(request.clone());
+            self.recorder.record(self.target, &self.member, call);
         }
         self.client
             .append_entries(request.clone(), option.clone())
@@ -112,8 +113,8 @@ impl RaftNetwork<TypeConfig> for DuplicatingClient {
         request: VoteRequest<NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, Failure> {
-        let letter = RecordedCall::Vote(request.clone());
-        self.bag.put(self.target, &self.member, letter);
+        let call = RecordedCall::Vote(request.clone());
+        self.recorder.record(self.target, &self.member, call);
         self.client.vote(request.clone(), option.clone()).await?;
         self.client.vote(request, option).await
     }
@@ -136,17 +137,17 @@ impl RaftNetwork<TypeConfig> for DuplicatingClient {
 }
 
 /// Replays recorded calls forever, and ignores the responses.
-async fn replay_calls(bag: CallRecorder, mut network: Network) {
-    let mut pace = tokio::time::interval(Duration::from_millis(3));
+async fn replay_calls(recorder: CallRecorder, mut network: Network) {
+    let mut ticks = tokio::time::interval(Duration::from_millis(3));
     let mut number = 0;
     loop {
-        pace.tick().await;
+        ticks.tick().await;
         number += 1;
-        let Some((target, member, letter)) = bag.pick(number) else {
+        let Some((target, member, call)) = recorder.pick(number) else {
             continue;
         };
         let mut client = network.new_client(target, &member).await;
-        match letter {
+        match call {
             RecordedCall::Append(request) => {
                 drop(client.append_entries(request, option(500)).await);
             }
@@ -166,17 +167,17 @@ impl DiskHooks for SlowDisk {
     }
 }
 
-async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
+async fn cluster(recorder: &CallRecorder) -> Vec<Arc<Node>> {
     let mut nodes = Vec::new();
     for name in ["one", "two", "three"] {
         let hooks: Arc<dyn DiskHooks> = match name {
             "three" => Arc::new(SlowDisk),
             _ => Arc::new(NoopDiskHooks),
         };
-        let bag = bag.clone();
+        let recorder = recorder.clone();
         let node = Node::start_with(name, hooks, config(), |network| DuplicatingNetwork {
             network,
-            bag,
+            recorder,
         })
         .await;
         nodes.push(Arc::new(node));
@@ -192,7 +193,7 @@ async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
     within_test_timeout(nodes[0].raft.change_membership(voters, false))
         .await
         .expect("voters");
-    let found = Op::Bootstrap {
+    let bootstrap = Op::Bootstrap {
         cluster_id: ClusterId([7; 16]),
         keys_elsewhere: false,
         root: RootKeyInfo {
@@ -202,7 +203,7 @@ async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
         },
     };
     assert_eq!(
-        propose(&nodes[0], 1, found).await,
+        propose(&nodes[0], 1, bootstrap).await,
         Some(Outcome::Bootstrapped)
     );
     for node in &nodes {
@@ -250,17 +251,17 @@ fn create(number: u32) -> (u128, Op) {
 
 /// Creates keys on whichever node is the leader, retrying each until it is acknowledged.
 async fn write(nodes: Vec<Arc<Node>>, numbers: Range<u32>) {
-    let mut pace = tokio::time::interval(Duration::from_millis(5));
+    let mut ticks = tokio::time::interval(Duration::from_millis(5));
     for number in numbers {
         let (request_id, op) = create(number);
         let mut node = 0;
         let outcome = loop {
-            let asked = propose(&nodes[node % nodes.len()], request_id, op.clone()).await;
-            if let Some(outcome) = asked {
+            let result = propose(&nodes[node % nodes.len()], request_id, op.clone()).await;
+            if let Some(outcome) = result {
                 break outcome;
             }
             node += 1;
-            pace.tick().await;
+            ticks.tick().await;
         };
         // The outcome is the same if an earlier attempt has created the key.
         assert_eq!(outcome, Outcome::Created);
@@ -269,66 +270,76 @@ async fn write(nodes: Vec<Arc<Node>>, numbers: Range<u32>) {
 
 /// Waits until `node` knows a leader, and no other node has a longer log.
 async fn until_caught_up(nodes: &[Arc<Node>], node: &Node) {
-    let mut pace = tokio::time::interval(Duration::from_millis(5));
+    let mut ticks = tokio::time::interval(Duration::from_millis(5));
     let last_log = |node: &Node| node.raft.metrics().borrow().last_log_index;
-    let is_led = || node.raft.metrics().borrow().current_leader.is_some();
-    while !is_led() || nodes.iter().any(|other| last_log(other) > last_log(node)) {
-        pace.tick().await;
+    let has_leader = || node.raft.metrics().borrow().current_leader.is_some();
+    while !has_leader() || nodes.iter().any(|other| last_log(other) > last_log(node)) {
+        ticks.tick().await;
     }
 }
 
-/// Makes `wanted` the leader. No writes may be in progress.
-async fn transfer_leadership(nodes: &[Arc<Node>], wanted: &Node) {
+/// Makes `new_leader` the leader. No writes may be in progress.
+async fn transfer_leadership(nodes: &[Arc<Node>], new_leader: &Node) {
     let allow_elections = |is_allowed: &dyn Fn(NodeId) -> bool| {
         for node in nodes {
             node.elections.set_campaign_ban(!is_allowed(node.id));
         }
     };
-    let handed_over = async {
+    let transfer = async {
         loop {
-            until_caught_up(nodes, wanted).await;
+            until_caught_up(nodes, new_leader).await;
             // Keep the others from campaigning. They would be just as likely to win, because voters
             // at first refuse to replace a live leader.
-            allow_elections(&|id| id == wanted.id);
-            wanted.raft.trigger().elect().await.expect("asked");
-            let leads = wanted
+            allow_elections(&|id| id == new_leader.id);
+            new_leader
+                .raft
+                .trigger()
+                .elect()
+                .await
+                .expect("Raft is running");
+            let result = new_leader
                 .raft
                 .wait(Some(Duration::from_secs(5)))
-                .current_leader(wanted.id, "it leads")
+                .current_leader(new_leader.id, "the node becomes the leader")
                 .await;
             allow_elections(&|_| true);
-            if leads.is_ok() {
+            if result.is_ok() {
                 return;
             }
         }
     };
-    within_test_timeout(handed_over).await;
+    within_test_timeout(transfer).await;
 }
 
 /// Writes while an election disturbs the leader, and then makes another node the leader.
-async fn write_and_transfer_leadership(nodes: &[Arc<Node>], turn: u32) {
-    let wanted = &nodes[(turn as usize + 1) % nodes.len()];
-    within_test_timeout(until_caught_up(nodes, wanted)).await;
+async fn write_and_transfer_leadership(nodes: &[Arc<Node>], round: u32) {
+    let new_leader = &nodes[(round as usize + 1) % nodes.len()];
+    within_test_timeout(until_caught_up(nodes, new_leader)).await;
     let mut writers = JoinSet::new();
-    for writer in turn * WRITERS..(turn + 1) * WRITERS {
+    for writer in round * WRITERS..(round + 1) * WRITERS {
         let numbers = writer * WRITES_EACH..(writer + 1) * WRITES_EACH;
         writers.spawn(write(nodes.to_vec(), numbers));
     }
     // Campaign only once. The node can't win while it lacks new entries, and would keep others from
     // winning.
-    wanted.raft.trigger().elect().await.expect("asked");
+    new_leader
+        .raft
+        .trigger()
+        .elect()
+        .await
+        .expect("Raft is running");
     within_test_timeout(writers.join_all()).await;
-    transfer_leadership(nodes, wanted).await;
+    transfer_leadership(nodes, new_leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_that_arrive_twice_and_late_change_nothing() {
-    let bag = CallRecorder::default();
-    let nodes = cluster(&bag).await;
-    let mut late = JoinSet::new();
+    let recorder = CallRecorder::default();
+    let nodes = cluster(&recorder).await;
+    let mut replays = JoinSet::new();
     for node in &nodes {
-        late.spawn(replay_calls(
-            bag.clone(),
+        replays.spawn(replay_calls(
+            recorder.clone(),
             Network::new(
                 node.dialer.clone(),
                 &node.storage,
@@ -338,8 +349,8 @@ async fn calls_that_arrive_twice_and_late_change_nothing() {
         ));
     }
 
-    for turn in 0..LEADERS {
-        write_and_transfer_leadership(&nodes, turn).await;
+    for round in 0..LEADERS {
+        write_and_transfer_leadership(&nodes, round).await;
     }
     let last = async {
         let (request_id, op) = create(WRITES);
@@ -352,7 +363,7 @@ async fn calls_that_arrive_twice_and_late_change_nothing() {
         }
     };
     let last = within_test_timeout(last).await;
-    drop(late);
+    drop(replays);
 
     let mut digests = Vec::new();
     for node in &nodes {

@@ -17,13 +17,13 @@ pub(super) async fn start_three_voters() -> Vec<Node> {
     nodes
 }
 
-async fn until(what: impl Fn() -> bool) {
-    let holds = async {
-        while !what() {
+async fn until(condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
             polling::pause().await;
         }
     };
-    within_test_timeout(holds).await;
+    within_test_timeout(wait).await;
 }
 
 fn leader(node: &Node) -> Option<NodeId> {
@@ -40,12 +40,12 @@ pub(super) async fn would_vote(voter: &Node, candidate: &Node) -> bool {
     // on a busy machine.
     within_test_timeout(async {
         loop {
-            let answer = voter
+            let reply = voter
                 .elections
                 .pre_vote(candidate.id, None, last_log_id)
                 .await;
-            if answer.can_reach || !answer.is_granted {
-                return answer.is_granted;
+            if reply.can_reach || !reply.is_granted {
+                return reply.is_granted;
             }
             polling::pause().await;
         }
@@ -67,9 +67,9 @@ async fn a_node_in_contact_with_its_leader_grants_no_vote() {
             .expect("applied");
     }
     // Retry, because a busy node may receive a heartbeat late.
-    let refused = async { while would_vote(two, three).await {} };
-    within_test_timeout(refused).await;
-    assert!(!would_vote(one, three).await, "it leads itself");
+    let wait_for_refusal = async { while would_vote(two, three).await {} };
+    within_test_timeout(wait_for_refusal).await;
+    assert!(!would_vote(one, three).await, "the leader grants no vote");
 
     // Without heartbeats, another node soon becomes the leader.
     let before = term(one);
@@ -92,9 +92,9 @@ async fn a_leader_without_a_majority_steps_down_and_starts_no_new_terms() {
     }
     one.start_election_timer();
     until(|| leader(one) != Some(one.id)).await;
-    let (before, dialed) = (term(one), one.map.dial_count());
+    let (before, dial_count) = (term(one), one.map.dial_count());
     // The node keeps sending pre-votes to the others.
-    until(|| one.map.dial_count() >= dialed + 6).await;
+    until(|| one.map.dial_count() >= dial_count + 6).await;
     assert_eq!(term(one), before);
 }
 
@@ -116,7 +116,7 @@ async fn a_node_without_a_leader_votes_immediately() {
             .forget_leader_if_current(three.id)
             .await
             .is_err(),
-        "not its leader"
+        "node three is not the leader"
     );
 
     one.raft.runtime_config().heartbeat(false);
@@ -124,12 +124,12 @@ async fn a_node_without_a_leader_votes_immediately() {
         node.elections
             .forget_leader_if_current(one.id)
             .await
-            .expect("forgotten");
+            .expect("the node forgets its leader");
         until(|| leader(node).is_none()).await;
         assert!(node.raft.metrics().borrow().last_log_index >= Some(last));
     }
 
-    two.raft.trigger().elect().await.expect("asked");
+    two.raft.trigger().elect().await.expect("Raft is running");
     until(|| leader(two) == Some(two.id)).await;
     let next = two.write(2).await;
     assert!(next > last);
@@ -146,14 +146,14 @@ async fn a_candidate_with_a_shorter_log_gets_no_vote() {
         panic!("three nodes")
     };
     one.raft.runtime_config().heartbeat(false);
-    let is_free = async {
+    let wait_for_grant = async {
         while !would_vote(two, three).await {
             polling::pause().await;
         }
     };
-    within_test_timeout(is_free).await;
-    let answer = two.elections.pre_vote(three.id, None, None).await;
-    assert!(!answer.is_granted, "{answer:?}");
+    within_test_timeout(wait_for_grant).await;
+    let reply = two.elections.pre_vote(three.id, None, None).await;
+    assert!(!reply.is_granted, "{reply:?}");
 }
 
 /// A leader of an older release may transfer leadership to a node that must not lead.
@@ -171,10 +171,10 @@ async fn a_retired_node_that_is_elected_steps_down() {
         node.elections
             .forget_leader_if_current(one.id)
             .await
-            .expect("forgotten");
+            .expect("the node forgets its leader");
     }
     one.raft.runtime_config().heartbeat(true);
-    two.raft.trigger().elect().await.expect("asked");
+    two.raft.trigger().elect().await.expect("Raft is running");
     until(|| term(one) > before + 1).await;
     until(|| leader(one).is_some_and(|id| id != two.id)).await;
 }
@@ -240,15 +240,15 @@ async fn one_voter_that_finds_the_leader_exited_starts_no_election() {
     let before = term(two);
     two.watch_leader();
     exit(one).await;
-    let is_free = async {
+    let wait_for_grant = async {
         while !would_vote(two, three).await {
             polling::pause().await;
         }
     };
-    within_test_timeout(is_free).await;
+    within_test_timeout(wait_for_grant).await;
     // The node dials the leader again for its pre-votes.
-    let dialed = two.map.dial_count();
-    until(|| two.map.dial_count() >= dialed + 3).await;
+    let dial_count = two.map.dial_count();
+    until(|| two.map.dial_count() >= dial_count + 3).await;
     assert!(!would_vote(three, two).await);
     assert_eq!((term(two), term(three)), (before, before));
 

@@ -38,25 +38,25 @@ async fn proxy(to: String, epoch: watch::Receiver<u32>) -> String {
 }
 
 async fn relay_data(mut near: TcpStream, mut far: TcpStream, mut epoch: watch::Receiver<u32>) {
-    let begun = epoch.wait_for(|epoch| *epoch > 0).await.map(|epoch| *epoch);
-    let Ok(begun) = begun else { return };
-    let over = async move {
-        let _ = epoch.wait_for(|epoch| *epoch != begun).await;
+    let open_epoch = epoch.wait_for(|epoch| *epoch > 0).await.map(|epoch| *epoch);
+    let Ok(open_epoch) = open_epoch else { return };
+    let epoch_changed = async move {
+        let _ = epoch.wait_for(|epoch| *epoch != open_epoch).await;
     };
     tokio::select! {
         _ = tokio::io::copy_bidirectional(&mut near, &mut far) => return,
-        () = over => {}
+        () = epoch_changed => {}
     }
     std::future::pending::<()>().await;
 }
 
 async fn nodes_with_a_proxy(epoch: u32) -> (Node, Node, watch::Sender<u32>) {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    let (switch, state) = watch::channel(epoch);
+    let (epoch_sender, state) = watch::channel(epoch);
     let address = two.member.cluster_address.clone();
     one.map
         .redirect(&address, proxy(address.clone(), state).await);
-    (one, two, switch)
+    (one, two, epoch_sender)
 }
 
 fn heartbeat(from: &Node) -> AppendEntriesRequest<TypeConfig> {
@@ -70,37 +70,43 @@ fn heartbeat(from: &Node) -> AppendEntriesRequest<TypeConfig> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_attempt_outlives_calls_that_time_out() {
-    let (one, two, switch) = nodes_with_a_proxy(0).await;
+    let (one, two, epoch_sender) = nodes_with_a_proxy(0).await;
     let mut client = one.client_of(&two).await;
     for _ in 0..3 {
         let early = client.append_entries(heartbeat(&one), option(20)).await;
         assert!(matches!(early, Err(RPCError::Unreachable(_))), "{early:?}");
     }
-    switch.send_replace(1);
-    let answer = client.append_entries(heartbeat(&one), option(10_000)).await;
-    assert_eq!(answer.expect("an answer"), AppendEntriesResponse::Success);
+    epoch_sender.send_replace(1);
+    let response = client.append_entries(heartbeat(&one), option(10_000)).await;
+    assert_eq!(
+        response.expect("a response"),
+        AppendEntriesResponse::Success
+    );
     // The single connection attempt outlived the calls that timed out.
     assert_eq!(one.map.dial_count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_connection_is_replaced() {
-    let (one, two, switch) = nodes_with_a_proxy(1).await;
+    let (one, two, epoch_sender) = nodes_with_a_proxy(1).await;
     let mut client = one.client_of(&two).await;
-    let answer = client.append_entries(heartbeat(&one), option(10_000)).await;
-    assert_eq!(answer.expect("an answer"), AppendEntriesResponse::Success);
+    let response = client.append_entries(heartbeat(&one), option(10_000)).await;
+    assert_eq!(
+        response.expect("a response"),
+        AppendEntriesResponse::Success
+    );
     // From now on, the connection drops all data, as if a cable were pulled. New connections work.
-    switch.send_replace(2);
+    epoch_sender.send_replace(2);
     let silence = client.append_entries(heartbeat(&one), option(100)).await;
     assert!(silence.is_err(), "{silence:?}");
-    let recovered = async {
+    let retries = async {
         while client
             .append_entries(heartbeat(&one), option(200))
             .await
             .is_err()
         {}
     };
-    within_test_timeout(recovered).await;
+    within_test_timeout(retries).await;
     assert_eq!(one.map.dial_count(), 2);
 }
 
@@ -125,18 +131,18 @@ async fn read_barriers_do_not_pile_up_at_a_slow_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_clients_do_not_block_nodes() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    let mut strangers = Vec::new();
+    let mut unknown_clients = Vec::new();
     for _ in 0..CLUSTER_HANDSHAKES_MAX + 8 {
-        let stranger = TcpStream::connect(&two.member.cluster_address)
+        let stream = TcpStream::connect(&two.member.cluster_address)
             .await
             .expect("a connection");
-        strangers.push(stranger);
+        unknown_clients.push(stream);
     }
-    let asked = one.dialer.describe(&two.member.cluster_address, LONG).await;
-    assert_eq!(asked.expect("a description").id, two.id);
+    let result = one.dialer.describe(&two.member.cluster_address, LONG).await;
+    assert_eq!(result.expect("a description").id, two.id);
     // The oldest connection was closed long before its handshake timeout.
-    let ended = within_test_timeout(strangers[0].read(&mut [0; 1])).await;
-    assert!(!matches!(ended, Ok(1..)));
+    let outcome = within_test_timeout(unknown_clients[0].read(&mut [0; 1])).await;
+    assert!(!matches!(outcome, Ok(1..)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,31 +157,31 @@ async fn timed_hanging_calls_end_when_the_server_stops() {
         });
         within_test_timeout(two.proposed.notified()).await;
 
-        let begun_at = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         if kill {
             two.serving.abort();
         } else {
             drop(two.stop.take());
         }
 
-        let ended = within_test_timeout(call).await.expect("a task");
+        let outcome = within_test_timeout(call).await.expect("a task");
         assert!(
             matches!(
-                ended,
+                outcome,
                 Err(ProposeError::Cluster(
                     ClusterError::LeaderUnreachable(_) | ClusterError::TimedOut
                 ))
             ),
-            "{ended:?}"
+            "{outcome:?}"
         );
-        assert!(begun_at.elapsed() < SHUTDOWN_GRACE + LONG / 2);
+        assert!(started.elapsed() < SHUTDOWN_GRACE + LONG / 2);
         let _ = within_test_timeout(two.serving).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_waiting_calls_fail_if_the_node_is_unreachable() {
-    let (one, two, switch) = nodes_with_a_proxy(0).await;
+    let (one, two, epoch_sender) = nodes_with_a_proxy(0).await;
     let one = Arc::new(one);
     let calls: Vec<_> = (0..20)
         .map(|_| {
@@ -189,5 +195,5 @@ async fn all_waiting_calls_fail_if_the_node_is_unreachable() {
     }
     // The calls shared their connection attempts.
     assert!(one.map.dial_count() <= 2);
-    drop(switch);
+    drop(epoch_sender);
 }

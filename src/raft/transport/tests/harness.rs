@@ -48,7 +48,7 @@ pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn within_test_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future)
         .await
-        .expect("in time")
+        .expect("the step ends within the test timeout")
 }
 
 pub(super) fn authorities(seeds: &[u8]) -> Vec<Authority> {
@@ -59,14 +59,14 @@ pub(super) fn authorities(seeds: &[u8]) -> Vec<Authority> {
 /// Redirects addresses, and counts connection attempts.
 #[derive(Default)]
 pub(super) struct TestAddressMapper {
-    detours: Mutex<HashMap<String, String>>,
+    redirects: Mutex<HashMap<String, String>>,
     dialed: AtomicUsize,
 }
 
 impl TestAddressMapper {
-    pub(super) fn redirect(&self, address: &str, elsewhere: String) {
-        let mut detours = self.detours.lock().expect("a lock");
-        detours.insert(address.to_owned(), elsewhere);
+    pub(super) fn redirect(&self, address: &str, target: String) {
+        let mut redirects = self.redirects.lock().expect("a lock");
+        redirects.insert(address.to_owned(), target);
     }
 
     pub(super) fn dial_count(&self) -> usize {
@@ -76,8 +76,8 @@ impl TestAddressMapper {
 
 impl DialAddressMapper for TestAddressMapper {
     fn route(&self, address: &str) -> String {
-        let detours = self.detours.lock().expect("a lock");
-        detours
+        let redirects = self.redirects.lock().expect("a lock");
+        redirects
             .get(address)
             .map_or(address, String::as_str)
             .to_owned()
@@ -306,7 +306,7 @@ impl Node {
             raft: raft.clone(),
             storage: handle.clone(),
             contact: Arc::clone(&contact),
-            refused: Arc::new(LeaderRejectionTracker::new(elections.clone())),
+            leader_rejection: Arc::new(LeaderRejectionTracker::new(elections.clone())),
             elections: elections.clone(),
             control: Arc::new(StubControlService {
                 id,
@@ -373,7 +373,7 @@ impl Node {
             .expect("founded");
         self.raft
             .wait(Some(TEST_TIMEOUT))
-            .current_leader(self.id, "it leads")
+            .current_leader(self.id, "the node becomes the leader")
             .await
             .expect("a leader");
     }
@@ -409,8 +409,8 @@ pub(super) async fn form_cluster(nodes: &[Node]) {
         within_test_timeout(learner).await.expect("a learner");
     }
     let voters: BTreeSet<_> = nodes.iter().map(|node| node.id).collect();
-    let voting = leader.raft.change_membership(voters, false);
-    within_test_timeout(voting).await.expect("voters");
+    let change = leader.raft.change_membership(voters, false);
+    within_test_timeout(change).await.expect("voters");
 }
 
 pub(crate) async fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Storage {

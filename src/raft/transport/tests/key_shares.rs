@@ -33,7 +33,7 @@ async fn a_sealed_node_grants_no_pre_vote() {
     };
     let serving = task::spawn(server.serve(listener));
     let limit = Duration::from_secs(60);
-    let answer = candidate.dialer.pre_vote(id, &sealed, None, limit).await;
-    assert!(answer.is_err(), "{answer:?}");
+    let result = candidate.dialer.pre_vote(id, &sealed, None, limit).await;
+    assert!(result.is_err(), "{result:?}");
     serving.abort();
 }

@@ -40,12 +40,20 @@ async fn raft_runs_over_the_transport() {
     }
 
     // Purge the log, so that the second node needs a Raft snapshot.
-    one.raft.trigger().snapshot().await.expect("asked");
+    one.raft
+        .trigger()
+        .snapshot()
+        .await
+        .expect("Raft is running");
     let snapshot = one.raft.wait(None);
     let snapshot = snapshot.metrics(|metrics| metrics.snapshot.is_some(), "a snapshot");
     within_test_timeout(snapshot).await.expect("a snapshot");
     let last = one.raft.metrics().borrow().last_log_index.expect("a log");
-    one.raft.trigger().purge_log(last).await.expect("asked");
+    one.raft
+        .trigger()
+        .purge_log(last)
+        .await
+        .expect("Raft is running");
     let purged = one.raft.wait(None);
     let purged = purged.metrics(|metrics| metrics.purged.is_some(), "purged");
     within_test_timeout(purged).await.expect("purged");
@@ -70,9 +78,11 @@ async fn raft_runs_over_the_transport() {
         // Retry: a vote is rejected while the leader's lease lasts, and is lost if its response is
         // late.
         while two.try_write(100).await.is_none() {
-            two.raft.trigger().elect().await.expect("asked");
-            let leads = two.raft.wait(Some(Duration::from_secs(2)));
-            let _ = leads.current_leader(two.id, "it leads").await;
+            two.raft.trigger().elect().await.expect("Raft is running");
+            let wait = two.raft.wait(Some(Duration::from_secs(2)));
+            let _ = wait
+                .current_leader(two.id, "the node becomes the leader")
+                .await;
         }
     };
     within_test_timeout(elected).await;
@@ -88,50 +98,53 @@ async fn leadership_checks_and_votes_share_a_connection() {
     within_test_timeout(one.raft.change_membership(voters, false))
         .await
         .expect("voters");
-    let dialed = one.map.dial_count();
+    let dial_count = one.map.dial_count();
     for _ in 0..20 {
         // Retry, because on a busy machine a response may arrive too late.
         within_test_timeout(async { while one.raft.get_read_log_id().await.is_err() {} }).await;
     }
-    assert_eq!(one.map.dial_count(), dialed);
+    assert_eq!(one.map.dial_count(), dial_count);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_in_the_name_of_another_node_is_refused() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let mut client = one.client_of(&two).await;
-    for stranger in [two.id, one.id ^ 1] {
-        let request = VoteRequest::new(Vote::new(5, stranger), None);
+    for forged_id in [two.id, one.id ^ 1] {
+        let request = VoteRequest::new(Vote::new(5, forged_id), None);
         let refused = client
             .vote(request, option(10_000))
             .await
             .expect_err("refused")
             .to_string();
         assert!(refused.contains("named in its certificate"), "{refused}");
-        let request = heartbeat(Vote::new_committed(5, stranger));
+        let request = heartbeat(Vote::new_committed(5, forged_id));
         let refused = client.append_entries(request, option(10_000)).await;
         assert!(matches!(refused, Err(RPCError::Unreachable(_))));
     }
     let metrics = two.raft.metrics().borrow().clone();
     assert_eq!(metrics.vote, Vote::default());
     let own = heartbeat(Vote::new_committed(5, one.id));
-    let answer = client.append_entries(own, option(10_000)).await;
-    assert_eq!(answer.expect("an answer"), AppendEntriesResponse::Success);
+    let response = client.append_entries(own, option(10_000)).await;
+    assert_eq!(
+        response.expect("a response"),
+        AppendEntriesResponse::Success
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_can_be_described_but_only_the_intended_one_is_called() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    let found = one
+    let description = one
         .dialer
         .describe(&two.member.cluster_address, SHORT)
         .await
         .expect("a description");
     assert_eq!(
-        (found.id, found.member.clone()),
+        (description.id, description.member.clone()),
         (two.id, two.member.clone())
     );
-    assert!(found.is_fresh);
+    assert!(description.is_fresh);
     let wrong = one.dialer.read_index(two.id ^ 1, &two.member, SHORT).await;
     let Err(ClusterError::LeaderUnreachable(reason)) = wrong else {
         panic!("{wrong:?}");
@@ -142,14 +155,14 @@ async fn any_node_can_be_described_but_only_the_intended_one_is_called() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_different_root_key_is_rejected() {
     let one = Node::start("one").await;
-    let stranger = ClusterTls::new(1, authorities(&[8])).expect("settings");
-    let stranger = Dialer::new(
-        stranger,
+    let outsider = ClusterTls::new(1, authorities(&[8])).expect("settings");
+    let outsider = Dialer::new(
+        outsider,
         Handle::current(),
         Arc::new(DialAddressOverrides::new(&[], &[])),
     );
-    let asked = stranger.describe(&one.member.cluster_address, SHORT).await;
-    assert!(matches!(asked, Err(ClusterError::LeaderUnreachable(_))));
+    let result = outsider.describe(&one.member.cluster_address, SHORT).await;
+    assert!(matches!(result, Err(ClusterError::LeaderUnreachable(_))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -157,46 +170,46 @@ async fn refusals_keep_their_error_kind() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let leader = NodeRef::new(two.id, &two.member);
 
-    let asked = one.dialer.read_index(two.id, &two.member, SHORT).await;
-    assert!(matches!(asked, Err(ClusterError::NotLeader)));
+    let result = one.dialer.read_index(two.id, &two.member, SHORT).await;
+    assert!(matches!(result, Err(ClusterError::NotLeader)));
 
-    let asked = one
+    let result = one
         .dialer
         .trigger_election(two.id, &two.member, SHORT)
         .await;
-    let Err(ClusterError::LeaderUnreachable(reason)) = asked else {
-        panic!("{asked:?}");
+    let Err(ClusterError::LeaderUnreachable(reason)) = result else {
+        panic!("{result:?}");
     };
     assert!(reason.text.contains("shutting down"), "{reason}");
 
-    let asked = one
+    let result = one
         .dialer
         .admit(leader, "three", "three:1", true, SHORT)
         .await;
-    assert!(matches!(asked, Err(MembershipError::Conflict(text)) if text == "not now"));
+    assert!(matches!(result, Err(MembershipError::Conflict(text)) if text == "not now"));
 
-    let asked = one.dialer.promote(leader, "three", false, SHORT).await;
-    assert!(matches!(asked, Err(MembershipError::NoSuchMember(text)) if text == "three"));
+    let result = one.dialer.promote(leader, "three", false, SHORT).await;
+    assert!(matches!(result, Err(MembershipError::NoSuchMember(text)) if text == "three"));
 
     let removal = RemovalRequest {
         name: "three".to_owned(),
         id: None,
         force: false,
     };
-    let asked = one.dialer.remove(leader, &removal, SHORT).await;
+    let result = one.dialer.remove(leader, &removal, SHORT).await;
     assert!(matches!(
-        asked,
+        result,
         Err(MembershipError::Cluster(ClusterError::Overloaded))
     ));
 
     let command = Command::default();
-    let late = Duration::from_millis(50);
-    let asked = one
+    let short_timeout = Duration::from_millis(50);
+    let result = one
         .dialer
-        .propose(two.id, &two.member, &command, late)
+        .propose(two.id, &two.member, &command, short_timeout)
         .await;
     assert!(matches!(
-        asked,
+        result,
         Err(ProposeError::Cluster(ClusterError::TimedOut))
     ));
 
@@ -210,67 +223,68 @@ async fn a_non_member_cannot_make_changes() {
     two.bootstrap_cluster().await;
 
     let address = &two.member.cluster_address;
-    let described = one.dialer.describe(address, SHORT).await;
-    assert_eq!(described.expect("a description").id, two.id);
+    let description = one.dialer.describe(address, SHORT).await;
+    assert_eq!(description.expect("a description").id, two.id);
 
-    let asked = one.dialer.read_index(two.id, &two.member, SHORT).await;
-    assert!(matches!(asked, Err(ClusterError::NotMember)), "{asked:?}");
+    let result = one.dialer.read_index(two.id, &two.member, SHORT).await;
+    assert!(matches!(result, Err(ClusterError::NotMember)), "{result:?}");
 
     let command = Command::default();
-    let asked = one
+    let result = one
         .dialer
         .propose(two.id, &two.member, &command, SHORT)
         .await;
     assert!(
-        matches!(asked, Err(ProposeError::Cluster(ClusterError::NotMember))),
-        "{asked:?}"
+        matches!(result, Err(ProposeError::Cluster(ClusterError::NotMember))),
+        "{result:?}"
     );
 
     let leader = NodeRef::new(two.id, &two.member);
-    let asked = one.dialer.admit(leader, "one", "one:1", true, SHORT).await;
+    let result = one.dialer.admit(leader, "one", "one:1", true, SHORT).await;
     assert!(
         matches!(
-            asked,
+            result,
             Err(MembershipError::Cluster(ClusterError::NotMember))
         ),
-        "{asked:?}"
+        "{result:?}"
     );
 
     // A non-member may only request its own removal, because it may not know yet that it was
     // removed.
-    for (id, is_asked) in [(None, false), (Some(two.id), false), (Some(one.id), true)] {
+    for (id, is_allowed) in [(None, false), (Some(two.id), false), (Some(one.id), true)] {
         let removal = RemovalRequest {
             name: "one".to_owned(),
             id,
             force: false,
         };
-        let asked = one.dialer.remove(leader, &removal, SHORT).await;
-        let is_logged = matches!(
-            asked,
+        let result = one.dialer.remove(leader, &removal, SHORT).await;
+        // The stub responds with `Overloaded` to every removal that reaches it.
+        let is_handled = matches!(
+            result,
             Err(MembershipError::Cluster(ClusterError::Overloaded))
         );
-        assert_eq!(is_logged, is_asked, "{asked:?}");
+        assert_eq!(is_handled, is_allowed, "{result:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_connection_is_rejected_once_its_root_key_is_untrusted() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    let ask = || one.dialer.read_index(two.id, &two.member, SHORT);
-    assert!(matches!(ask().await, Err(ClusterError::NotLeader)));
+    let read_index = || one.dialer.read_index(two.id, &two.member, SHORT);
+    assert!(matches!(read_index().await, Err(ClusterError::NotLeader)));
     // Only the second node switches to a new root key.
     two.tls
         .replace_authorities(authorities(&[8]))
         .expect("replaced");
-    let Err(ClusterError::LeaderUnreachable(reason)) = ask().await else {
-        panic!("the old key counts");
+    let Err(ClusterError::LeaderUnreachable(reason)) = read_index().await else {
+        panic!("the old root key is still accepted");
     };
     assert!(reason.text.contains("certificate"), "{reason}");
     // The first node switches too, and must replace its open connection, which uses the old key.
     one.tls
         .replace_authorities(authorities(&[8, 7]))
         .expect("replaced");
-    assert!(matches!(ask().await, Err(ClusterError::NotLeader)));
+    assert!(matches!(read_index().await, Err(ClusterError::NotLeader)));
     assert_eq!(one.map.dial_count(), 2);
 }
 
@@ -304,18 +318,18 @@ async fn a_connection_is_used_until_its_successor_is_open() {
     const NOWHERE: &str = "127.0.0.1:0";
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let address = &two.member.cluster_address;
-    let ask = || one.dialer.read_index(two.id, &two.member, SHORT);
+    let read_index = || one.dialer.read_index(two.id, &two.member, SHORT);
     let renew = |seeds| {
         one.tls
             .replace_authorities(authorities(seeds))
             .expect("replaced");
     };
-    assert!(matches!(ask().await, Err(ClusterError::NotLeader)));
+    assert!(matches!(read_index().await, Err(ClusterError::NotLeader)));
     one.map.redirect(address, NOWHERE.to_owned());
     for seeds in [&[7][..], &[7], &[8, 7], &[7, 8]] {
         renew(seeds);
-        let asked = ask().await;
-        assert!(matches!(asked, Err(ClusterError::NotLeader)), "{asked:?}");
+        let result = read_index().await;
+        assert!(matches!(result, Err(ClusterError::NotLeader)), "{result:?}");
     }
 
     // The open connection uses the old key, which the other node no longer trusts.
@@ -324,15 +338,15 @@ async fn a_connection_is_used_until_its_successor_is_open() {
     two.tls
         .replace_authorities(authorities(&[8]))
         .expect("replaced");
-    let is_replaced = async { while !matches!(ask().await, Err(ClusterError::NotLeader)) {} };
-    within_test_timeout(is_replaced).await;
+    let retries = async { while !matches!(read_index().await, Err(ClusterError::NotLeader)) {} };
+    within_test_timeout(retries).await;
 
     one.map.redirect(address, NOWHERE.to_owned());
     renew(&[9]);
-    let asked = ask().await;
+    let result = read_index().await;
     assert!(
-        matches!(asked, Err(ClusterError::LeaderUnreachable(_))),
-        "the old key counts: {asked:?}"
+        matches!(result, Err(ClusterError::LeaderUnreachable(_))),
+        "the old root key is still accepted: {result:?}"
     );
 }
 
@@ -358,17 +372,17 @@ async fn a_stopped_node_is_unreachable() {
 async fn a_connection_outlives_the_thread_that_needed_it_first() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let (dialer, id, member) = (one.dialer.clone(), two.id, two.member.clone());
-    let elsewhere = std::thread::spawn(move || {
+    let thread = std::thread::spawn(move || {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
             .expect("a runtime");
         runtime.block_on(async move { dialer.read_index(id, &member, SHORT).await })
     });
-    let asked = task::spawn_blocking(|| elsewhere.join()).await;
-    let asked = asked.expect("a task").expect("a thread");
-    assert!(matches!(asked, Err(ClusterError::NotLeader)));
-    let asked = one.dialer.read_index(two.id, &two.member, SHORT).await;
-    assert!(matches!(asked, Err(ClusterError::NotLeader)));
+    let result = task::spawn_blocking(|| thread.join()).await;
+    let result = result.expect("a task").expect("a thread");
+    assert!(matches!(result, Err(ClusterError::NotLeader)));
+    let result = one.dialer.read_index(two.id, &two.member, SHORT).await;
+    assert!(matches!(result, Err(ClusterError::NotLeader)));
     assert_eq!(one.map.dial_count(), 1);
 }

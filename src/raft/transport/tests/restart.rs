@@ -57,5 +57,5 @@ async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
     })
     .await;
     assert!(read >= last, "{read:?}");
-    raft.shutdown().await.expect("a clean end");
+    raft.shutdown().await.expect("Raft shuts down");
 }

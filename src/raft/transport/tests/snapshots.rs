@@ -65,6 +65,7 @@ async fn send(
     within_test_timeout(call).await
 }
 
+/// Sends `parts` as a snapshot, and returns the error message, or "taken" if there is none.
 async fn send_all(from: &Node, to: &Node, parts: Vec<Part>) -> String {
     let (sender, receiver) = mpsc::channel(parts.len().max(1));
     for part in parts {
@@ -83,7 +84,7 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let chunk = || Part::Chunk(Bytes::from_static(b"image"));
     let big = Bytes::from(vec![0; SNAPSHOT_CHUNK_BYTES + 1]);
-    let refused = |parts| send_all(&one, &two, parts);
+    let send_parts = |parts| send_all(&one, &two, parts);
 
     for parts in [
         vec![],
@@ -98,7 +99,7 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
         vec![header(&one, u64::MAX), chunk(), trailer(b"image")],
         vec![header(&one, 1 << 30), Part::Chunk(big)],
     ] {
-        let refused = refused(parts).await;
+        let refused = send_parts(parts).await;
         assert!(
             refused.contains("missing") || refused.contains("not valid"),
             "{refused}"
@@ -106,7 +107,7 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
     }
 
     // The snapshot is complete but not a valid state image, which would make Raft stop.
-    let refused = refused(vec![header(&one, 5), chunk(), trailer(b"image")]).await;
+    let refused = send_parts(vec![header(&one, 5), chunk(), trailer(b"image")]).await;
     assert!(refused.contains("the snapshot was rejected"), "{refused}");
     assert!(!refused.contains("has stopped"), "{refused}");
     let metrics = two.raft.metrics().borrow().clone();
@@ -122,12 +123,12 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
     assert!(refused.contains("named in its certificate"), "{refused}");
 }
 
-/// Sends the header of a snapshot, and then stalls until the sender of `going` is dropped. Retries
-/// if the receiver has no free slot.
+/// Sends the header of a snapshot, and then stalls until the sender of `release` is dropped.
+/// Retries if the receiver has no free slot.
 async fn stall(
     from: &Node,
     to: &Node,
-    mut going: watch::Receiver<()>,
+    mut release: watch::Receiver<()>,
 ) -> Result<proto::InstallSnapshotResponse, CallError> {
     loop {
         let (sender, receiver) = mpsc::channel(1);
@@ -136,16 +137,16 @@ async fn stall(
         sender.send(part).await.expect("room");
         let call = send(from, to, receiver);
         tokio::pin!(call);
-        let answer = tokio::select! {
-            answer = &mut call => answer,
-            _ended = going.changed() => {
+        let result = tokio::select! {
+            result = &mut call => result,
+            _ended = release.changed() => {
                 drop(sender);
                 return call.await;
             }
         };
-        match answer {
+        match result {
             Err(error) if error.to_string().contains("overloaded") => {}
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -153,10 +154,10 @@ async fn stall(
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_snapshots_do_not_block_other_calls() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    let (keep_going, going) = watch::channel(());
-    let calls = (0..SNAPSHOTS_RECEIVED_MAX).map(|_| stall(&one, &two, going.clone()));
+    let (release_sender, release) = watch::channel(());
+    let calls = (0..SNAPSHOTS_RECEIVED_MAX).map(|_| stall(&one, &two, release.clone()));
     let stalled = futures_util::future::join_all(calls);
-    let rest = async {
+    let other_calls = async {
         // Wait until the stalled snapshots occupy all slots. Each of these attempts briefly takes a
         // slot too.
         while !send_all(&one, &two, vec![]).await.contains("overloaded") {}
@@ -168,12 +169,12 @@ async fn stalled_snapshots_do_not_block_other_calls() {
                 entries: Vec::new(),
                 leader_commit: None,
             };
-            let answer = client.append_entries(heartbeat, option(10_000)).await;
-            assert_eq!(answer.expect("an answer"), AppendEntriesResponse::Success);
+            let result = client.append_entries(heartbeat, option(10_000)).await;
+            assert_eq!(result.expect("a response"), AppendEntriesResponse::Success);
         }
-        drop(keep_going);
+        drop(release_sender);
     };
-    let (stalled, ()) = tokio::join!(stalled, within_test_timeout(rest));
+    let (stalled, ()) = tokio::join!(stalled, within_test_timeout(other_calls));
     assert!(stalled.iter().all(Result::is_err));
 }
 
@@ -190,18 +191,18 @@ async fn receiving_a_snapshot_counts_as_leader_contact() {
     within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 
     let (parts, receiver) = mpsc::channel(1);
-    let sending = send(one, two, receiver);
-    let hears = async {
+    let transfer = send(one, two, receiver);
+    let send_chunks = async {
         let mut part = header_of(one, &vote, 1 << 20);
         while would_vote(two, three).await {
             let next = proto::InstallSnapshotRequest { part: Some(part) };
-            parts.send(next).await.expect("it is received");
+            parts.send(next).await.expect("the stream is open");
             part = Part::Chunk(Bytes::from_static(b"x"));
         }
         drop(parts);
     };
-    let (refused, ()) = tokio::join!(sending, within_test_timeout(hears));
-    assert!(refused.is_err(), "it was not whole");
+    let (refused, ()) = tokio::join!(transfer, within_test_timeout(send_chunks));
+    assert!(refused.is_err(), "the snapshot is incomplete");
     within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 }
 
@@ -222,7 +223,11 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
         last = old.write(2).await;
     }
 
-    old.raft.trigger().snapshot().await.expect("asked");
+    old.raft
+        .trigger()
+        .snapshot()
+        .await
+        .expect("Raft is running");
     let vote = old
         .raft
         .wait(Some(LONG))
@@ -234,14 +239,14 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
         .raft
         .get_snapshot()
         .await
-        .expect("asked")
+        .expect("Raft is running")
         .expect("a snapshot");
 
     let mut client = old.client_of(newest).await;
-    let sent = client.full_snapshot(vote, snapshot, std::future::pending(), option(10_000));
-    let refused = within_test_timeout(sent)
+    let transfer = client.full_snapshot(vote, snapshot, std::future::pending(), option(10_000));
+    let refused = within_test_timeout(transfer)
         .await
-        .expect_err("it is taken")
+        .expect_err("the snapshot is rejected")
         .to_string();
     assert!(
         refused.contains("diverges from the log of this node"),

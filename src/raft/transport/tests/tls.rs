@@ -61,8 +61,8 @@ fn node(node: NodeId, seed: u8) -> ClusterTls {
 
 /// Result of a connection: the peer that the server saw, and whether the client got a response.
 struct HandshakeResult {
-    seen: Result<Peer, String>,
-    answered: bool,
+    peer: Result<Peer, String>,
+    has_response: bool,
 }
 
 /// Connects with `client` to a server that uses the TLS settings `server` and responds with one
@@ -90,9 +90,9 @@ async fn connect_to_server(client: Arc<ClientConfig>, server: &ClusterTls) -> Ha
         let mut stream = connector.connect(placeholder_server_name(), socket).await?;
         stream.read_u8().await
     };
-    let answered = connected.await.is_ok();
-    let seen = serving.await.expect("a server");
-    HandshakeResult { seen, answered }
+    let has_response = connected.await.is_ok();
+    let peer = serving.await.expect("a server");
+    HandshakeResult { peer, has_response }
 }
 
 async fn dial(
@@ -107,9 +107,9 @@ async fn dial(
 async fn nodes_with_the_same_root_key_authenticate_each_other() {
     let (one, two) = (node(1, 7), node(2, 7));
     for expected in [Some(2), None] {
-        let met = dial(&one, expected, &two).await;
-        assert!(met.answered);
-        assert_eq!(met.seen.expect("a peer").node, 1);
+        let result = dial(&one, expected, &two).await;
+        assert!(result.has_response);
+        assert_eq!(result.peer.expect("a peer").node, 1);
     }
     // The same seed always gives the same authority.
     assert_eq!(authority(7).id(), authority(7).id());
@@ -118,16 +118,16 @@ async fn nodes_with_the_same_root_key_authenticate_each_other() {
 
 #[tokio::test]
 async fn a_server_with_an_unexpected_node_id_is_rejected() {
-    let met = dial(&node(1, 7), Some(3), &node(2, 7)).await;
-    assert!(!met.answered);
+    let result = dial(&node(1, 7), Some(3), &node(2, 7)).await;
+    assert!(!result.has_response);
 }
 
 #[tokio::test]
 async fn a_different_root_key_is_rejected_in_both_directions() {
-    let (member, stranger) = (node(1, 7), node(2, 8));
-    for (client, server) in [(&stranger, &member), (&member, &stranger)] {
-        let met = dial(client, None, server).await;
-        assert!(!met.answered && met.seen.is_err());
+    let (member, outsider) = (node(1, 7), node(2, 8));
+    for (client, server) in [(&outsider, &member), (&member, &outsider)] {
+        let result = dial(client, None, server).await;
+        assert!(!result.has_response && result.peer.is_err());
     }
 }
 
@@ -217,24 +217,26 @@ impl ServerCertVerifier for AcceptAnyServerVerifier {
     }
 }
 
-/// Returns a client that accepts any server, and presents the certificate `shown`, if any.
-fn intruder(shown: Option<CertifiedKey>) -> Arc<ClientConfig> {
+/// Returns a client that accepts any server, and presents the certificate `presented`, if any.
+fn intruder(presented: Option<CertifiedKey>) -> Arc<ClientConfig> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyServerVerifier));
-    Arc::new(match shown {
-        Some(shown) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown))),
+    Arc::new(match presented {
+        Some(presented) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(presented)))
+        }
         None => builder.with_no_client_auth(),
     })
 }
 
 #[tokio::test]
 async fn a_client_without_a_certificate_is_rejected() {
-    let met = connect_to_server(intruder(None), &node(1, 7)).await;
-    assert!(!met.answered && met.seen.is_err());
+    let result = connect_to_server(intruder(None), &node(1, 7)).await;
+    assert!(!result.has_response && result.peer.is_err());
 }
 
 /// Fetches a node's certificate, which the node presents to any client.
@@ -248,17 +250,17 @@ async fn certificate_of(server: &ClusterTls) -> CertificateDer<'static> {
         // certificate.
         let _ = acceptor.accept(socket).await;
     };
-    let asking = async {
+    let client = async {
         let socket = TcpStream::connect(address).await.expect("a socket");
         let connector = TlsConnector::from(intruder(None));
         let stream = connector
             .connect(placeholder_server_name(), socket)
             .await
             .expect("a handshake, as the client sees it");
-        let shown = stream.get_ref().1.peer_certificates();
-        shown.expect("a certificate")[0].clone().into_owned()
+        let presented = stream.get_ref().1.peer_certificates();
+        presented.expect("a certificate")[0].clone().into_owned()
     };
-    tokio::join!(serving, asking).1
+    tokio::join!(serving, client).1
 }
 
 #[tokio::test]
@@ -267,9 +269,9 @@ async fn a_certificate_without_its_private_key_is_rejected() {
     let stolen = certificate_of(&node(2, 7)).await;
     let own_key = ApiKey::generate().expect("a key").to_pkcs8_der();
     let own_key = any_eddsa_type(&PrivatePkcs8KeyDer::from(own_key.expose())).expect("a key");
-    let shown = CertifiedKey::new(vec![stolen], own_key);
-    let met = connect_to_server(intruder(Some(shown)), &member).await;
-    assert!(!met.answered && met.seen.is_err());
+    let presented = CertifiedKey::new(vec![stolen], own_key);
+    let result = connect_to_server(intruder(Some(presented)), &member).await;
+    assert!(!result.has_response && result.peer.is_err());
 }
 
 #[tokio::test]
@@ -281,8 +283,8 @@ async fn versions_before_tls_1_3_are_rejected() {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyServerVerifier))
         .with_no_client_auth();
-    let met = connect_to_server(Arc::new(old), &node(1, 7)).await;
-    assert!(!met.answered && met.seen.is_err());
+    let result = connect_to_server(Arc::new(old), &node(1, 7)).await;
+    assert!(!result.has_response && result.peer.is_err());
 }
 
 #[tokio::test]
@@ -291,27 +293,27 @@ async fn clock_skew_is_tolerated_but_expired_certificates_are_rejected() {
     let member = node_at(1, 7, &clock);
     for hours in [-2_i64, 2] {
         let skewed = NOW.checked_add_signed(hours * 3600).expect("a time");
-        let met = dial(&node_at(2, 7, &TestClock::at(skewed)), Some(1), &member).await;
-        assert!(met.answered && met.seen.is_ok(), "{hours} h");
+        let result = dial(&node_at(2, 7, &TestClock::at(skewed)), Some(1), &member).await;
+        assert!(result.has_response && result.peer.is_ok(), "{hours} h");
     }
     // Present an eight-day-old certificate to a node with the current time.
     let old = node_at(2, 7, &TestClock::at(NOW - 8 * DAY));
     let (config, _) = old.client_config(Some(1)).expect("settings");
-    let met = connect_to_server(config, &member).await;
-    assert!(!met.answered && met.seen.is_err());
+    let result = connect_to_server(config, &member).await;
+    assert!(!result.has_response && result.peer.is_err());
 }
 
 #[tokio::test]
 async fn certificates_are_renewed_before_they_expire() {
     let clock = TestClock::at(NOW);
     let member = node_at(1, 7, &clock);
-    assert!(!member.renew_if_due().expect("a look"));
+    assert!(!member.renew_if_due().expect("the check succeeds"));
     clock.set(NOW + 2 * DAY);
     assert!(member.renew_if_due().expect("renewed"));
     clock.set(NOW + 8 * DAY);
     let other = node_at(2, 7, &clock);
-    let met = dial(&other, Some(1), &member).await;
-    assert!(met.answered && met.seen.is_ok());
+    let result = dial(&other, Some(1), &member).await;
+    assert!(result.has_response && result.peer.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -335,22 +337,22 @@ async fn nodes_stay_connected_during_a_root_key_rotation() {
     let both = |first: u8, second: u8| vec![authority(first), authority(second)];
     // Node by node, the new authority is first trusted, then used to issue certificates. Finally,
     // the old one is dropped.
-    for (of_one, of_two) in [
+    for (authorities_one, authorities_two) in [
         (both(7, 8), both(7, 8)),
         (both(8, 7), both(7, 8)),
         (both(8, 7), both(8, 7)),
         (vec![authority(8)], both(8, 7)),
         (vec![authority(8)], vec![authority(8)]),
     ] {
-        one.replace_authorities(of_one).expect("replaced");
-        two.replace_authorities(of_two).expect("replaced");
+        one.replace_authorities(authorities_one).expect("replaced");
+        two.replace_authorities(authorities_two).expect("replaced");
         for (client, server, id) in [(&one, &two, 2), (&two, &one, 1)] {
-            let met = dial(client, Some(id), server).await;
-            assert!(met.answered && met.seen.is_ok());
+            let result = dial(client, Some(id), server).await;
+            assert!(result.has_response && result.peer.is_ok());
         }
     }
-    let behind = dial(&node(3, 7), Some(1), &one).await;
-    assert!(!behind.answered && behind.seen.is_err());
+    let with_old_key = dial(&node(3, 7), Some(1), &one).await;
+    assert!(!with_old_key.has_response && with_old_key.peer.is_err());
 }
 
 #[tokio::test]

@@ -41,10 +41,10 @@ async fn append(from: &Node, to: &Node, entries: Vec<proto::Entry>) -> Result<Ou
             .append_entries(request)
             .await
     });
-    let answer = within_test_timeout(call)
+    let response = within_test_timeout(call)
         .await
         .map_err(|error| error.to_string())?;
-    Ok(answer.outcome.expect("an outcome"))
+    Ok(response.outcome.expect("an outcome"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,16 +55,19 @@ async fn an_entry_of_a_newer_release_causes_no_leader_change() {
         let command = vec![99, 1, 2, 3];
         entry(&one, index, Payload::Command(command.into()))
     };
-    let answer = append(&one, &two, vec![blank(0), blank(1), newer(2), blank(3)]).await;
-    let Ok(Outcome::PartialSuccess(part)) = answer else {
-        panic!("the entries before it are not taken");
+    let response = append(&one, &two, vec![blank(0), blank(1), newer(2), blank(3)]).await;
+    let Ok(Outcome::PartialSuccess(part)) = response else {
+        panic!("the entries before the newer one were not accepted");
     };
     assert_eq!(part.matching.map(|log_id| log_id.index), Some(1));
-    let heard = two.raft.wait(None);
-    let heard = heard.metrics(|metrics| metrics.vote.leader_id.node_id == one.id, "heard");
-    within_test_timeout(heard)
+    let wait = two.raft.wait(None);
+    let wait = wait.metrics(
+        |metrics| metrics.vote.leader_id.node_id == one.id,
+        "a vote for the sender",
+    );
+    within_test_timeout(wait)
         .await
-        .expect("it is heard as the leader");
+        .expect("the follower accepts the sender as its leader");
     // If the first entry is unknown, the call fails, because openraft doesn't accept a partial
     // success without a log ID.
     let refused = append(&one, &two, vec![newer(0)]).await;

@@ -71,7 +71,7 @@ pub enum PeerCertificateError {
 /// Describes a certificate error so that the operator can fix its cause, usually a wrong root key,
 /// join secret or clock.
 fn describe_certificate_error(error: &webpki::Error) -> String {
-    let (is, time, here) = match error {
+    let (validity, time, local_time) = match error {
         webpki::Error::UnknownIssuer => {
             return "the other node has a different root key or join secret; `cluster.root_key` and \
                     `cluster.join_secret` must be the same on all nodes"
@@ -89,10 +89,10 @@ fn describe_certificate_error(error: &webpki::Error) -> String {
     };
 
     format!(
-        "the certificate of the other node {is} {}, but the time on this node is {}: the clock of \
-         one of the two is wrong",
+        "the certificate of the other node {validity} {}, but the time on this node is {}: the \
+         clock of one of the two is wrong",
         utc(*time),
-        utc(*here)
+        utc(*local_time)
     )
 }
 
@@ -188,17 +188,17 @@ impl TrustedAuthorities {
     pub(super) fn verify(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        shown_by: PresentedBy,
+        intermediates: &[CertificateDer<'_>],
+        presented_by: PresentedBy,
         now: UnixTime,
     ) -> Result<Peer, PeerCertificateError> {
-        let authority = if others.is_empty() {
-            self.issuer_of(certificate, shown_by, now)
+        let authority = if intermediates.is_empty() {
+            self.issuer_of(certificate, presented_by, now)
                 .map_err(Into::into)
         } else {
             Err(PeerCertificateError::Chain)
         };
-        let authority = authority.map_err(|error| match shown_by {
+        let authority = authority.map_err(|error| match presented_by {
             PresentedBy::Server if names_no_node(certificate) => {
                 PeerCertificateError::NotClusterPort
             }
@@ -217,7 +217,7 @@ impl TrustedAuthorities {
     fn issuer_of(
         &self,
         certificate: &CertificateDer<'_>,
-        shown_by: PresentedBy,
+        presented_by: PresentedBy,
         now: UnixTime,
     ) -> Result<AuthorityId, webpki::Error> {
         let parsed = EndEntityCert::try_from(certificate)?;
@@ -228,7 +228,7 @@ impl TrustedAuthorities {
                 std::slice::from_ref(anchor),
                 &[],
                 now,
-                shown_by.usage(),
+                presented_by.usage(),
                 None,
                 None,
             );
@@ -275,7 +275,7 @@ impl PeerCertificateVerifier {
         Arc::new(Self { trust, expected })
     }
 
-    fn signature(
+    fn verify_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -299,14 +299,14 @@ impl ServerCertVerifier for PeerCertificateVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let peer = self
             .trust
-            .verify(certificate, others, PresentedBy::Server, now)?;
+            .verify(certificate, intermediates, PresentedBy::Server, now)?;
         match self.expected {
             Some(expected) if expected != peer.node => {
                 let found = peer.node;
@@ -331,7 +331,7 @@ impl ServerCertVerifier for PeerCertificateVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signature(message, certificate, signature)
+        self.verify_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -349,11 +349,11 @@ impl ClientCertVerifier for PeerCertificateVerifier {
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.trust
-            .verify(certificate, others, PresentedBy::Client, now)?;
+            .verify(certificate, intermediates, PresentedBy::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -372,7 +372,7 @@ impl ClientCertVerifier for PeerCertificateVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signature(message, certificate, signature)
+        self.verify_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -102,15 +102,15 @@ fn a_node_certificate_cannot_issue_certificates() {
     let own = authority()
         .sign(&params(), node_key.der_bytes().try_into().expect("a key"))
         .expect("a certificate");
-    verify(&own).expect("itself it is one");
+    verify(&own).expect("the certificate of the node is valid");
     let mut forged = params();
     forged.subject_alt_names = vec![uri("kes://node/0000000000005678")];
 
     // Issue the forged certificate in the node's name, and present it with and without the node's
     // certificate.
     let node_name = params();
-    let in_its_name = Issuer::from_params(&node_name, &node_key);
-    let certificate = forged.signed_by(&key(), &in_its_name).expect("signed");
+    let issuer = Issuer::from_params(&node_name, &node_key);
+    let certificate = forged.signed_by(&key(), &issuer).expect("signed");
     assert!(matches!(
         verify(certificate.der()),
         Err(PeerCertificateError::NotValid(webpki::Error::UnknownIssuer))
@@ -120,8 +120,8 @@ fn a_node_certificate_cannot_issue_certificates() {
 
     // Issue the forged certificate in the authority's name.
     let authority_name = authority_params(authority().id());
-    let in_its_name = Issuer::from_params(&authority_name, &node_key);
-    let certificate = forged.signed_by(&key(), &in_its_name).expect("signed");
+    let issuer = Issuer::from_params(&authority_name, &node_key);
+    let certificate = forged.signed_by(&key(), &issuer).expect("signed");
     assert!(matches!(
         verify(certificate.der()),
         Err(PeerCertificateError::NotValid(
@@ -178,9 +178,9 @@ fn a_malformed_certificate_is_rejected() {
         let cut = CertificateDer::from(good[..cut].to_vec());
         assert!(verify(&cut).is_err());
     }
-    for place in 0..good.len() {
+    for position in 0..good.len() {
         let mut bytes = good.to_vec();
-        bytes[place] ^= 1;
-        assert!(verify(&CertificateDer::from(bytes)).is_err(), "{place}");
+        bytes[position] ^= 1;
+        assert!(verify(&CertificateDer::from(bytes)).is_err(), "{position}");
     }
 }
