@@ -1,5 +1,5 @@
-//! Named admins. They are no policy assignments, so the right to assign policies can't make one.
-//! Snapshot files omit them, so a restore revives no revoked admin.
+//! Named admins. An admin is not a policy assignment, so the right to assign policies is not enough
+//! to create one. Snapshot files omit admins, so that a restore doesn't bring back a revoked one.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_name;
@@ -38,7 +38,7 @@ impl State {
         self.admins.get(identity)
     }
 
-    /// Iterates over the named admins, each after its identity.
+    /// Iterates over the identities and records of the named admins.
     pub fn admins(&self) -> impl Iterator<Item = (&String, &AdminRecord)> {
         self.admins.iter()
     }
@@ -55,12 +55,12 @@ impl Batch<'_> {
         }
 
         let state = &*self.state;
-        let known = state.admin(identity);
-        if known.is_some_and(|known| known.name == admin.name) {
+        let existing = state.admin(identity);
+        if existing.is_some_and(|existing| existing.name == admin.name) {
             return Ok(Outcome::Done);
         }
 
-        let is_identity_used = known.is_some() || state.identity(identity).is_some();
+        let is_identity_used = existing.is_some() || state.identity(identity).is_some();
         let is_name_used = state.policy(&admin.name).is_some()
             || state.admins().any(|(_, other)| other.name == admin.name);
         if is_identity_used || is_name_used {

@@ -60,15 +60,15 @@ pub(crate) struct Batch<'a> {
 impl Batch<'_> {
     fn apply(&mut self, proposal: &Proposal) -> Result<Outcome, Rejection> {
         let id = proposal.request_id;
-        if let Some(answer) = self.state.answers.get(&StoredRequestOutcome::name(id)) {
-            return Ok(answer.outcome.clone());
+        if let Some(remembered) = self.state.answers.get(&StoredRequestOutcome::name(id)) {
+            return Ok(remembered.outcome.clone());
         }
 
-        self.admit(id, &proposal.op)?;
+        self.check_preconditions(id, &proposal.op)?;
         check_separation(&proposal.op)?;
-        let performed = self.with_erasure(|batch| batch.perform(id, &proposal.op));
-        self.remember_if_needed(proposal, &performed);
-        performed
+        let result = self.with_erasure(|batch| batch.perform(id, &proposal.op));
+        self.remember_if_needed(proposal, &result);
+        result
     }
 
     fn perform(&mut self, id: RequestId, op: &Op) -> Result<Outcome, Rejection> {
@@ -297,7 +297,7 @@ impl Batch<'_> {
 
     /// Checks the cluster-wide preconditions for `op`. These cover bootstrap, the feature level, a
     /// restore in progress, where keys are stored, and a takeover.
-    fn admit(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
+    fn check_preconditions(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let header = &self.state.header;
         match op {
             Op::Bootstrap { .. } => Ok(()),
@@ -344,10 +344,11 @@ impl Batch<'_> {
             KeyLocation::InCluster
         };
 
-        if let Some(known) = header.cluster_id {
-            let same =
-                known == cluster_id && header.roots.first() == Some(root) && header.place == place;
-            return if same {
+        if let Some(existing_id) = header.cluster_id {
+            let is_retry = existing_id == cluster_id
+                && header.roots.first() == Some(root)
+                && header.place == place;
+            return if is_retry {
                 Ok(Outcome::Bootstrapped)
             } else {
                 Err(Rejection::AlreadyBootstrapped)
@@ -397,6 +398,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Adds or replaces the record `name`. Fails if the name is invalid, or a limit is exceeded.
     pub(crate) fn put<T: Record>(&mut self, name: &str, record: T) -> Result<(), Rejection> {
         if !T::KIND.is_name(name) {
             return Err(Rejection::InvalidName);
@@ -436,6 +438,7 @@ impl Batch<'_> {
         *T::map(self.state) = Map::default();
     }
 
+    /// Increments the delete epoch, which makes the nodes reload their cached keys.
     pub(crate) fn count_deletion(&mut self) {
         let mut header = Header::clone(&self.state.header);
         header.delete_epoch = header.delete_epoch.saturating_add(1);

@@ -13,9 +13,9 @@ impl Batch<'_> {
         name: &str,
         claim_record: &ClaimRecord,
     ) -> Result<Outcome, Rejection> {
-        if let Some(known) = self.state.claim_record(name) {
+        if let Some(claim) = self.state.claim_record(name) {
             return Ok(Outcome::Claimed {
-                own: known.holder == request_id,
+                own: claim.holder == request_id,
             });
         }
 
@@ -36,22 +36,22 @@ impl Batch<'_> {
     }
 
     pub(crate) fn release(&mut self, name: &str, holder: RequestId) -> Result<Outcome, Rejection> {
-        let known = self.claim_record(name)?;
-        if known.holder != holder {
+        let claim = self.claim_record(name)?;
+        if claim.holder != holder {
             return Err(Rejection::Changed);
         }
 
         self.remove::<ClaimRecord>(name)?;
         // Reject any retry of the request that acquired the lock. Only the external keystore knows
         // whether the requested change took effect.
-        self.remember_outcome(known.request_id, Outcome::Rejected(Rejection::Changed));
-        if known.change == PendingKeyChange::Delete {
+        self.remember_outcome(claim.request_id, Outcome::Rejected(Rejection::Changed));
+        if claim.change == PendingKeyChange::Delete {
             self.count_deletion();
             // The claim with which the key was created has contained its value.
             self.schedule_erasure();
         }
 
-        self.advance_migration_if_no_claims(known.created_at);
+        self.advance_migration_if_no_claims(claim.created_at);
         Ok(Outcome::Done)
     }
 
@@ -61,11 +61,11 @@ impl Batch<'_> {
         name: &str,
         holder: RequestId,
     ) -> Result<Outcome, Rejection> {
-        let known = self.claim_record(name)?;
-        if known.holder == holder {
+        let claim = self.claim_record(name)?;
+        if claim.holder == holder {
             let holder = request_id;
-            self.put(name, ClaimRecord { holder, ..known })?;
-        } else if known.holder != request_id {
+            self.put(name, ClaimRecord { holder, ..claim })?;
+        } else if claim.holder != request_id {
             return Err(Rejection::Changed);
         }
         Ok(Outcome::Claimed { own: true })
@@ -77,8 +77,8 @@ impl Batch<'_> {
         expected: &Digest32,
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
-        let known = self.claim_record(name)?;
-        let old = known.sealed().ok_or(Rejection::NotFound)?;
+        let claim = self.claim_record(name)?;
+        let old = claim.sealed().ok_or(Rejection::NotFound)?;
 
         if old == sealed {
             return Ok(Outcome::Done);
@@ -91,7 +91,7 @@ impl Batch<'_> {
         }
 
         let change = PendingKeyChange::Create(sealed.clone());
-        self.put(name, ClaimRecord { change, ..known })?;
+        self.put(name, ClaimRecord { change, ..claim })?;
         Ok(Outcome::Done)
     }
 

@@ -123,7 +123,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 pub fn decode_as<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, CodecError> {
     match decode_start(version, bytes)? {
         (value, []) => Ok(value),
-        (_, left) => Err(CodecError::TrailingBytes(left.len())),
+        (_, rest) => Err(CodecError::TrailingBytes(rest.len())),
     }
 }
 
@@ -144,8 +144,8 @@ pub(crate) fn decode_start<T: DeserializeOwned>(
 ) -> Result<(T, &[u8]), CodecError> {
     check_length(bytes.len(), ENCODED_BYTES_MAX)?;
     match bytes.split_first() {
-        Some((found, encoded)) if *found == version => decode_part(encoded),
-        Some((found, _)) => Err(CodecError::UnknownVersion(*found)),
+        Some((version_byte, encoded)) if *version_byte == version => decode_part(encoded),
+        Some((version_byte, _)) => Err(CodecError::UnknownVersion(*version_byte)),
         None => Err(CodecError::Empty),
     }
 }
@@ -154,15 +154,15 @@ pub(crate) fn decode_start<T: DeserializeOwned>(
 pub(crate) fn decode_rest<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, CodecError> {
     match decode_part(encoded)? {
         (value, []) => Ok(value),
-        (_, left) => Err(CodecError::TrailingBytes(left.len())),
+        (_, rest) => Err(CodecError::TrailingBytes(rest.len())),
     }
 }
 
 fn decode_part<T: DeserializeOwned>(encoded: &[u8]) -> Result<(T, &[u8]), CodecError> {
     let config = config::standard().with_limit::<DECODER_MEMORY_MAX>();
-    let (value, read) =
+    let (value, length) =
         bincode::serde::decode_from_slice(encoded, config).map_err(CodecError::Decode)?;
-    Ok((value, encoded.get(read..).unwrap_or_default()))
+    Ok((value, encoded.get(length..).unwrap_or_default()))
 }
 
 /// Checks the size of an encoding.

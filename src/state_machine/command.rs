@@ -720,8 +720,8 @@ pub enum Op {
     },
     /// Makes a key essential, or ends that. Requires level 4.
     ///
-    /// Rejections: those of [`Self::ChangeSetting`], `TooMany`, `Essential` if a mark to delete is
-    /// in force again.
+    /// Rejections: those of [`Self::ChangeSetting`], `TooMany`, `Essential` if the mark is to be
+    /// deleted, but the key has been marked again.
     ChangeEssentialKey {
         /// Name of the key.
         name: String,

@@ -17,7 +17,7 @@ pub struct RestoreDryRun<'a> {
     snapshot: &'a State,
     scratch: State,
     /// Number of restored records that were compared with the snapshot, and then dropped.
-    compared: usize,
+    compared_count: usize,
 }
 
 impl<'a> RestoreDryRun<'a> {
@@ -40,7 +40,7 @@ impl<'a> RestoreDryRun<'a> {
         let mut dry_run = Self {
             snapshot,
             scratch: State::default(),
-            compared: 0,
+            compared_count: 0,
         };
         dry_run.apply(vec![bootstrap, Op::RaiseLevel { level: supported() }])?;
         Ok(dry_run)
@@ -52,7 +52,7 @@ impl<'a> RestoreDryRun<'a> {
     ///
     /// The first [`Rejection`] of an operation.
     pub fn apply(&mut self, ops: Vec<Op>) -> Result<(), Rejection> {
-        let numbered = ops.into_iter().map(|op| {
+        let proposals = ops.into_iter().map(|op| {
             // The state machine tracks the start and end of a restore by request ID, so those two
             // need distinct IDs. The other operations can share one.
             let request_id = match &op {
@@ -63,8 +63,9 @@ impl<'a> RestoreDryRun<'a> {
             Proposal { request_id, op }
         });
 
-        let proposals = numbered.collect();
-        let (outcomes, _) = self.scratch.apply(&Command { proposals });
+        let (outcomes, _) = self.scratch.apply(&Command {
+            proposals: proposals.collect(),
+        });
         Outcome::first_rejection(&outcomes)
     }
 
@@ -76,7 +77,7 @@ impl<'a> RestoreDryRun<'a> {
     /// [`Rejection::DigestMismatch`] if the snapshot lacks a restored record.
     pub fn release_keys(&mut self) -> Result<(), Rejection> {
         let (scratch, snapshot) = (&mut self.scratch, self.snapshot);
-        self.compared += release(&mut scratch.keys, &snapshot.keys)?
+        self.compared_count += release(&mut scratch.keys, &snapshot.keys)?
             + release(&mut scratch.versions, &snapshot.versions)?
             + release(&mut scratch.settings, &snapshot.settings)?
             + release(&mut scratch.deleted, &snapshot.deleted)?
@@ -99,7 +100,7 @@ impl<'a> RestoreDryRun<'a> {
             + take(&mut rest.deleted).size()
             + take(&mut rest.removed_versions).size();
 
-        if self.compared == expected {
+        if self.compared_count == expected {
             Ok(rest.content_digest())
         } else {
             Err(Rejection::DigestMismatch)

@@ -23,7 +23,10 @@ impl State {
     /// Returns within how many hours the nodes begin to erase deleted keys, or `None` if no erasure
     /// is scheduled.
     pub fn hours_until_erasure(&self) -> Option<u8> {
-        Some(self.header.hours_until_erasure).filter(|hours| *hours > 0)
+        match self.header.hours_until_erasure {
+            0 => None,
+            hours => Some(hours),
+        }
     }
 }
 
@@ -46,12 +49,12 @@ impl Batch<'_> {
     /// Runs `change`, and schedules an erasure if it has deleted a current or removed key without
     /// requesting one.
     pub(crate) fn with_erasure<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
-        let stored_keys = |state: &State| state.keys.size() + state.deleted.size();
-        let keys = stored_keys(self.state);
-        let purges = self.state.purge_count();
+        let count_keys = |state: &State| state.keys.size() + state.deleted.size();
+        let keys_before = count_keys(self.state);
+        let purges_before = self.state.purge_count();
 
         let result = change(self);
-        if stored_keys(self.state) < keys && self.state.purge_count() == purges {
+        if count_keys(self.state) < keys_before && self.state.purge_count() == purges_before {
             self.schedule_erasure();
         }
         result

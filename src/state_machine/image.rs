@@ -67,18 +67,18 @@ fn kinds(version: u8) -> Option<&'static [RecordKind]> {
 
 /// Returns the lowest image format version that supports all records of `state`.
 fn lowest_version(state: &State) -> u8 {
-    let for_key_types = match state.level_of_key_types() {
+    let version_for_key_types = match state.level_of_key_types() {
         SECRETS_LEVEL.. => SECRETS_VERSION,
         SIGNING_KEYS_LEVEL => SIGNING_KEYS_VERSION,
         IMPORTED_KEYS_LEVEL => IMPORTED_KEYS_VERSION,
         _ => 1,
     };
 
-    let found = VERSIONS.into_iter().find(|(version, supported)| {
+    let lowest = VERSIONS.into_iter().find(|(version, supported)| {
         let mut unsupported = RecordKind::ALL.iter().skip(*supported);
-        unsupported.all(|kind| count(state, *kind) == 0) && *version >= for_key_types
+        unsupported.all(|kind| count(state, *kind) == 0) && *version >= version_for_key_types
     });
-    found.map_or(FULL_VERSION, |(version, _)| version)
+    lowest.map_or(FULL_VERSION, |(version, _)| version)
 }
 
 /// Size of the two length fields before a record's ID.
@@ -166,21 +166,21 @@ impl From<io::Error> for ImageError {
 /// [`ImageError::Io`] if `writer` fails.
 pub fn write<W: Write>(state: &State, writer: &mut W) -> Result<Digest32, ImageError> {
     let mut hash = Sha256::new();
-    let mut put = |bytes: &[u8]| {
+    let mut write_hashed = |bytes: &[u8]| {
         hash.update(bytes);
         writer.write_all(bytes)
     };
 
     let version = lowest_version(state);
-    put(&MAGIC)?;
-    put(&[version])?;
+    write_hashed(&MAGIC)?;
+    write_hashed(&[version])?;
     for kind in kinds(version).unwrap_or_default() {
-        put(&count(state, *kind).to_be_bytes())?;
+        write_hashed(&count(state, *kind).to_be_bytes())?;
     }
 
     for (id, value) in state.records() {
-        put(&prefix(&id, &value))?;
-        put(&value)?;
+        write_hashed(&prefix(&id, &value))?;
+        write_hashed(&value)?;
     }
 
     let digest: Digest32 = hash.finalize().into();
@@ -371,18 +371,18 @@ fn read_records<R: Read>(
     selection: Selection,
 ) -> Result<State, ImageError> {
     let mut state = similar.clone();
-    let mut known = similar.records().peekable();
+    let mut similar_records = similar.records().peekable();
     let mut unshared_bytes = 0;
-    let mut last = None;
+    let mut previous_id = None;
     for (kind, count) in counts {
         for _ in 0..*count {
             let (id, value) = read_record(input)?;
-            while let Some((absent, _)) = known.next_if(|(other, _)| *other < id) {
+            while let Some((absent, _)) = similar_records.next_if(|(other, _)| *other < id) {
                 state.set_record(&absent, None)?;
             }
 
             if selection.includes(&id) {
-                let other = known.next_if(|(other, _)| *other == id);
+                let other = similar_records.next_if(|(other, _)| *other == id);
                 if other.is_some_and(|(_, other)| other == value) {
                     // Decode a shared record too, to prove that a restore can read it.
                     State::default().set_record(&id, Some(&value))?;
@@ -395,15 +395,17 @@ fn read_records<R: Read>(
                 return Err(ImageError::TooDifferent);
             }
 
-            let in_order = last.as_ref().is_none_or(|last| *last < id);
+            let in_order = previous_id
+                .as_ref()
+                .is_none_or(|previous_id| *previous_id < id);
             if !in_order || id.kind != *kind {
                 return Err(ImageError::OutOfOrder);
             }
-            last = Some(id);
+            previous_id = Some(id);
         }
     }
 
-    known.try_for_each(|(absent, _)| state.set_record(&absent, None))?;
+    similar_records.try_for_each(|(absent, _)| state.set_record(&absent, None))?;
     Ok(state)
 }
 

@@ -139,9 +139,9 @@ pub struct MinimumRelease {
 impl MinimumRelease {
     /// Returns the requirement for `level`, or `None` for level 0, which all releases support.
     pub fn of(level: Level) -> Option<Self> {
-        let place = usize::try_from(level.checked_sub(1)?).ok()?;
+        let index = usize::try_from(level.checked_sub(1)?).ok()?;
         // Callers never pass an unknown level, so the fallback is only a safeguard.
-        let release = RELEASES.get(place).or(RELEASES.last())?;
+        let release = RELEASES.get(index).or(RELEASES.last())?;
         Some(Self {
             level,
             release: (*release).to_owned(),

@@ -58,6 +58,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Ends the record of a former member that has not confirmed that it stopped serving. The
+    /// essential keys remember its name, because it may still use them.
     pub(crate) fn expire_member(&mut self, node: u64) -> Result<Outcome, Rejection> {
         let record = self.state.member_record(node).ok_or(Rejection::NotFound)?;
         if record.stale_reads.is_some() {
@@ -66,6 +68,8 @@ impl Batch<'_> {
         self.confirm_member_stopped(node)
     }
 
+    /// Deletes the record of a former member. An excluded member keeps its record, because the
+    /// cluster looks for a second cluster at its address.
     pub(crate) fn confirm_member_stopped(&mut self, node: u64) -> Result<Outcome, Rejection> {
         match self.state.member_record(node) {
             Some(record) if self.state.excludes(node) => self.put_member(&MemberRecord {

@@ -68,13 +68,13 @@ impl State {
             (attributes.size(), attributes.memory_bytes()),
             (aliases.size(), aliases.memory_bytes()),
         ];
-        let for_records = maps.map(|(count, bytes)| bytes + bytes / 3 * 2 + count * INDEX_BYTES);
+        let record_bytes = maps.map(|(count, bytes)| bytes + bytes / 3 * 2 + count * INDEX_BYTES);
 
         // A key has a record for each used version, and one for the start of the recording.
         let possible_uses = 2 * (keys.size() - secret_usage.count) + versions.size();
-        let for_uses = uses.memory_bytes().max(possible_uses * USE_BYTES);
+        let use_bytes = uses.memory_bytes().max(possible_uses * USE_BYTES);
 
-        (for_records.iter().sum::<usize>() + for_uses) as u64
+        (record_bytes.iter().sum::<usize>() + use_bytes) as u64
     }
 }
 
@@ -128,8 +128,8 @@ impl HeapSize for PolicyRecord {
 
 impl HeapSize for AssignmentRecord {
     fn heap_bytes(&self) -> usize {
-        let in_assignees = entry_bytes::<String>(64) + self.policy.heap_bytes();
-        self.policy.heap_bytes() + self.created_by.heap_bytes() + in_assignees
+        let index_bytes = entry_bytes::<String>(64) + self.policy.heap_bytes();
+        self.policy.heap_bytes() + self.created_by.heap_bytes() + index_bytes
     }
 }
 

@@ -36,7 +36,7 @@ impl Batch<'_> {
     /// Checks that the current key location (cluster or external keystore) allows `op`. The keys
     /// may have been migrated since the operation was proposed.
     pub(crate) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
-        let place = self.state.key_location();
+        let location = self.state.key_location();
         // This is a retry of a creation that succeeded before the migration started.
         if op
             .key_created_by(id)
@@ -45,13 +45,13 @@ impl Batch<'_> {
             return Ok(());
         }
 
-        let is_admitted = match op.key_effect() {
-            KeyEffect::Create | KeyEffect::Change => place == KeyLocation::InCluster,
+        let is_allowed = match op.key_effect() {
+            KeyEffect::Create | KeyEffect::Change => location == KeyLocation::InCluster,
             KeyEffect::Claim { name, .. } => {
-                place != KeyLocation::InCluster || self.state.claim_record(name).is_some()
+                location != KeyLocation::InCluster || self.state.claim_record(name).is_some()
             }
             KeyEffect::Copy { holder, name } => {
-                let is_migrating = matches!(place, KeyLocation::Migrating(_));
+                let is_migrating = matches!(location, KeyLocation::Migrating(_));
                 let claim = self.state.claim_record(name);
                 if is_migrating && claim.is_none_or(|claim| claim.holder != holder) {
                     return Err(Rejection::Changed);
@@ -61,7 +61,7 @@ impl Batch<'_> {
             KeyEffect::Independent => true,
         };
 
-        if is_admitted {
+        if is_allowed {
             Ok(())
         } else {
             Err(Rejection::OtherPlace)
@@ -83,7 +83,7 @@ impl Batch<'_> {
         into_cluster: bool,
     ) -> Result<Outcome, Rejection> {
         let step = MigrationStep::Starting;
-        let begun = KeyLocation::Migrating(Migration {
+        let new_location = KeyLocation::Migrating(Migration {
             id,
             into_cluster,
             step,
@@ -98,19 +98,21 @@ impl Batch<'_> {
                 return Err(Rejection::Rotated);
             }
             (KeyLocation::Elsewhere, true) | (KeyLocation::InCluster, false) => {}
-            (KeyLocation::Migrating(known), _) if known.id == id => return Ok(Outcome::Done),
+            (KeyLocation::Migrating(migration), _) if migration.id == id => {
+                return Ok(Outcome::Done);
+            }
             _ => return Err(Rejection::OtherPlace),
         }
 
-        self.set_key_location(begun);
+        self.set_key_location(new_location);
         self.advance_migration_if_no_claims(Timestamp::ZERO);
         Ok(Outcome::Done)
     }
 
     pub(crate) fn complete_migration(&mut self, id: RequestId) -> Result<Outcome, Rejection> {
-        let known = self.migration(id)?;
-        match known.step {
-            MigrationStep::Copying => self.set_step(known, MigrationStep::Complete),
+        let migration = self.migration(id)?;
+        match migration.step {
+            MigrationStep::Copying => self.set_step(migration, MigrationStep::Complete),
             MigrationStep::Complete => {}
             _ => return Err(Rejection::Changed),
         }
@@ -131,8 +133,8 @@ impl Batch<'_> {
         cut_over: bool,
         now: Timestamp,
     ) -> Result<Outcome, Rejection> {
-        let known = self.migration(id)?;
-        let next = match (known.step, cut_over) {
+        let migration = self.migration(id)?;
+        let next = match (migration.step, cut_over) {
             (MigrationStep::Complete | MigrationStep::CuttingOver, true) => {
                 MigrationStep::CuttingOver
             }
@@ -140,7 +142,7 @@ impl Batch<'_> {
             (_, false) => MigrationStep::RollingBack,
         };
 
-        self.set_step(known, next);
+        self.set_step(migration, next);
         self.advance_migration_if_no_claims(now);
         Ok(Outcome::Done)
     }
@@ -183,7 +185,7 @@ impl Batch<'_> {
 
     fn migration(&self, id: RequestId) -> Result<Migration, Rejection> {
         match self.state.key_location() {
-            KeyLocation::Migrating(known) if known.id == id => Ok(known),
+            KeyLocation::Migrating(migration) if migration.id == id => Ok(migration),
             _ => Err(Rejection::Changed),
         }
     }

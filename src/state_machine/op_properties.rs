@@ -490,7 +490,7 @@ impl Op {
                 Self::PurgeVersion { first, .. } | Self::PurgeAddedVersion { first, .. } => {
                     FIXED + first.as_ref().map_or(0, |sealed| sealed.len())
                 }
-                Self::NoteUses { uses } => uses.iter().map(|used| used.name.len() + 8).sum(),
+                Self::NoteUses { uses } => uses.iter().map(|key_use| key_use.name.len() + 8).sum(),
                 Self::AcquireClaim { name, claim_record } => {
                     name.len() + claim_record.sealed().map_or(0, |sealed| sealed.len())
                 }

@@ -114,8 +114,8 @@ impl<K: TrackedKinds + Default> RecentChanges<K> {
         if !(self.complete_after..=self.revision).contains(&revision) {
             return None;
         }
-        let later = self.changes.range::<u64, _>(revision.saturating_add(1)..);
-        Some(later.flat_map(|(_, ids)| ids).collect())
+        let newer_changes = self.changes.range::<u64, _>(revision.saturating_add(1)..);
+        Some(newer_changes.flat_map(|(_, ids)| ids).collect())
     }
 }
 
@@ -146,36 +146,48 @@ mod tests {
 
     #[test]
     fn changes_since_a_revision_are_known_from_the_start_of_the_history() {
-        let mut known = PolicyChanges::unknown_until(5);
-        assert_eq!(count_since(&known, 5), Some(0));
-        assert_eq!(count_since(&known, 4), None, "that was before");
-        known.record_changes(6, &changes(RecordKind::Key, [1]));
-        assert_eq!(known.revision(), 5, "a key is no policy");
-        known.record_changes(7, &changes(RecordKind::Policy, [1, 2]));
-        known.record_changes(9, &changes(RecordKind::Policy, [2, 3]));
-        assert_eq!(known.revision(), 9);
-        assert_eq!(count_since(&known, 5), Some(3), "each is told once");
-        assert_eq!(count_since(&known, 7), Some(2));
-        assert_eq!(count_since(&known, 9), Some(0));
-        assert_eq!(count_since(&known, 10), None, "nobody can be ahead");
+        let mut history = PolicyChanges::unknown_until(5);
+        assert_eq!(count_since(&history, 5), Some(0));
+        assert_eq!(
+            count_since(&history, 4),
+            None,
+            "revision 4 precedes the history"
+        );
+        history.record_changes(6, &changes(RecordKind::Key, [1]));
+        assert_eq!(history.revision(), 5, "keys are not tracked");
+        history.record_changes(7, &changes(RecordKind::Policy, [1, 2]));
+        history.record_changes(9, &changes(RecordKind::Policy, [2, 3]));
+        assert_eq!(history.revision(), 9);
+        assert_eq!(
+            count_since(&history, 5),
+            Some(3),
+            "each record is listed once"
+        );
+        assert_eq!(count_since(&history, 7), Some(2));
+        assert_eq!(count_since(&history, 9), Some(0));
+        assert_eq!(
+            count_since(&history, 10),
+            None,
+            "revision 10 is in the future"
+        );
     }
 
     #[test]
     fn only_the_last_changes_are_remembered() {
-        let mut known = PolicyChanges::default();
+        let mut history = PolicyChanges::default();
         let count = RECENT_CHANGES_MAX / 2;
         for revision in 1..4_u16 {
             let names = (0..count).map(|number| number + 10_000 * usize::from(revision));
-            known.record_changes(u64::from(revision), &changes(RecordKind::Identity, names));
+            history.record_changes(u64::from(revision), &changes(RecordKind::Identity, names));
         }
-        assert_eq!(count_since(&known, 0), None);
-        assert_eq!(count_since(&known, 1), Some(2 * count));
+        assert_eq!(count_since(&history, 0), None);
+        assert_eq!(count_since(&history, 1), Some(2 * count));
         // One log entry changes more records than the history can hold.
         let all = changes(RecordKind::Identity, 0..=RECENT_CHANGES_MAX);
-        known.record_changes(4, &all);
-        assert_eq!(count_since(&known, 3), None);
-        assert_eq!(count_since(&known, 4), Some(0));
-        known.record_changes(5, &changes(RecordKind::Policy, [1]));
-        assert_eq!(count_since(&known, 4), Some(1));
+        history.record_changes(4, &all);
+        assert_eq!(count_since(&history, 3), None);
+        assert_eq!(count_since(&history, 4), Some(0));
+        history.record_changes(5, &changes(RecordKind::Policy, [1]));
+        assert_eq!(count_since(&history, 4), Some(1));
     }
 }

@@ -41,8 +41,8 @@ impl HeapSize for String {
 
 impl<T: HeapSize> HeapSize for Vec<T> {
     fn heap_bytes(&self) -> usize {
-        let of_items: usize = self.iter().map(T::heap_bytes).sum();
-        allocated(size_of_val(self.as_slice())) + of_items
+        let item_bytes: usize = self.iter().map(T::heap_bytes).sum();
+        allocated(size_of_val(self.as_slice())) + item_bytes
     }
 }
 
@@ -92,10 +92,10 @@ impl<T: HeapSize> Map<T> {
     /// Estimates the encoded size of all records from the memory of their names and values.
     pub(crate) fn stored_size(&self) -> StoredSize {
         let records = self.records.size();
-        let of_names_and_values = self.memory_bytes - records * entry_bytes::<T>(0);
+        let content_bytes = self.memory_bytes - records * entry_bytes::<T>(0);
         StoredSize {
             records: records as u64,
-            bytes: (of_names_and_values + records * ENCODED_FIELDS_BYTES) as u64,
+            bytes: (content_bytes + records * ENCODED_FIELDS_BYTES) as u64,
         }
     }
 

@@ -39,13 +39,13 @@ impl Batch<'_> {
         let in_key_record = record
             .versions
             .iter_mut()
-            .find(|known| known.version == version);
-        let Some(resealed) = in_key_record else {
+            .find(|stored| stored.version == version);
+        let Some(stored_version) = in_key_record else {
             return self.reseal_version(name, version, expected, sealed);
         };
 
-        if self.check_resealed(&resealed.sealed, expected, sealed)? {
-            resealed.sealed = sealed.clone();
+        if self.check_resealed(&stored_version.sealed, expected, sealed)? {
+            stored_version.sealed = sealed.clone();
             self.put(name, record)?;
         }
         Ok(Outcome::Done)

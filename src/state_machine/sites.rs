@@ -48,7 +48,8 @@ pub enum SiteChange {
     AnnounceDemotion(u64),
     /// Announces that this member will be removed.
     AnnounceRemoval(u64),
-    /// Records a takeover. It needs no end if the keys are in an external keystore.
+    /// Records a takeover. If the keys are in an external keystore, there is nothing to merge, and
+    /// no [`Self::EndTakeover`] is needed.
     BeginTakeover {
         /// Names of the excluded members.
         excluded: Vec<String>,
@@ -272,8 +273,8 @@ mod tests {
         };
         apply_ops(&mut state, [change(takeover)]);
         let name = "unknown".to_owned();
-        let waiting = [new_key("new"), new_version(key, 3), Op::DeleteKey { name }];
-        for outcome in apply_ops(&mut state, waiting.clone()) {
+        let blocked_ops = [new_key("new"), new_version(key, 3), Op::DeleteKey { name }];
+        for outcome in apply_ops(&mut state, blocked_ops.clone()) {
             assert_eq!(outcome, Outcome::Rejected(Rejection::AwaitsMerge));
         }
         let record = state.key("key").expect("a key").clone();
@@ -291,6 +292,6 @@ mod tests {
         apply_ops(&mut state, [change(SiteChange::EndTakeover)]);
         let not_found = Outcome::Rejected(Rejection::NotFound);
         let expected = [Outcome::Created, Outcome::Done, not_found];
-        assert_eq!(apply_ops(&mut state, waiting), expected);
+        assert_eq!(apply_ops(&mut state, blocked_ops), expected);
     }
 }

@@ -43,10 +43,12 @@ pub struct State {
     pub(crate) assignees: RedBlackTreeSetSync<(String, String)>,
     pub(crate) keys: Map<KeyRecord>,
     pub(crate) claims: Map<ClaimRecord>,
+    /// Remembered outcomes of recent requests, by request ID.
     pub(crate) answers: Map<StoredRequestOutcome>,
     pub(crate) versions: Map<VersionRecord>,
     pub(crate) settings: Map<KeySettings>,
     pub(crate) uses: Map<LastUse>,
+    /// Removed keys, which can still be restored.
     pub(crate) deleted: Map<RemovedKeyRecord>,
     pub(crate) removed_versions: Map<RemovedVersion>,
     pub(crate) attributes: Map<KeyAttributes>,
@@ -317,27 +319,27 @@ impl State {
 
     /// Iterates over all values that are encrypted with a root key.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
-        let deleted = self.deleted.values().map(|deleted| &deleted.key);
-        let versions = self
+        let removed_keys = self.deleted.values().map(|deleted| &deleted.key);
+        let first_versions = self
             .keys
             .values()
-            .chain(deleted)
+            .chain(removed_keys)
             .flat_map(|key| &key.versions);
-        let claimed = self.claims.values().filter_map(ClaimRecord::sealed);
+        let claim_values = self.claims.values().filter_map(ClaimRecord::sealed);
 
-        let deleted = self.removed_versions.values().map(|version| &version.0);
+        let removed_versions = self.removed_versions.values().map(|version| &version.0);
         // An erased version has no ciphertext.
-        let later = self
+        let later_versions = self
             .versions
             .values()
-            .chain(deleted)
+            .chain(removed_versions)
             .map(|version| &version.sealed)
             .filter(|sealed| !sealed.is_empty());
 
-        versions
+        first_versions
             .map(|version| &version.sealed)
-            .chain(claimed)
-            .chain(later)
+            .chain(claim_values)
+            .chain(later_versions)
     }
 }
 

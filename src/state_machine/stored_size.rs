@@ -93,14 +93,16 @@ impl State {
         // The versions of a key are adjacent.
         let mut previous = None;
         let mut sum = 0;
-        let sums = current.chain(removed).map(|(key, version)| {
-            if previous.replace(key) != Some(key) {
+        let mut largest = 0;
+        for (key, version) in current.chain(removed) {
+            if previous != Some(key) {
+                previous = Some(key);
                 sum = 0;
             }
             sum += version_bytes(version);
-            sum
-        });
-        sums.max().unwrap_or(0)
+            largest = largest.max(sum);
+        }
+        largest
     }
 }
 

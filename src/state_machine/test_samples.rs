@@ -187,12 +187,12 @@ pub(crate) fn raise_level_proposal() -> Proposal {
 /// set.
 pub(crate) fn bootstrap_proposal_with(keys_elsewhere: bool) -> Proposal {
     let (cluster_id, root) = (CLUSTER, root(1));
-    let found = Op::Bootstrap {
+    let bootstrap = Op::Bootstrap {
         cluster_id,
         root,
         keys_elsewhere,
     };
-    proposal(u128::MAX, found)
+    proposal(u128::MAX, bootstrap)
 }
 
 /// Inserts a claim (lock on a key name) directly into `state`, even if the cluster has no external
@@ -206,16 +206,16 @@ pub(crate) fn put_claim(state: &mut State, name: &str, claim: &ClaimRecord) {
 /// Generates a sequence of proposals that usually starts by bootstrapping the cluster. Every
 /// request has its own ID, and some requests are repeated later.
 pub(crate) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
-    let again = prop::option::weighted(0.2, any::<prop::sample::Index>());
-    let many = prop::collection::vec((op(), again), 0..60);
+    let repetition = prop::option::weighted(0.2, any::<prop::sample::Index>());
+    let steps = prop::collection::vec((op(), repetition), 0..60);
     let bootstrap = prop::option::weighted(0.95, any::<bool>());
-    let raised = prop::bool::weighted(0.9);
-    (bootstrap, raised, many).prop_map(|(bootstrapped, raised, ops)| {
+    let raises_level = prop::bool::weighted(0.9);
+    (bootstrap, raises_level, steps).prop_map(|(bootstrapped, raises_level, ops)| {
         let mut proposals = Vec::new();
         proposals.extend(bootstrapped.map(bootstrap_proposal_with));
-        proposals.extend(raised.then(raise_level_proposal));
-        for (request_id, (mut op, again)) in (1..).zip(ops) {
-            let earlier = again.filter(|_| !proposals.is_empty());
+        proposals.extend(raises_level.then(raise_level_proposal));
+        for (request_id, (mut op, repetition)) in (1..).zip(ops) {
+            let earlier = repetition.filter(|_| !proposals.is_empty());
             if let Some(earlier) = earlier {
                 proposals.push(earlier.get(&proposals).clone());
                 continue;
@@ -228,12 +228,13 @@ pub(crate) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
 }
 
 /// Rewrites the IDs in `op` so that they usually refer to an earlier proposal: the latest matching
-/// lock, migration or key creation.
+/// lock, migration or key creation. The ID 1 is left unchanged, so that some operations refer to
+/// the wrong proposal.
 fn link_to_earlier(op: &mut Op, earlier: &[Proposal]) {
     if let Op::CompleteMigration { id } | Op::EndMigration { id, .. } = op {
         let is_begin = |proposal: &&Proposal| matches!(proposal.op, Op::BeginMigration { .. });
-        if let (Some(begun), 2..) = (earlier.iter().rfind(is_begin), *id) {
-            *id = begun.request_id;
+        if let (Some(beginning), 2..) = (earlier.iter().rfind(is_begin), *id) {
+            *id = beginning.request_id;
         }
         return;
     }
@@ -319,8 +320,8 @@ fn key_op() -> impl Strategy<Value = Op> {
 }
 
 fn version_op() -> impl Strategy<Value = Op> {
-    let about = || (name(), 1..6_u128, 2..5_u32);
-    let added = (about(), some_sealed());
+    let version_fields = || (name(), 1..6_u128, 2..5_u32);
+    let added = (version_fields(), some_sealed());
     prop_oneof![
         3 => added.prop_map(|((name, key, number), sealed)| Op::AddVersion {
             name,
@@ -331,7 +332,7 @@ fn version_op() -> impl Strategy<Value = Op> {
                 ..version(1, 0)
             },
         }),
-        2 => about().prop_map(|(name, key, number)| Op::UseVersion { name, key, number }),
+        2 => version_fields().prop_map(|(name, key, number)| Op::UseVersion { name, key, number }),
     ]
 }
 

@@ -60,23 +60,24 @@ impl UnconfirmedState {
 
     /// Returns whether the key `name` exists, and may be used as it is in the applied state.
     pub fn has_key(&self, name: &str) -> bool {
-        self.applied.key(name).is_some() && self.keeps(RecordKind::Key, name)
+        self.applied.key(name).is_some() && self.is_intact(RecordKind::Key, name)
     }
 
     /// Returns whether the key `name` is essential, so that it may also encrypt.
     pub fn is_essential(&self, name: &str) -> bool {
         let mark = self.applied.essential_mark(name);
-        mark.is_some_and(|mark| mark.ended_by.is_none()) && self.keeps(RecordKind::Essential, name)
+        mark.is_some_and(|mark| mark.ended_by.is_none())
+            && self.is_intact(RecordKind::Essential, name)
     }
 
     /// Returns whether `identity` still has all rights that `policy` gives it in the applied state.
     pub fn keeps_rights(&self, identity: &str, policy: &str) -> bool {
-        self.keeps(RecordKind::Identity, identity)
-            && self.keeps(RecordKind::Admin, identity)
-            && self.keeps(RecordKind::Policy, policy)
+        self.is_intact(RecordKind::Identity, identity)
+            && self.is_intact(RecordKind::Admin, identity)
+            && self.is_intact(RecordKind::Policy, policy)
     }
 
-    fn keeps(&self, kind: RecordKind, name: &str) -> bool {
+    fn is_intact(&self, kind: RecordKind, name: &str) -> bool {
         !self.withdrawn.contains(&RecordId::new(kind, name))
     }
 
@@ -103,7 +104,8 @@ impl UnconfirmedState {
             _ => {
                 let name = id.key_name()?;
                 let key = match parse_name(name) {
-                    // A new AWS secret record ends the secrets that are derived from its key.
+                    // A new AWS secret record invalidates the earlier secrets that are derived from
+                    // its key.
                     Some((clients_key, _)) if before.key(name).is_none() => clients_key,
                     _ if self.is_restricted(name) => name,
                     _ => return None,

@@ -31,16 +31,19 @@ impl State {
     pub fn is_unused(&self) -> bool {
         // Every deletion leaves an outcome, and the latest successful outcomes are always kept.
         self.counts() == RecordCounts::default()
-            && self.answers.values().all(|answer| answer.is_rejection())
+            && self.answers.values().all(|stored| stored.is_rejection())
     }
 
     /// Returns whether this state remembers every key that was deleted since the state `earlier`.
     pub fn remembers_deletions_since(&self, earlier: &Self) -> bool {
-        let later = self
+        let newer_outcomes = self
             .answers
             .values()
-            .filter(|answer| answer.sequence > earlier.header.answers);
-        later.filter(|answer| !answer.is_rejection()).count() < SUCCESSES_KEPT
+            .filter(|stored| stored.sequence > earlier.header.answers);
+        newer_outcomes
+            .filter(|stored| !stored.is_rejection())
+            .count()
+            < SUCCESSES_KEPT
     }
 }
 
@@ -74,11 +77,11 @@ impl Batch<'_> {
         self.set_header(header);
 
         let name = StoredRequestOutcome::name(request_id);
-        let answer = StoredRequestOutcome { sequence, outcome };
+        let stored = StoredRequestOutcome { sequence, outcome };
         let id = RecordId::new(RecordKind::Answer, &name);
-        let value = state::expect_encoded(codec::encode(&answer));
+        let value = state::expect_encoded(codec::encode(&stored));
         self.changes.insert(id, Some(value));
-        self.state.answers.insert_mut(name, answer);
+        self.state.answers.insert_mut(name, stored);
 
         if self.state.answers.size() >= CLUSTER_RESPONSES_MAX {
             self.drop_old_outcomes(sequence);
@@ -91,30 +94,31 @@ impl Batch<'_> {
             .state
             .answers
             .iter()
-            .partition(|(_, answer)| answer.is_rejection());
+            .partition(|(_, stored)| stored.is_rejection());
 
+        // Reduce both lists to the outcomes that are dropped.
         if self.state.level() >= FINAL_REJECTIONS_LEVEL {
-            for (outcomes, kept) in [
+            for (outcomes, keep_count) in [
                 (&mut successes, SUCCESSES_KEPT),
                 (&mut rejections, REJECTIONS_KEPT),
             ] {
-                outcomes.sort_by_key(|(_, answer)| answer.sequence);
-                outcomes.truncate(outcomes.len().saturating_sub(kept));
+                outcomes.sort_by_key(|(_, stored)| stored.sequence);
+                outcomes.truncate(outcomes.len().saturating_sub(keep_count));
             }
         } else {
             // Older releases decide by the sequence number alone, and all members must drop the
             // same outcomes.
-            successes.retain(|(_, answer)| {
-                answer.sequence <= newest.saturating_sub(SUCCESSES_KEPT as u64)
+            successes.retain(|(_, stored)| {
+                stored.sequence <= newest.saturating_sub(SUCCESSES_KEPT as u64)
             });
         }
 
-        let old: Vec<String> = successes
+        let dropped_names: Vec<String> = successes
             .iter()
             .chain(&rejections)
             .map(|(name, _)| String::clone(name))
             .collect();
-        for name in old {
+        for name in dropped_names {
             self.state.answers.remove_mut(&name);
             self.changes
                 .insert(RecordId::new(RecordKind::Answer, &name), None);

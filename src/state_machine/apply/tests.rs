@@ -46,8 +46,8 @@ proptest! {
         proposals in proposals(),
         sizes in prop::collection::vec(1..9_usize, 1..9),
     ) {
-        let mut whole = State::default();
-        let (expected, _) = whole.apply(&command(&proposals));
+        let mut in_one_batch = State::default();
+        let (expected, _) = in_one_batch.apply(&command(&proposals));
         let (mut state, mut outcomes) = (State::default(), Vec::new());
         let mut rest = proposals.as_slice();
         for size in sizes.into_iter().cycle().take(proposals.len()) {
@@ -56,8 +56,8 @@ proptest! {
             rest = left;
         }
         prop_assert_eq!(outcomes, expected);
-        prop_assert_eq!(state.digest(), whole.digest());
-        prop_assert_eq!(state, whole);
+        prop_assert_eq!(state.digest(), in_one_batch.digest());
+        prop_assert_eq!(state, in_one_batch);
     }
 
     #[test]
@@ -99,8 +99,8 @@ proptest! {
         for proposal in &proposals {
             let (outcome, _) = apply_one(&mut state, proposal);
             let after = state.clone();
-            let (again, changes) = apply_one(&mut state, proposal);
-            prop_assert_eq!(again, outcome, "{:?}", proposal);
+            let (retry_outcome, changes) = apply_one(&mut state, proposal);
+            prop_assert_eq!(retry_outcome, outcome, "{:?}", proposal);
             prop_assert_eq!(&state.digest(), &after.digest(), "{:?}", changes);
         }
     }
@@ -109,9 +109,10 @@ proptest! {
     #[test]
     fn a_late_duplicate_proposal_changes_nothing(proposals in proposals()) {
         let mut state = State::default();
-        let mut done = Vec::new();
-        let begins = |proposal: &Proposal| matches!(proposal.op, Op::BeginMigration { .. });
-        let moves = proposals.iter().any(begins);
+        let mut applied = Vec::new();
+        let begins_migration =
+            |proposal: &Proposal| matches!(proposal.op, Op::BeginMigration { .. });
+        let has_migration = proposals.iter().any(begins_migration);
         for proposal in &proposals {
             let (outcome, _) = apply_one(&mut state, proposal);
             // Skip re-encryption, because sample ciphertexts repeat, unlike real ones. Skip
@@ -127,19 +128,19 @@ proptest! {
             );
             // Skip creations if there are migrations: a duplicate creation can take effect if the
             // keys were migrated out of the cluster and back in.
-            let is_plain = matches!(proposal.op, Op::CreateKey { .. });
-            let depends_on_samples = depends_on_samples || (is_plain && moves);
+            let is_creation = matches!(proposal.op, Op::CreateKey { .. });
+            let depends_on_samples = depends_on_samples || (is_creation && has_migration);
             // A proposal that changed nothing is not remembered, so it may succeed the second time.
             let changed_nothing = matches!(
                 outcome,
                 Outcome::Rejected(_) | Outcome::Claimed { own: false }
             );
             if !depends_on_samples && !changed_nothing {
-                done.push(proposal.clone());
+                applied.push(proposal.clone());
             }
         }
         let before = state.digest();
-        for proposal in done {
+        for proposal in applied {
             let (outcome, _) = apply_one(&mut state, &proposal);
             prop_assert_eq!(&state.digest(), &before, "{:?} {:?}", proposal, outcome);
         }

@@ -35,13 +35,13 @@ fn unhex(text: &str) -> Vec<u8> {
 /// Collects the current encodings, and checks that the stored golden encodings still decode.
 struct Golden {
     stored: BTreeMap<String, String>,
-    found: BTreeMap<String, String>,
+    current: BTreeMap<String, String>,
 }
 
 impl Golden {
     fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(&mut self, name: &str, value: T) {
         let encoded = encode(&value).expect("an encoding");
-        self.found.insert(name.to_owned(), hex(&encoded));
+        self.current.insert(name.to_owned(), hex(&encoded));
         if let Some(stored) = self.stored.get(name) {
             let decoded: T = decode(&unhex(stored)).expect(name);
             assert_eq!(decoded, value, "{name}");
@@ -57,7 +57,7 @@ impl Golden {
         decode: impl FnOnce(&[u8]) -> Result<T, CodecError>,
     ) {
         let encoded = hex(&encoded.expect("an encoding"));
-        self.found.insert(name.to_owned(), encoded);
+        self.current.insert(name.to_owned(), encoded);
         if let Some(stored) = self.stored.get(name) {
             assert_eq!(&decode(&unhex(stored)).expect(name), value, "{name}");
         }
@@ -74,7 +74,7 @@ fn encodings_do_not_change() {
     let stored = include_str!("../testdata/encodings.json");
     let mut golden = Golden {
         stored: serde_json::from_str(stored).expect("encodings"),
-        found: BTreeMap::new(),
+        current: BTreeMap::new(),
     };
     check_records(&mut golden);
     check_ops(&mut golden);
@@ -86,8 +86,8 @@ fn encodings_do_not_change() {
     check_versions(&mut golden);
     check_merges(&mut golden);
     check_removed_key_rules(&mut golden);
-    let found = serde_json::to_string_pretty(&golden.found).expect("JSON");
-    assert_eq!(golden.found, golden.stored, "encoded now:\n{found}");
+    let current = serde_json::to_string_pretty(&golden.current).expect("JSON");
+    assert_eq!(golden.current, golden.stored, "encoded now:\n{current}");
 }
 
 fn check_records(golden: &mut Golden) {
@@ -159,11 +159,11 @@ fn check_ops(golden: &mut Golden) {
             keys_elsewhere: true,
         },
     );
-    let (record, name_of) = (key(1, 2), name());
+    let (record, key_name) = (key(1, 2), name());
     golden.check_op(
         "CreateKey",
         Op::CreateKey {
-            name: name_of,
+            name: key_name,
             record,
         },
     );
@@ -371,12 +371,12 @@ fn check_versions(golden: &mut Golden) {
             },
         ),
     ];
-    for (what, op) in ops {
+    for (label, op) in ops {
         let id = 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10;
         let command = command(&[proposal(id, op)]);
         let (logged, encoded) = (LoggedCommand::Known(command.clone()), command.encode());
         golden.check_as(
-            &format!("level 2: {what}"),
+            &format!("level 2: {label}"),
             &logged,
             encoded,
             LoggedCommand::decode,
@@ -418,11 +418,11 @@ fn check_merges(golden: &mut Golden) {
         number: 300,
         record: version(1, 2),
     };
-    for (what, op) in [("MergeKeys", keys), ("MergeVersion", version)] {
+    for (label, op) in [("MergeKeys", keys), ("MergeVersion", version)] {
         let command = command(&[proposal(7, op)]);
         let (logged, encoded) = (LoggedCommand::Known(command.clone()), command.encode());
         assert_eq!(logged.oldest_epoch(), Some(1));
-        let name = format!("level 3: {what}");
+        let name = format!("level 3: {label}");
         golden.check_as(&name, &logged, encoded, LoggedCommand::decode);
     }
 }
@@ -466,7 +466,7 @@ fn check_removed_key_rules(golden: &mut Golden) {
         deleted_at: at,
         hours: 720,
     };
-    for (what, op) in [
+    for (label, op) in [
         ("CutOver", Op::CutOver { id, at }),
         ("RetireCopy", remove_copy),
         ("RetireKeyRestorably", removal),
@@ -477,7 +477,7 @@ fn check_removed_key_rules(golden: &mut Golden) {
         let command = command(&[proposal(7, op)]);
         let (logged, encoded) = (LoggedCommand::Known(command.clone()), command.encode());
         golden.check_as(
-            &format!("level 3: {what}"),
+            &format!("level 3: {label}"),
             &logged,
             encoded,
             LoggedCommand::decode,

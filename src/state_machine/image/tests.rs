@@ -60,13 +60,13 @@ fn rotated() -> State {
     let mut state = sample();
     let key = state.key("n").expect("a key").request_id;
     let (name, number, record) = ("n".to_owned(), 2, version(1, 4));
-    let added = Op::AddVersion {
+    let op = Op::AddVersion {
         name,
         key,
         number,
         record,
     };
-    let (outcomes, _) = state.apply(&command(&[raise_level_proposal(), proposal(9, added)]));
+    let (outcomes, _) = state.apply(&command(&[raise_level_proposal(), proposal(9, op)]));
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done]);
     state
 }
@@ -110,6 +110,7 @@ fn the_format_does_not_change() {
 /// An older release must reject a rotated key, because it would encrypt with the wrong version.
 #[test]
 fn only_a_rotated_key_needs_the_new_version() {
+    // Byte 8, after the magic bytes, is the version.
     assert_eq!(image_of(&sample())[8], 1);
     let image = image_of(&rotated());
     assert_eq!(image[8], 2);
@@ -190,8 +191,8 @@ impl Write for FailingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.0 {
             0 => Err(io::Error::other("the disk is full")),
-            room => {
-                let written = bytes.len().min(room);
+            capacity => {
+                let written = bytes.len().min(capacity);
                 self.0 -= written;
                 Ok(written)
             }
@@ -205,9 +206,9 @@ impl Write for FailingWriter {
 
 #[test]
 fn a_failing_disk_is_reported() {
-    for room in [0, 8, 100, image_of(&sample()).len() - 1] {
-        let written = write(&sample(), &mut FailingWriter(room));
-        assert!(matches!(written, Err(ImageError::Io(_))), "{room}");
+    for capacity in [0, 8, 100, image_of(&sample()).len() - 1] {
+        let written = write(&sample(), &mut FailingWriter(capacity));
+        assert!(matches!(written, Err(ImageError::Io(_))), "{capacity}");
     }
 }
 
@@ -244,13 +245,13 @@ proptest! {
         proposals in proposals(),
         at: prop::sample::Index,
     ) {
-        let whole = state_after(&proposals);
+        let expected = state_after(&proposals);
         let (before, after) = proposals.split_at(at.index(proposals.len() + 1));
         let mut state = parse(&image_of(&state_after(before))).expect("a state");
         state.apply(&command(after));
-        prop_assert_eq!(state.digest(), whole.digest());
-        prop_assert_eq!(image_of(&state), image_of(&whole));
-        prop_assert_eq!(state, whole);
+        prop_assert_eq!(state.digest(), expected.digest());
+        prop_assert_eq!(image_of(&state), image_of(&expected));
+        prop_assert_eq!(state, expected);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Added keys: removed keys that have become part of another key with the same name, which then
 //! decrypts their ciphertexts.
 //!
-//! Parts don't nest. When a key is added to another one, its own parts become parts of that key,
-//! too.
+//! An added key is also called a *part* of the other key. Parts don't nest. When a key is added to
+//! another one, its own parts become parts of that key, too.
 
 use keswick_crypto::version_mark::FIRST_VERSION;
 
@@ -72,16 +72,18 @@ impl Batch<'_> {
         match stage.added_to() {
             None => {}
             // A repeated request without `gives_hmac` must not revert the HMAC key.
-            Some(known) if known == to && !gives_hmac => return Ok(Outcome::Done),
-            Some(known) if known == to => {}
+            Some(owner) if owner == to && !gives_hmac => return Ok(Outcome::Done),
+            Some(owner) if owner == to => {}
             Some(_) => return Err(Rejection::Changed),
         }
 
         let parts: Vec<_> = self
             .state
             .removed_keys_of(name)
-            .filter(|(id, one)| *id == key || one.is_added_to(key) || one.is_added_to(to))
-            .map(|(id, one)| (id, one.clone()))
+            .filter(|(id, removed)| {
+                *id == key || removed.is_added_to(key) || removed.is_added_to(to)
+            })
+            .map(|(id, removed)| (id, removed.clone()))
             .collect();
         if parts.len() > ADDED_KEYS_MAX {
             return Err(Rejection::TooMany);
@@ -134,7 +136,7 @@ impl Batch<'_> {
         let secrets_of = |id: RequestId| {
             sealed
                 .iter()
-                .find(|(known, _)| *known == id)
+                .find(|(key_id, _)| *key_id == id)
                 .map(|(_, secrets)| secrets)
                 .ok_or(Rejection::InvalidRecord)
         };

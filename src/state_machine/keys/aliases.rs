@@ -2,7 +2,8 @@
 //! feature level 3.
 //!
 //! Without a stored alias, `alias/NAME` refers to the key `NAME`. An alias therefore can't take the
-//! name of a key. A key can take the name of an alias, which keeps its meaning.
+//! name of a key. A key can take the name of an alias, and the alias then still refers to its own
+//! key.
 
 use std::cmp::Reverse;
 use std::ops::Bound;
@@ -81,7 +82,7 @@ impl Batch<'_> {
         from: Option<&str>,
         to: Option<&(String, RequestId)>,
     ) -> Result<Outcome, Rejection> {
-        let former = match (from, self.state.alias_owner(alias)) {
+        let former_owner = match (from, self.state.alias_owner(alias)) {
             (None, _) if self.state.is_alias_taken(alias) => return Err(Rejection::Exists),
             (None, _) => None,
             (Some(_), None) => return Err(Rejection::NotFound),
@@ -90,7 +91,7 @@ impl Batch<'_> {
         };
 
         self.atomically(|batch| {
-            if let Some((name, key)) = former {
+            if let Some((name, key)) = former_owner {
                 batch.update_attributes(name, key, |mut attributes| {
                     attributes.aliases.remove(alias);
                     attributes

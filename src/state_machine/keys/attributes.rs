@@ -27,7 +27,7 @@ const KEY_BYTES_MAX: usize = 15 << 10;
 /// Maximum size of the attributes of all keys, which every node keeps in memory.
 const CLUSTER_BYTES_MAX: usize = 64 << 20;
 
-/// Size that a record, a tag or an alias counts in addition to its text.
+/// Bytes that count towards the limits for each record, tag and alias, in addition to its text.
 const OVERHEAD_BYTES: usize = 32;
 
 /// Attributes of a current or removed key. A key that never had attributes has no record. A merge
@@ -169,11 +169,11 @@ impl State {
         key: RequestId,
         new: &KeyAttributes,
     ) -> Result<(), Rejection> {
-        let of_other_keys =
+        let other_keys_bytes =
             self.attribute_bytes - self.attributes(name, key).map_or(0, KeyAttributes::bytes);
         let fits = new.tags.len().max(new.aliases.len()) <= ENTRIES_MAX
             && new.bytes() <= KEY_BYTES_MAX
-            && of_other_keys + new.bytes() <= CLUSTER_BYTES_MAX;
+            && other_keys_bytes + new.bytes() <= CLUSTER_BYTES_MAX;
         if fits {
             Ok(())
         } else {
@@ -232,8 +232,8 @@ impl Batch<'_> {
             return Ok(Outcome::Done);
         }
 
-        // The name of a key is no obstacle: in the snapshot, a later key may have the name of an
-        // alias.
+        // Don't reject an alias that equals the name of a key: in the snapshot, that key may have
+        // been created after the alias.
         let is_taken = |alias: &String| self.state.aliases.contains_key(alias);
         if attributes.aliases.iter().any(is_taken) {
             return Err(Rejection::Exists);

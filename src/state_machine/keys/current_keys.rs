@@ -13,8 +13,8 @@ impl Batch<'_> {
         name: &str,
         record: &KeyRecord,
     ) -> Result<Outcome, Rejection> {
-        if let Some(known) = self.state.key(name) {
-            return if known.request_id == request_id {
+        if let Some(existing) = self.state.key(name) {
+            return if existing.request_id == request_id {
                 Ok(Outcome::Created)
             } else {
                 Err(Rejection::Exists)
@@ -54,10 +54,12 @@ impl Batch<'_> {
         Ok(Outcome::Deleted)
     }
 
+    /// Checks that there is at least one version, that the numbers are positive and ascending, and
+    /// that each version is encrypted with a root key in use.
     pub(crate) fn check_versions(&self, versions: &[SealedVersion]) -> Result<(), Rejection> {
-        let first_is_one = versions.first().is_some_and(|first| first.version > 0);
+        let is_first_valid = versions.first().is_some_and(|first| first.version > 0);
         let mut pairs = versions.windows(2);
-        if !first_is_one || !pairs.all(|pair| pair[0].version < pair[1].version) {
+        if !is_first_valid || !pairs.all(|pair| pair[0].version < pair[1].version) {
             return Err(Rejection::InvalidRecord);
         }
 

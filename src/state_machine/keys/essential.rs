@@ -2,8 +2,9 @@
 //! it has no quorum.
 //!
 //! Such a node may use an essential key for ever, so neither the key nor one of its versions can be
-//! removed. The mark is therefore ended in two steps. First the nodes stop using it. Its record is
-//! deleted once all nodes have confirmed that.
+//! removed. The record that makes a key essential, its *mark*, is therefore removed in two steps.
+//! First it is *ended*, and the nodes stop relying on it. It is deleted once all nodes have
+//! confirmed that.
 
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +112,7 @@ impl Batch<'_> {
     pub(crate) fn add_former_user(&mut self, member: &str) -> Result<(), Rejection> {
         for (name, mark) in self.state.essential.clone().iter() {
             let names = &mark.former_members;
-            if names.len() < FORMER_MEMBERS_MAX && !names.iter().any(|known| known == member) {
+            if names.len() < FORMER_MEMBERS_MAX && !names.iter().any(|other| other == member) {
                 let mut mark = mark.clone();
                 mark.former_members.push(member.to_owned());
                 self.put(name, mark)?;

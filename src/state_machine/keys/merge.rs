@@ -79,7 +79,7 @@ impl Batch<'_> {
         let bytes = merged.sealed().map(|sealed| sealed.len()).sum();
         self.check_secret_capacity(name, bytes)?;
 
-        let key = |settings| WholeKey {
+        let whole_key = |settings| WholeKey {
             record: merged.key().clone(),
             versions: merged.versions.clone(),
             settings,
@@ -88,11 +88,11 @@ impl Batch<'_> {
         };
         match &merged.record {
             MergedRecord::Current(..) if self.state.key(name).is_some() => Err(Rejection::Exists),
-            MergedRecord::Current(_, settings) => self.put_key(name, key(*settings)),
+            MergedRecord::Current(_, settings) => self.put_key(name, whole_key(*settings)),
             MergedRecord::Removed(deleted) => {
                 self.check_stage(name, deleted.stage)?;
                 let removed = RemovedKey {
-                    key: key(deleted.settings),
+                    key: whole_key(deleted.settings),
                     removed_at: deleted.deleted_at,
                     stage: deleted.stage,
                 };
@@ -116,11 +116,11 @@ impl Batch<'_> {
             },
         };
 
-        let others = self
+        let siblings = self
             .state
             .removed_keys_of(name)
             .filter(|(_, deleted)| deleted.stage.added_to() == stage.added_to());
-        if others.count() < limit && self.state.can_keep_removed(name) {
+        if siblings.count() < limit && self.state.can_keep_removed(name) {
             Ok(())
         } else {
             Err(Rejection::TooMany)
@@ -145,17 +145,17 @@ impl Batch<'_> {
         let is_current = self.check_key(name, key).is_ok();
         let removed_id = removed_version_id(name, key, number);
         let deleted = self.state.removed_versions.get(&removed_id);
-        let known = if is_current {
+        let existing = if is_current {
             self.state.version(name, number)
         } else {
             deleted.map(|version| &version.0)
         };
 
-        if known.is_none() {
+        if existing.is_none() {
             self.check_secret_capacity(name, record.sealed.len())?;
         }
-        match known {
-            Some(known) if known.request_id == record.request_id => {}
+        match existing {
+            Some(existing) if existing.request_id == record.request_id => {}
             Some(_) => return Err(Rejection::Changed),
             None if is_current => self.put(&version_id(name, number), record.clone())?,
             None => self.put(&removed_id, RemovedVersion(record.clone()))?,

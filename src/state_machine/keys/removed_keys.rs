@@ -278,7 +278,7 @@ impl Batch<'_> {
         match self.keep_as_removed(name, deleted_at, hours) {
             // Delete the key permanently, because a deletion must not fail for lack of space.
             Err(Rejection::TooMany) => self.delete_key(name),
-            kept => kept.and_then(|()| self.drop_key(name)),
+            result => result.and_then(|()| self.drop_key(name)),
         }
     }
 
@@ -328,11 +328,11 @@ impl Batch<'_> {
         check_capacity::<RemovedKeyRecord>(self.state, 1)?;
         check_capacity::<RemovedVersion>(self.state, versions)?;
 
-        let kept = self
+        let restorable = self
             .state
             .removed_keys_of(name)
             .filter(|(_, deleted)| deleted.stage.added_to().is_none());
-        if kept.count() < KEY_REMOVED_MAX {
+        if restorable.count() < KEY_REMOVED_MAX {
             self.remove_key(name, deleted_at, hours)
         } else {
             Err(Rejection::TooMany)
@@ -363,7 +363,7 @@ impl Batch<'_> {
     /// key.
     fn purge_one_if_full(&mut self, name: &str) -> Result<(), Rejection> {
         let counts_lifetime = self.state.level() >= REMOVED_KEY_RULES_LEVEL;
-        let kept: Vec<_> = self
+        let restorable: Vec<_> = self
             .state
             .removed_keys_of(name)
             .filter_map(|(id, deleted)| {
@@ -375,13 +375,16 @@ impl Batch<'_> {
             })
             .collect();
 
-        match kept.iter().min().filter(|_| kept.len() >= KEY_REMOVED_MAX) {
-            Some((_, _, _, id)) => {
-                self.drop_removed_key(name, *id)?;
-                self.drop_added_keys(name, *id)
-            }
-            None => Ok(()),
+        if restorable.len() < KEY_REMOVED_MAX {
+            return Ok(());
         }
+
+        // The tuples sort in the order in which the keys are purged.
+        if let Some(&(_, _, _, id)) = restorable.iter().min() {
+            self.drop_removed_key(name, id)?;
+            self.drop_added_keys(name, id)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn restore_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
@@ -404,18 +407,18 @@ impl Batch<'_> {
         to: &str,
         sealed: &[SealedVersion],
     ) -> Result<Outcome, Rejection> {
-        let moved = self.restorable_key(name, key)?.key;
+        let whole_key = self.restorable_key(name, key)?.key;
         if self.state.key(to).is_some() {
             return Err(Rejection::Exists);
         }
         if self.state.added_keys(name, key).next().is_some() {
             return Err(Rejection::HasAddedKeys);
         }
-        check_capacity::<VersionRecord>(self.state, moved.versions.len())?;
+        check_capacity::<VersionRecord>(self.state, whole_key.versions.len())?;
 
-        let mut moved = self.with_secrets(moved, sealed)?;
-        moved.record.request_id = request_id;
-        self.put_key(to, moved)?;
+        let mut whole_key = self.with_secrets(whole_key, sealed)?;
+        whole_key.record.request_id = request_id;
+        self.put_key(to, whole_key)?;
         self.drop_removed_key(name, key)?;
         Ok(Outcome::Done)
     }
@@ -503,16 +506,16 @@ impl Batch<'_> {
         }
 
         let id = removed_version_id(name, key, number);
-        let known = self
+        let stored = self
             .state
             .removed_versions
             .get(&id)
             .ok_or(Rejection::NotFound)?
             .0
             .clone();
-        if self.check_resealed(&known.sealed, expected, sealed)? {
+        if self.check_resealed(&stored.sealed, expected, sealed)? {
             let sealed = sealed.clone();
-            self.put(&id, RemovedVersion(VersionRecord { sealed, ..known }))?;
+            self.put(&id, RemovedVersion(VersionRecord { sealed, ..stored }))?;
         }
         Ok(Outcome::Done)
     }

@@ -104,21 +104,23 @@ pub(crate) fn update_usage<T: Record>(
 /// Checks that `op` neither turns a key into a secret or the reverse, nor gives a secret what only
 /// keys have.
 pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
-    let fits = |name, key: &KeyRecord| match StoredName::decode(name) {
+    let matches_name = |name, key: &KeyRecord| match StoredName::decode(name) {
         StoredName::Key(_) => key.kind != KeyKind::Secret,
         StoredName::Secret(_) => key.kind == KeyKind::Secret,
     };
     let is_key = |name| StoredName::decode(name).is_key();
 
     let is_valid = match op {
-        Op::CreateKey { name, record } | Op::LoadKey { name, record, .. } => fits(name, record),
-        Op::LoadRemovedKey { name, deleted, .. } => fits(name, &deleted.key),
+        Op::CreateKey { name, record } | Op::LoadKey { name, record, .. } => {
+            matches_name(name, record)
+        }
+        Op::LoadRemovedKey { name, deleted, .. } => matches_name(name, &deleted.key),
         Op::MergeKeys { name, keys } => keys.iter().all(|key| {
-            let is_part = matches!(
+            let is_added_key = matches!(
                 &key.record,
                 MergedRecord::Removed(removed) if removed.stage.added_to().is_some()
             );
-            fits(name, key.key()) && (is_key(name) || !is_part)
+            matches_name(name, key.key()) && (is_key(name) || !is_added_key)
         }),
         Op::RestoreKeyAs { name, to, .. } | Op::RestoreKeyGroupAs { name, to, .. } => {
             is_key(name) && is_key(to)

@@ -14,8 +14,8 @@ use crate::outcome::{Outcome, Rejection};
 use crate::state::State;
 use crate::{KeyLocation, Op};
 
-/// Version number of a [`KeyUse`] that is no use. It says that all uses of the key after its hour
-/// are recorded. No version has this number.
+/// Special version number in a [`KeyUse`], which no real version has. Such a record is not a use:
+/// it marks the hour after which all uses of the key are recorded.
 pub const RECORDING_START: u32 = u32::MAX;
 
 /// The last use of a key version.
@@ -83,18 +83,18 @@ impl State {
 
 impl Batch<'_> {
     pub(crate) fn record_uses(&mut self, uses: &[KeyUse]) -> Result<Outcome, Rejection> {
-        for used in uses {
-            let is_known = match used.number {
-                FIRST_VERSION => self.state.key(&used.name).is_some(),
-                RECORDING_START => self.state.needs_recording_start(&used.name),
-                number => self.state.version(&used.name, number).is_some(),
+        for key_use in uses {
+            let exists = match key_use.number {
+                FIRST_VERSION => self.state.key(&key_use.name).is_some(),
+                RECORDING_START => self.state.needs_recording_start(&key_use.name),
+                number => self.state.version(&key_use.name, number).is_some(),
             };
-            let known = self.state.last_use(&used.name, used.number);
-            let last = known.map_or(used.last, |known| known.merged_with(used.last));
+            let recorded = self.state.last_use(&key_use.name, key_use.number);
+            let last = recorded.map_or(key_use.last, |recorded| recorded.merged_with(key_use.last));
 
             // Skip a version that was deleted after its use.
-            if is_known && known != Some(last) {
-                self.put(&version_id(&used.name, used.number), last)?;
+            if exists && recorded != Some(last) {
+                self.put(&version_id(&key_use.name, key_use.number), last)?;
             }
         }
 

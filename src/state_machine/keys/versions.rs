@@ -82,7 +82,7 @@ impl State {
         &self,
         name: &str,
     ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
-        self.versions_between(name, SECOND_VERSION)
+        self.versions_starting_at(name, SECOND_VERSION)
     }
 
     /// Iterates over all version records of a key. The first version is only included if it is
@@ -91,10 +91,10 @@ impl State {
         &self,
         name: &str,
     ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
-        self.versions_between(name, FIRST_VERSION)
+        self.versions_starting_at(name, FIRST_VERSION)
     }
 
-    fn versions_between(
+    fn versions_starting_at(
         &self,
         name: &str,
         first: u32,
@@ -187,8 +187,8 @@ impl Batch<'_> {
         }
 
         self.check_key(name, key)?;
-        if let Some(known) = self.state.version(name, number) {
-            return if known.request_id == request_id {
+        if let Some(stored) = self.state.version(name, number) {
+            return if stored.request_id == request_id {
                 Ok(Outcome::Done)
             } else {
                 Err(Rejection::Changed)
@@ -229,7 +229,7 @@ impl Batch<'_> {
         number: u32,
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, key)?;
-        let known = self
+        let stored = self
             .state
             .version(name, number)
             .ok_or(Rejection::NotFound)?
@@ -237,9 +237,9 @@ impl Batch<'_> {
 
         // This operation may arrive late. Don't reactivate a version that was disabled or removed
         // in the meantime.
-        if known.stage == VersionStage::Added {
+        if stored.stage == VersionStage::Added {
             let stage = VersionStage::Used;
-            self.put(&version_id(name, number), VersionRecord { stage, ..known })?;
+            self.put(&version_id(name, number), VersionRecord { stage, ..stored })?;
             // Postpone the next rotation only now, so that an interrupted rotation remains due.
             self.postpone_rotation(name)?;
         }
@@ -394,7 +394,7 @@ impl Batch<'_> {
             return self.remove::<VersionRecord>(&id);
         }
 
-        let known = self
+        let stored = self
             .state
             .version(name, number)
             .cloned()
@@ -404,7 +404,7 @@ impl Batch<'_> {
                 sealed: Sealed::default(),
                 created_at: Timestamp::ZERO,
             });
-        self.put(&id, VersionRecord { stage, ..known })
+        self.put(&id, VersionRecord { stage, ..stored })
     }
 
     /// Checks that a version record has a valid encrypted secret. Records for a first version or an
@@ -414,8 +414,8 @@ impl Batch<'_> {
         number: u32,
         version: &VersionRecord,
     ) -> Result<(), Rejection> {
-        let is_void = number == FIRST_VERSION || version.stage == VersionStage::Erased;
-        match (is_void, version.sealed.is_empty()) {
+        let has_no_secret = number == FIRST_VERSION || version.stage == VersionStage::Erased;
+        match (has_no_secret, version.sealed.is_empty()) {
             (true, true) => Ok(()),
             (true, false) => Err(Rejection::InvalidRecord),
             (false, _) => self.check_sealed(&version.sealed),
@@ -429,15 +429,18 @@ impl Batch<'_> {
         expected: &Digest32,
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
-        let known = self
+        let stored = self
             .state
             .version(name, number)
             .ok_or(Rejection::NotFound)?
             .clone();
 
-        if self.check_resealed(&known.sealed, expected, sealed)? {
+        if self.check_resealed(&stored.sealed, expected, sealed)? {
             let sealed = sealed.clone();
-            self.put(&version_id(name, number), VersionRecord { sealed, ..known })?;
+            self.put(
+                &version_id(name, number),
+                VersionRecord { sealed, ..stored },
+            )?;
         }
         Ok(Outcome::Done)
     }
@@ -456,8 +459,8 @@ impl Batch<'_> {
 
     /// Checks that the key `name` exists and was created by the request `key`.
     pub(crate) fn check_key(&self, name: &str, key: RequestId) -> Result<(), Rejection> {
-        let known = self.state.key(name).ok_or(Rejection::NotFound)?;
-        if known.request_id == key {
+        let stored = self.state.key(name).ok_or(Rejection::NotFound)?;
+        if stored.request_id == key {
             Ok(())
         } else {
             Err(Rejection::Changed)

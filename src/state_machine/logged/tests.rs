@@ -35,8 +35,8 @@ fn a_command_above_level_0_survives_a_round_trip() {
     let command = command(vec![delete(), Op::RaiseLevel { level: 1 }]);
     assert_eq!(command.level(), 1);
     let encoded = command.encode().expect("bytes");
-    let found = codec::decode::<Command>(&encoded).expect_err("the first release cannot read it");
-    assert_eq!(found.likely_cause(), codec::DecodeErrorCause::Newer);
+    let error = codec::decode::<Command>(&encoded).expect_err("the first release cannot read it");
+    assert_eq!(error.likely_cause(), codec::DecodeErrorCause::Newer);
     assert_eq!(
         LoggedCommand::decode(&encoded).expect("a command"),
         LoggedCommand::Known(command)

@@ -69,20 +69,20 @@ type HeaderExtension = (Level, Vec<u64>, u64, u64);
 impl Header {
     /// Encodes the header in the oldest format that can represent it.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        let later = || (self.level, &self.excluded, self.hours, self.purges);
+        let extension = || (self.level, &self.excluded, self.hours, self.purges);
         let erasure = self.hours_until_erasure;
         #[cfg(debug_assertions)]
         if !self.note.is_empty() {
-            return codec::encode_as(NOTE_VERSION, &(self, later(), erasure, &self.note));
+            return codec::encode_as(NOTE_VERSION, &(self, extension(), erasure, &self.note));
         }
         if erasure > 0 {
-            return codec::encode_as(ERASURE_VERSION, &(self, later(), erasure));
+            return codec::encode_as(ERASURE_VERSION, &(self, extension(), erasure));
         }
 
         match (self.level, self.hours, self.purges) {
             (0, 0, 0) => codec::encode(self),
             (level, 0, 0) => codec::encode_as(LEVEL_VERSION, &(self, level, &self.excluded)),
-            _ => codec::encode_as(HOURS_VERSION, &(self, later())),
+            _ => codec::encode_as(HOURS_VERSION, &(self, extension())),
         }
     }
 
@@ -95,26 +95,26 @@ impl Header {
                 Ok(header.with_extension((level, excluded, 0, 0)))
             }
             HOURS_VERSION => {
-                let (header, later): (Self, HeaderExtension) =
+                let (header, extension): (Self, HeaderExtension) =
                     codec::decode_as(HOURS_VERSION, bytes)?;
-                Ok(header.with_extension(later))
+                Ok(header.with_extension(extension))
             }
             ERASURE_VERSION => {
-                let (header, later, hours_until_erasure): (Self, HeaderExtension, _) =
+                let (header, extension, hours_until_erasure): (Self, HeaderExtension, _) =
                     codec::decode_as(ERASURE_VERSION, bytes)?;
                 Ok(Self {
                     hours_until_erasure,
-                    ..header.with_extension(later)
+                    ..header.with_extension(extension)
                 })
             }
             #[cfg(debug_assertions)]
             NOTE_VERSION => {
-                let (header, later, hours_until_erasure, note): (Self, HeaderExtension, _, _) =
+                let (header, extension, hours_until_erasure, note): (Self, HeaderExtension, _, _) =
                     codec::decode_as(NOTE_VERSION, bytes)?;
                 Ok(Self {
                     hours_until_erasure,
                     note,
-                    ..header.with_extension(later)
+                    ..header.with_extension(extension)
                 })
             }
             _ => codec::decode(bytes),

@@ -36,7 +36,7 @@ impl KeyRecord {
         }
     }
 
-    /// Returns the type of a signing key, or `None` for an encryption key. The mark is not
+    /// Returns the type of a signing key, or `None` for an encryption key. [`Self::kind`] is not
     /// encrypted, so signing and encrypting rely on the encrypted versions instead.
     pub fn signing_type(&self) -> Option<SigningKeyType> {
         match self.kind {
@@ -89,7 +89,9 @@ impl KeyRecord {
 
     /// Returns the version with this number, if this record contains it.
     pub fn version(&self, version: u32) -> Option<&SealedVersion> {
-        self.versions.iter().find(|known| known.version == version)
+        self.versions
+            .iter()
+            .find(|stored| stored.version == version)
     }
 
     /// Returns the last version stored in this record. In practice this is the key's first version,

@@ -18,11 +18,12 @@ pub struct PolicyRecord {
     /// When the policy was written, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
-    /// Identity that wrote the policy, possibly with a mark. Read it with [`Self::author`].
+    /// Identity that wrote the policy, possibly with the prefix `kv:`. Read it with
+    /// [`Self::author`].
     pub created_by: String,
 }
 
-/// Mark before the author of a policy whose rules for KV secrets are active. No identity starts
+/// Prefix of `created_by` in a policy whose rules for KV secrets are active. No identity starts
 /// with it, so a release without KV can't have stored it.
 const GRANTS_SECRETS: &str = "kv:";
 

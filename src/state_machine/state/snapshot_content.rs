@@ -94,7 +94,7 @@ impl State {
         for (name, _) in self
             .answers
             .iter()
-            .filter(|(_, answer)| answer.is_rejection())
+            .filter(|(_, outcome)| outcome.is_rejection())
         {
             answers.remove_mut(name);
         }

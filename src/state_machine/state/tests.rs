@@ -20,19 +20,20 @@ fn with_keys(names: &[&str]) -> State {
 #[test]
 fn keys_are_listed_starting_at_a_name() {
     let state = with_keys(&["b", "a", "c", "aa"]);
-    let from = |start| -> Vec<&str> { state.keys_from(start).map(|(name, _)| name).collect() };
-    assert_eq!(from(""), ["a", "aa", "b", "c"]);
-    assert_eq!(from("aa"), ["aa", "b", "c"]);
-    assert_eq!(from("ab"), ["b", "c"]);
-    assert_eq!(from("d"), [""; 0]);
+    let names_from =
+        |start| -> Vec<&str> { state.keys_from(start).map(|(name, _)| name).collect() };
+    assert_eq!(names_from(""), ["a", "aa", "b", "c"]);
+    assert_eq!(names_from("aa"), ["aa", "b", "c"]);
+    assert_eq!(names_from("ab"), ["b", "c"]);
+    assert_eq!(names_from("d"), [""; 0]);
 }
 
 #[test]
 fn a_cluster_with_an_external_keystore_reports_external_keys() {
-    for is_in_front in [false, true] {
+    for is_external in [false, true] {
         let mut state = State::default();
-        state.apply(&command(&[bootstrap_proposal_with(is_in_front)]));
-        assert_eq!(state.keys_elsewhere(), is_in_front);
+        state.apply(&command(&[bootstrap_proposal_with(is_external)]));
+        assert_eq!(state.keys_elsewhere(), is_external);
     }
 }
 
@@ -60,19 +61,19 @@ fn an_invalid_record_is_rejected_and_changes_nothing() {
     let mut state = with_keys(&["a"]);
     let before = state.clone();
     let (_, value) = before.records().last().expect("a key");
-    let mut fails = |id: &[u8], value: &[u8]| state.load(id, value).expect_err("an error");
+    let mut load_error = |id: &[u8], value: &[u8]| state.load(id, value).expect_err("an error");
     assert!(matches!(
-        fails(b"\xffa", &value),
+        load_error(b"\xffa", &value),
         CodecError::UnknownRecord(2)
     ));
-    fails(b"\x01", &value);
+    load_error(b"\x01", &value);
     assert!(matches!(
-        fails(b"\x04b", &value[..9]),
+        load_error(b"\x04b", &value[..9]),
         CodecError::Decode(_)
     ));
     let large = vec![1; RECORD_BYTES_MAX + 1];
     assert!(matches!(
-        fails(b"\x04b", &large),
+        load_error(b"\x04b", &large),
         CodecError::TooLarge { .. }
     ));
     assert_eq!(state, before);

@@ -85,13 +85,13 @@ fn a_cluster_is_bootstrapped_once() {
         );
     }
 
-    let late = Op::Bootstrap {
+    let second_epoch = Op::Bootstrap {
         cluster_id: CLUSTER,
         root: root(2),
         keys_elsewhere: false,
     };
     assert_eq!(
-        run(&mut State::default(), late),
+        run(&mut State::default(), second_epoch),
         rejected(Rejection::WrongEpoch)
     );
 }
@@ -150,8 +150,8 @@ fn claims_block_the_end_of_a_root_key_rotation() {
         claim_record: claim_record(1, 1),
     };
     let acquire_claim = proposal(1, acquire_claim);
-    let won = Outcome::Claimed { own: true };
-    assert_eq!(apply_one(&mut state, &acquire_claim).0, won);
+    let claimed = Outcome::Claimed { own: true };
+    assert_eq!(apply_one(&mut state, &acquire_claim).0, claimed);
     run(&mut state, Op::BeginRootRotation { root: root(2) });
     let end = Op::EndRootRotation { epoch: 2 };
     let older = rejected(Rejection::RecordsOfOlderEpoch);
@@ -184,7 +184,7 @@ fn a_claim_has_one_holder_at_a_time() {
         holder,
     };
     let mut step = |id, op| apply_one(&mut state, &proposal(id, op)).0;
-    let (own, others) = (
+    let (own, held_by_other) = (
         Outcome::Claimed { own: true },
         Outcome::Claimed { own: false },
     );
@@ -192,7 +192,10 @@ fn a_claim_has_one_holder_at_a_time() {
     assert_eq!(step(1, take_over(9)), rejected(Rejection::NotFound));
     let create = acquire_claim(PendingKeyChange::Create(sealed(1, 1)));
     assert_eq!(step(2, create.clone()), own);
-    assert_eq!(step(3, acquire_claim(PendingKeyChange::Delete)), others);
+    assert_eq!(
+        step(3, acquire_claim(PendingKeyChange::Delete)),
+        held_by_other
+    );
 
     // Two nodes try to take the claim over from the same holder, and only one succeeds.
     assert_eq!(step(4, take_over(2)), own);
@@ -200,10 +203,14 @@ fn a_claim_has_one_holder_at_a_time() {
     assert_eq!(step(4, take_over(2)), own, "a retry");
 
     // The former holder can no longer use or release the claim.
-    assert_eq!(step(2, create.clone()), others);
+    assert_eq!(step(2, create.clone()), held_by_other);
     assert_eq!(step(6, release(2)), rejected(Rejection::Changed));
     assert_eq!(step(7, release(4)), Outcome::Done);
-    assert_eq!(step(2, create), rejected(Rejection::Changed), "it ended");
+    assert_eq!(
+        step(2, create),
+        rejected(Rejection::Changed),
+        "the claim was released"
+    );
     assert_eq!(step(4, take_over(2)), rejected(Rejection::NotFound));
     assert_eq!(state.delete_epoch(), 0);
 }
@@ -286,8 +293,8 @@ fn late_proposals_do_not_affect_a_newer_key_with_the_same_name() {
         assert_eq!(apply_one(&mut state, proposal).0, outcome, "step {step}");
         assert_eq!(state.key("k").is_some(), exists, "step {step}");
     }
-    let left = state.key("k").expect("the second key");
-    assert_eq!(left.request_id, 3);
+    let remaining = state.key("k").expect("the second key");
+    assert_eq!(remaining.request_id, 3);
 }
 
 #[test]
@@ -390,9 +397,9 @@ fn deleting_a_policy_removes_all_its_assignments() {
         let policy = policy("/v1/*");
         run(&mut state, Op::PutPolicy { name, policy });
     }
-    for (identity, of) in [("amy", "p"), ("bob", "p"), ("zoe", "q")] {
+    for (identity, policy_name) in [("amy", "p"), ("bob", "p"), ("zoe", "q")] {
         let identity = identity.to_owned();
-        let assignment = assignment(of);
+        let assignment = assignment(policy_name);
         run(
             &mut state,
             Op::AssignIdentity {
@@ -405,8 +412,8 @@ fn deleting_a_policy_removes_all_its_assignments() {
     let (_, changes) = apply_one(&mut state, &proposal(1, Op::DeletePolicy { name }));
     let removed = changes.iter().filter(|change| change.value.is_none());
     assert_eq!(removed.count(), 3);
-    let left: Vec<_> = state.identities().map(|(identity, _)| identity).collect();
-    assert_eq!(left, ["zoe"]);
+    let remaining: Vec<_> = state.identities().map(|(identity, _)| identity).collect();
+    assert_eq!(remaining, ["zoe"]);
 }
 
 #[test]
@@ -430,38 +437,39 @@ fn limits_are_enforced() {
         let root = root(epoch);
         run(&mut state, Op::BeginRootRotation { root })
     });
-    let begun = outcomes.position(|outcome| outcome != Outcome::Done);
-    assert_eq!(begun, Some(CLUSTER_ROOTS_MAX - 1));
+    let accepted_rotations = outcomes.position(|outcome| outcome != Outcome::Done);
+    assert_eq!(accepted_rotations, Some(CLUSTER_ROOTS_MAX - 1));
 }
 
 /// Returns the proposals that restore a snapshot file taken from the given state.
-fn restore_proposals(of: &State, restore_id: u128) -> Vec<Proposal> {
+fn restore_proposals(source: &State, restore_id: u128) -> Vec<Proposal> {
     let mut ops = vec![Op::BeginRestore {
         restore_id,
-        cluster_id: of.cluster_id().expect("a founded cluster"),
-        roots: of.roots().to_vec(),
+        cluster_id: source.cluster_id().expect("a founded cluster"),
+        roots: source.roots().to_vec(),
     }];
-    ops.extend(of.policies().map(|(name, policy)| Op::LoadPolicy {
+    ops.extend(source.policies().map(|(name, policy)| Op::LoadPolicy {
         restore_id,
         name: name.to_owned(),
         policy: policy.clone(),
     }));
     ops.extend(
-        of.identities()
+        source
+            .identities()
             .map(|(identity, assignment)| Op::LoadIdentity {
                 restore_id,
                 identity: identity.to_owned(),
                 assignment: assignment.clone(),
             }),
     );
-    ops.extend(of.keys_from("").map(|(name, record)| Op::LoadKey {
+    ops.extend(source.keys_from("").map(|(name, record)| Op::LoadKey {
         restore_id,
         name: name.to_owned(),
         record: record.clone(),
     }));
     ops.push(Op::EndRestore {
         restore_id,
-        digest: of.content_digest(),
+        digest: source.content_digest(),
     });
     (1000 * restore_id..)
         .zip(ops)
@@ -502,12 +510,12 @@ fn state_to_back_up() -> State {
 /// Returns an empty cluster to restore into.
 fn empty_restore_target() -> State {
     let mut state = State::default();
-    let found = Op::Bootstrap {
+    let bootstrap = Op::Bootstrap {
         cluster_id: ClusterId([9; 16]),
         root: root(1),
         keys_elsewhere: false,
     };
-    assert_eq!(run(&mut state, found), Outcome::Bootstrapped);
+    assert_eq!(run(&mut state, bootstrap), Outcome::Bootstrapped);
     state
 }
 
@@ -570,9 +578,9 @@ fn an_incomplete_restore_does_not_end_but_can_begin_again() {
 
 #[test]
 fn debug_shows_no_ciphertext() {
-    let shown = format!("{:?}", proposal(1, create("k", key(1, 0xab))));
-    assert!(shown.contains("Sealed(60 bytes)"), "{shown}");
-    assert!(!shown.contains("171"), "{shown}");
+    let text = format!("{:?}", proposal(1, create("k", key(1, 0xab))));
+    assert!(text.contains("Sealed(60 bytes)"), "{text}");
+    assert!(!text.contains("171"), "{text}");
     let (_, changes) =
         bootstrapped_state().apply(&command(&[proposal(1, create("k", key(1, 0xab)))]));
     assert!(!format!("{changes:?}").contains("171"));
@@ -665,12 +673,12 @@ fn key_changes_must_match_the_location_of_the_keys() {
         record: key(1, 1),
     };
     let changed = rejected(Rejection::Changed);
-    assert_eq!(run(&mut state, copy(2)), changed, "nobody has claimed it");
+    assert_eq!(run(&mut state, copy(2)), changed, "the name is not claimed");
     put_claim(&mut state, "n", &claim_record(1, 1));
     let holder = state.claim_record("n").expect("a claim").holder;
     assert_eq!(run(&mut state, copy(holder + 1)), changed, "not the holder");
     assert_eq!(run(&mut state, copy(holder)), Outcome::Created);
-    assert_eq!(state.for_snapshot(), state, "they are all here");
+    assert_eq!(state.for_snapshot(), state, "a snapshot has all keys");
 
     // The rollback keeps the keys that were created during the migration.
     let end = Op::EndMigration {
@@ -764,8 +772,8 @@ fn a_record_may_be_as_large_as_the_limit_and_no_larger() {
         )
     };
     // The length prefix has the same size for all lengths from 251 up to the limit.
-    let others = put(1000).0 - 1000;
-    let largest = RECORD_BYTES_MAX - others;
+    let overhead = put(1000).0 - 1000;
+    let largest = RECORD_BYTES_MAX - overhead;
     assert_eq!(put(largest), (RECORD_BYTES_MAX, Outcome::Done));
     let too_large = rejected(Rejection::TooLarge);
     assert_eq!(put(largest + 1), (RECORD_BYTES_MAX + 1, too_large));

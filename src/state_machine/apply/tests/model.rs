@@ -31,13 +31,13 @@ pub(super) struct Model {
     identities: BTreeMap<String, AssignmentRecord>,
     claims: BTreeMap<String, ClaimRecord>,
     /// Remembered outcomes. Unlike the real state, the model never drops any.
-    answers: BTreeMap<RequestId, Outcome>,
+    outcomes: BTreeMap<RequestId, Outcome>,
 }
 
 impl Model {
     pub(super) fn apply(&mut self, proposal: &Proposal) -> Outcome {
-        if let Some(answer) = self.answers.get(&proposal.request_id) {
-            return answer.clone();
+        if let Some(outcome) = self.outcomes.get(&proposal.request_id) {
+            return outcome.clone();
         }
         match self.compute_outcome(proposal) {
             Ok(outcome) => {
@@ -62,7 +62,7 @@ impl Model {
                         | Op::UseVersion { .. }
                 );
                 if !repeatable {
-                    self.answers.insert(proposal.request_id, outcome.clone());
+                    self.outcomes.insert(proposal.request_id, outcome.clone());
                 }
                 outcome
             }
@@ -195,6 +195,7 @@ impl Model {
     }
 
     fn migrate(&mut self, request: RequestId, op: &Op) -> ApplyResult {
+        // An empty `next` step means that the migration stays in its step.
         let (next, id) = match (op, self.migration) {
             (
                 Op::BeginMigration {
@@ -223,7 +224,7 @@ impl Model {
             _ => return Err(Rejection::Changed),
         };
         match &mut self.migration {
-            Some((known, _, step)) if *known == id => {
+            Some((existing, _, step)) if *existing == id => {
                 if !next.is_empty() {
                     *step = next;
                     self.deletions += 1;
@@ -285,7 +286,7 @@ impl Model {
             | Op::CreateCopy {
                 name, mut record, ..
             } => match self.keys.get(&name) {
-                Some(known) if known.request_id == id => Ok(Outcome::Created),
+                Some(existing) if existing.request_id == id => Ok(Outcome::Created),
                 Some(_) => Err(Rejection::Exists),
                 None => {
                     self.check_key(&name, &record)?;
@@ -296,8 +297,8 @@ impl Model {
             },
             Op::DeleteKey { name } | Op::DeleteCopy { name, .. } => {
                 let key = self.keys.remove(&name).ok_or(Rejection::NotFound)?;
-                self.versions.retain(|(of, _), _| *of != name);
-                self.answers.insert(key.request_id, Outcome::Created);
+                self.versions.retain(|(key_name, _), _| *key_name != name);
+                self.outcomes.insert(key.request_id, Outcome::Created);
                 self.deletions += 1;
                 Ok(Outcome::Deleted)
             }
@@ -346,14 +347,17 @@ impl Model {
         mut record: VersionRecord,
     ) -> ApplyResult {
         self.check_created_by(&version.0, key)?;
-        if let Some(known) = self.versions.get(&version) {
-            return if known.request_id == id {
+        if let Some(existing) = self.versions.get(&version) {
+            return if existing.request_id == id {
                 Ok(Outcome::Done)
             } else {
                 Err(Rejection::Changed)
             };
         }
-        let first = self.keys[&version.0].versions.iter().map(|one| one.version);
+        let first = self.keys[&version.0]
+            .versions
+            .iter()
+            .map(|item| item.version);
         let later = self.versions.keys().filter(|(name, _)| *name == version.0);
         let all = first.chain(later.map(|(_, number)| *number));
         if all.max().expect("a version") >= version.1 {
@@ -380,13 +384,13 @@ impl Model {
             panic!("unknown to the model: {op:?}");
         };
         let mut claim = self.claims.remove(name).ok_or(Rejection::NotFound)?;
-        let takes = matches!(op, Op::TakeOverClaim { .. });
-        let is_holder = claim.holder == *holder || (takes && claim.holder == id);
-        if is_holder && takes {
+        let is_takeover = matches!(op, Op::TakeOverClaim { .. });
+        let is_holder = claim.holder == *holder || (is_takeover && claim.holder == id);
+        if is_holder && is_takeover {
             claim.holder = id;
         } else if is_holder {
-            let ended = Outcome::Rejected(Rejection::Changed);
-            self.answers.insert(claim.request_id, ended);
+            let rejection = Outcome::Rejected(Rejection::Changed);
+            self.outcomes.insert(claim.request_id, rejection);
             self.deletions += u64::from(claim.change == PendingKeyChange::Delete);
             return Ok(Outcome::Done);
         }
@@ -405,9 +409,9 @@ impl Model {
                 // In the samples, all root keys with the same epoch are equal.
                 if root.epoch != current {
                     let next = current + 1;
-                    (root.epoch == next)
-                        .then_some(())
-                        .ok_or(Rejection::WrongEpoch)?;
+                    if root.epoch != next {
+                        return Err(Rejection::WrongEpoch);
+                    }
                     self.epochs.push(next);
                 }
                 Ok(Outcome::Done)
@@ -422,7 +426,7 @@ impl Model {
                 let first = key
                     .versions
                     .iter_mut()
-                    .find(|known| known.version == version);
+                    .find(|existing| existing.version == version);
                 let later = self.versions.get_mut(&(name, version));
                 let old = match (first, later) {
                     (Some(first), _) => &mut first.sealed,
@@ -476,7 +480,7 @@ impl Model {
                 if sealed
                     .chain(claimed)
                     .chain(later)
-                    .any(|one| one.epoch() != Some(current))
+                    .any(|item| item.epoch() != Some(current))
                 {
                     return Err(Rejection::RecordsOfOlderEpoch);
                 }
@@ -585,9 +589,9 @@ impl Model {
         name: String,
         mut claim: ClaimRecord,
     ) -> ApplyResult {
-        if let Some(known) = self.claims.get(&name) {
+        if let Some(existing) = self.claims.get(&name) {
             return Ok(Outcome::Claimed {
-                own: known.holder == id,
+                own: existing.holder == id,
             });
         }
         if let Some((_, _, "Starting" | "CuttingOver" | "RollingBack")) = self.migration {
@@ -597,7 +601,9 @@ impl Model {
             self.check_sealed(sealed)?;
         }
         check_name(&name)?;
-        claim.sealed().map_or(Ok(()), check_length)?;
+        if let Some(sealed) = claim.sealed() {
+            check_length(sealed)?;
+        }
         claim.request_id = id;
         claim.holder = id;
         self.claims.insert(name, claim);
@@ -605,7 +611,7 @@ impl Model {
     }
 
     fn check_key(&self, name: &str, record: &KeyRecord) -> Result<(), Rejection> {
-        let numbers: Vec<u32> = record.versions.iter().map(|one| one.version).collect();
+        let numbers: Vec<u32> = record.versions.iter().map(|item| item.version).collect();
         let mut sorted = numbers.clone();
         sorted.sort_unstable();
         sorted.dedup();

@@ -9,6 +9,7 @@ use crate::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use crate::test_samples::{key, proposal};
 use crate::{Level, Op, Outcome, Proposal, Rejection, RequestId, State};
 
+/// The feature levels to test, and whether each has the rules of level 3.
 const LEVELS: [(Level, bool); 2] = [(KEY_VERSIONS_LEVEL, false), (REMOVED_KEY_RULES_LEVEL, true)];
 
 /// Returns a state with the key `k`, created by request 1.
@@ -66,7 +67,7 @@ fn short_lived_keys_do_not_displace_a_long_lived_key() {
 
 #[test]
 fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
-    let restorably = |id, hours| {
+    let restorable_removal = |id, hours| {
         let (name, deleted_at) = ("k".to_owned(), after(0));
         proposal(
             id,
@@ -80,22 +81,22 @@ fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
     let mut state = at_level(REMOVED_KEY_RULES_LEVEL);
 
     assert_eq!(
-        run(&mut state, &restorably(2, 0)),
+        run(&mut state, &restorable_removal(2, 0)),
         rejected(Rejection::InvalidRecord)
     );
 
-    assert_eq!(run(&mut state, &restorably(3, 5)), Outcome::Deleted);
+    assert_eq!(run(&mut state, &restorable_removal(3, 5)), Outcome::Deleted);
     for number in 1..KEY_REMOVED_MAX as u128 {
         run(&mut state, &create(number * 10, "k"));
         assert_eq!(
-            run(&mut state, &restorably(number * 10 + 1, 5)),
+            run(&mut state, &restorable_removal(number * 10 + 1, 5)),
             Outcome::Deleted
         );
     }
 
     run(&mut state, &create(4, "k"));
     assert_eq!(
-        run(&mut state, &restorably(5, 5)),
+        run(&mut state, &restorable_removal(5, 5)),
         rejected(Rejection::TooMany)
     );
     assert!(state.key("k").is_some() && state.removed_record("k", 1).is_some());

@@ -28,13 +28,13 @@ fn delete(id: RequestId, name: &str) -> Proposal {
 pub(super) fn add(id: RequestId, key: RequestId, number: u32) -> Proposal {
     let filling = u8::try_from(number % 256).expect("a byte");
     let (name, record) = ("k".to_owned(), version(1, filling));
-    let added = Op::AddVersion {
+    let op = Op::AddVersion {
         name,
         key,
         number,
         record,
     };
-    proposal(id, added)
+    proposal(id, op)
 }
 
 fn use_version(id: RequestId, key: RequestId, number: u32) -> Proposal {
@@ -119,12 +119,12 @@ fn a_version_encrypts_only_after_activation_and_stays_active() {
 #[test]
 fn an_interrupted_rotation_is_still_due() {
     let mut state = with_key();
-    let scheduled = Op::ChangeSetting {
+    let op = Op::ChangeSetting {
         name: "k".to_owned(),
         key: 1,
         change: SettingChange::RotateEvery(5),
     };
-    run(&mut state, &proposal(2, scheduled));
+    run(&mut state, &proposal(2, op));
     let next = |state: &State| state.settings("k").schedule.map(|schedule| schedule.next);
     let first = next(&state);
     run(&mut state, &proposal(3, Op::PassHour { hour: 0 }));
@@ -159,13 +159,13 @@ fn a_late_rotation_does_not_affect_a_newer_key_with_the_same_name() {
 fn a_repeated_addition_changes_no_hmac_key() {
     let mut state = with_key();
     let add_removed = |id, key, to| {
-        let added = Op::AddRemovedKey {
+        let op = Op::AddRemovedKey {
             name: "k".to_owned(),
             key,
             to,
             gives_hmac: true,
         };
-        proposal(id, added)
+        proposal(id, op)
     };
     run(&mut state, &removal(2, Timestamp::ZERO));
     run(&mut state, &create(3, "k"));
@@ -187,27 +187,27 @@ fn keys_with_a_common_name_prefix_have_separate_versions() {
         run(&mut state, &create(id, name));
         let (name, record) = (name.to_owned(), version(1, 1));
         let (key, number) = (id, 2);
-        let added = Op::AddVersion {
+        let op = Op::AddVersion {
             name,
             key,
             number,
             record,
         };
-        assert_eq!(run(&mut state, &proposal(id + 10, added)), Outcome::Done);
+        assert_eq!(run(&mut state, &proposal(id + 10, op)), Outcome::Done);
     }
 
     assert_eq!(state.versions_of("k").count(), 0);
-    let several = |state: &State| {
+    let multi_value_names = |state: &State| {
         state
             .multi_value_key_names()
             .into_iter()
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    assert_eq!(several(&state), ["K", "k-2", "k2", "k_"]);
+    assert_eq!(multi_value_names(&state), ["K", "k-2", "k2", "k_"]);
 
     run(&mut state, &delete(30, "k2"));
-    assert_eq!(several(&state), ["K", "k-2", "k_"]);
+    assert_eq!(multi_value_names(&state), ["K", "k-2", "k_"]);
 }
 
 #[test]
@@ -226,13 +226,13 @@ fn enabling_a_version_that_was_never_active_does_not_activate_it() {
     run(&mut state, &add(2, 1, 2));
     for (id, change) in [(3, VersionChange::Disable), (4, VersionChange::Enable)] {
         let (name, key, number) = ("k".to_owned(), 1, 2);
-        let changed = Op::ChangeVersion {
+        let op = Op::ChangeVersion {
             name,
             key,
             number,
             change,
         };
-        assert_eq!(run(&mut state, &proposal(id, changed)), Outcome::Done);
+        assert_eq!(run(&mut state, &proposal(id, op)), Outcome::Done);
     }
     assert_eq!(state.encrypting_version("k"), 1);
 }
