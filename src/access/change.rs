@@ -21,7 +21,7 @@ use crate::request::{Failure, Request, is_result_unknown, mark_result_unknown, o
 /// The pending audit record for a state-changing request. Dropping it submits the record, even if
 /// the client has disconnected.
 struct PendingAuditRecord {
-    trail: AuditLog,
+    audit_log: AuditLog,
     record: Option<RequestRecord<'static>>,
     /// Whether the client is unknown, meaning that it has no policy and is not the admin. Audit
     /// records for its failed requests are rate-limited. Successful changes, such as submitting a
@@ -47,27 +47,27 @@ impl PendingAuditRecord {
     ///
     /// [`AuditLogUnwritable`] if the record is mandatory and can't be written. The client must not
     /// get a success response then.
-    async fn succeeded(mut self, is_client_there: bool) -> Result<(), AuditLogUnwritable> {
+    async fn succeeded(mut self, is_client_connected: bool) -> Result<(), AuditLogUnwritable> {
         self.finish_record(|record| {
             record.status = 200;
             record.outcome = RequestOutcome::Allowed;
-            if is_client_there {
+            if is_client_connected {
                 record.answer = ResponseDelivery::Sent;
             }
         });
 
         let record = self.record.take();
-        match record.and_then(|record| self.trail.submit_change(&record)) {
+        match record.and_then(|record| self.audit_log.submit_change(&record)) {
             Some(written) => written.done().await,
             None => Ok(()),
         }
     }
 
-    fn finish_record(&mut self, note: impl FnOnce(&mut RequestRecord<'static>)) {
+    fn finish_record(&mut self, update: impl FnOnce(&mut RequestRecord<'static>)) {
         if let Some(record) = &mut self.record {
             record.time = Timestamp::now();
             record.latency = self.received.elapsed();
-            note(record);
+            update(record);
         }
     }
 }
@@ -75,12 +75,13 @@ impl PendingAuditRecord {
 impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
         if let Some(mut record) = self.record.take()
-            && (!self.is_unknown_client || self.trail.should_record_unknown_client(record.outcome))
+            && (!self.is_unknown_client
+                || self.audit_log.should_record_unknown_client(record.outcome))
         {
             if is_result_unknown(&self.effects, record.status) {
                 mark_result_unknown(&mut record);
             }
-            self.trail.submit(&record);
+            self.audit_log.submit(&record);
         }
     }
 }
@@ -89,11 +90,11 @@ impl Request<'_> {
     /// Detaches the audit record from the request, so that a longer-lived task can write it.
     /// Returns `None` if no record is needed.
     fn detach_record(&self, effects: &Effects) -> Option<PendingAuditRecord> {
-        let trail = self.take_audit_obligation()?.clone();
+        let audit_log = self.take_audit_obligation()?.clone();
         // If the task panics, the audit log gets this placeholder outcome.
         let record = self.record(RequestOutcome::Failed, 503, ResponseDelivery::Lost);
         Some(PendingAuditRecord {
-            trail,
+            audit_log,
             record: Some(record.into_owned()),
             is_unknown_client: self.is_unknown_client,
             received: self.info.received,
@@ -104,7 +105,7 @@ impl Request<'_> {
     /// Hands the audit record back to the request after a failed change.
     fn reattach_record(&self, mut change: PendingAuditRecord) {
         change.record = None;
-        self.is_due.set(true);
+        self.is_record_pending.set(true);
     }
 }
 
@@ -152,10 +153,10 @@ impl Guard {
         let ip = request.info.peer.ip;
         let identity = request.identity().clone();
 
-        let event = move |done: &T| {
+        let make_event = move |result: &T| {
             Some(AuditEvent {
                 time: Timestamp::now(),
-                message: message(done),
+                message: message(result),
                 method,
                 path,
                 ip,
@@ -167,7 +168,7 @@ impl Guard {
 
         // Box the future: changes are rare, and it would otherwise enlarge the future of every
         // request.
-        self.run_change(event, version, request, Box::pin(work))
+        self.run_change(make_event, version, request, Box::pin(work))
             .await
     }
 
@@ -189,15 +190,15 @@ impl Guard {
         self.run_change(|_| None, |_| None, request, work).await
     }
 
-    /// Runs `work`, writes the audit record, and emits the audit event that `event` returns, if
-    /// any.
+    /// Runs `work`, writes the audit record, and emits the audit event that `make_event` returns,
+    /// if any.
     ///
     /// A slot in the event queue is reserved first and released last, even if there is no event.
     /// Shutdown waits for all reserved slots before it closes the logs, so no change loses its
     /// record.
     async fn run_change<T, E>(
         &self,
-        event: impl FnOnce(&T) -> Option<AuditEvent> + Send + 'static,
+        make_event: impl FnOnce(&T) -> Option<AuditEvent> + Send + 'static,
         version: fn(&T) -> Option<String>,
         request: &Request<'_>,
         work: impl Future<Output = Result<T, E>> + Send + 'static,
@@ -206,53 +207,53 @@ impl Guard {
         T: Send + 'static,
         E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
-        let room = self.audit.reserve()?;
+        let event_slot = self.audit.reserve()?;
         let effects = request.effects.get_or_init(Effects::default);
         let mut record = request.detach_record(effects);
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
 
         // The work counts as a write while it runs, because it outlasts a timeout of the request.
-        let running = effects.begin_write();
+        let write = effects.begin_write();
         let work = effects.track(work);
 
         // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its
         // connections close.
         let task = async move {
-            let done = work.await;
-            running.settle(done.is_ok());
+            let result = work.await;
+            write.settle(result.is_ok());
 
-            let version = done.as_ref().ok().and_then(version).map(Detail::Text);
+            let version = result.as_ref().ok().and_then(version).map(Detail::Text);
             if let Some((pending, version)) = record.as_mut().zip(version) {
                 pending.finish_record(|record| record.details.push(("version", version)));
             }
 
-            let event = done.as_ref().ok().and_then(event);
-            let told = record_change_result(done, record, !answer.is_closed()).await;
+            let event = result.as_ref().ok().and_then(make_event);
+            let response = record_change_result(result, record, !sender.is_closed()).await;
 
-            let unused = match event {
+            let unused_slot = match event {
                 Some(event) => {
-                    room.record(event);
+                    event_slot.record(event);
                     None
                 }
-                None => Some(room),
+                None => Some(event_slot),
             };
 
             // Ignore the error: the request was cancelled. If the change has failed, dropping the
             // result submits its audit record.
-            let _ = answer.send(told);
-            drop(unused);
+            let _ = sender.send(response);
+            drop(unused_slot);
         };
         drop(task::spawn_unsupervised_on(
             &self.runtime,
             with_current_request(task.in_current_span()),
         ));
 
-        match answered.await {
-            Ok((done, record)) => {
+        match receiver.await {
+            Ok((result, record)) => {
                 if let Some(record) = record {
                     request.reattach_record(record);
                 }
-                done
+                result
             }
             // The task was aborted because the process is exiting. The outcome of the work is
             // unknown.
@@ -264,19 +265,19 @@ impl Guard {
 /// Writes the audit record if the change succeeded. If it failed, returns the record unwritten,
 /// because the response status may still change.
 async fn record_change_result<T, E: Failure + From<AuditLogUnwritable>>(
-    done: Result<T, E>,
+    result: Result<T, E>,
     record: Option<PendingAuditRecord>,
-    is_client_there: bool,
+    is_client_connected: bool,
 ) -> (Result<T, E>, Option<PendingAuditRecord>) {
-    match (done, record) {
-        (Ok(done), Some(record)) => {
-            let recorded = record.succeeded(is_client_there).await;
-            (recorded.map(|()| done).map_err(E::from), None)
+    match (result, record) {
+        (Ok(value), Some(record)) => {
+            let recorded = record.succeeded(is_client_connected).await;
+            (recorded.map(|()| value).map_err(E::from), None)
         }
         (Err(error), Some(mut record)) => {
             record.failed(&error);
             (Err(error), Some(record))
         }
-        (done, None) => (done, None),
+        (result, None) => (result, None),
     }
 }

@@ -41,7 +41,7 @@ pub struct ClientProblem<'a> {
     pub topic: &'a str,
     /// Name of the affected key, if any.
     pub key: Option<&'a str>,
-    /// What is unusable of the affected key.
+    /// The part of the affected key that is unusable.
     pub part: KeyPart,
     /// Description of the problem.
     pub message: &'a str,
@@ -54,7 +54,7 @@ pub enum KeyPart {
     Whole,
     /// This version is missing or disabled.
     Version(u32),
-    /// The problem is about no key, or it is unknown about which key or version.
+    /// The problem concerns no key, or the key or version is not known.
     Unknown,
 }
 
@@ -86,10 +86,13 @@ impl ClientProblems {
     /// its limit of lines.
     pub fn record(&self, problem: &ClientProblem<'_>, now: Instant) -> bool {
         let mut tables = self.tables(problem.has_rights);
-        let count = self.totals.get(problem.kind as usize).map_or(1, |total| {
-            total.fetch_add(1, Ordering::Relaxed);
-            tables.recent.record(problem, now)
-        });
+        let count = match self.totals.get(problem.kind as usize) {
+            Some(total) => {
+                total.fetch_add(1, Ordering::Relaxed);
+                tables.recent.record(problem, now)
+            }
+            None => 1,
+        };
         let decision = tables.log.decide(problem, count, now);
         drop(tables);
 
@@ -107,9 +110,10 @@ impl ClientProblems {
     /// Returns the most frequent problems of the last hour, and the number of entries that are left
     /// out.
     pub fn summaries(&self, now: Instant) -> (Vec<ClientProblemSummary>, usize) {
-        let [(known, more_known), (unknown, more_unknown)] =
-            [true, false].map(|has_rights| self.tables(has_rights).recent.summaries(now));
-        ([known, unknown].concat(), more_known + more_unknown)
+        let summarize = |has_rights| self.tables(has_rights).recent.summaries(now);
+        let (known, known_left_out) = summarize(true);
+        let (unknown, unknown_left_out) = summarize(false);
+        ([known, unknown].concat(), known_left_out + unknown_left_out)
     }
 
     /// Returns the name of each kind of problem, and how often it has occurred since the start.

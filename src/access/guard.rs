@@ -138,14 +138,14 @@ impl Guard {
             return Ok(());
         }
 
-        if let Some(trail) = request.trail {
+        if let Some(audit_log) = request.audit_log {
             // Check the audit log first, so that nothing happens without a record. Status requests
             // must work even if the audit log doesn't.
             if !request.info.is_status_only {
-                trail.check(request.info.received)?;
+                audit_log.check(request.info.received)?;
             }
 
-            request.is_due.set(true);
+            request.is_record_pending.set(true);
             request.policy = request
                 .info
                 .peer
@@ -209,18 +209,18 @@ impl Guard {
         request.has_current_policies = false;
         match self.check(request, access) {
             Err(Refusal::Undecided) => self.check_again(request, access).await,
-            checked => checked,
+            result => result,
         }
     }
 
     /// Returns whether `identity` may still call `path`. A stream asks this before each item,
     /// because it outlives the check of its request.
     pub async fn still_allows(&self, identity: &Identity, path: &str) -> bool {
-        let decided = self.decide(identity, path);
-        if self.authorizer.needs_read_barrier(identity, &decided) {
+        let decision = self.decide(identity, path);
+        if self.authorizer.needs_read_barrier(identity, &decision) {
             self.authorizer.catch_up().await && self.decide(identity, path).is_ok()
         } else {
-            decided.is_ok()
+            decision.is_ok()
         }
     }
 
@@ -244,9 +244,9 @@ impl Guard {
         access: Access,
     ) -> Result<(), Refusal> {
         request.has_current_policies = self.authorizer.catch_up().await;
-        let checked = self.check(request, access);
+        let result = self.check(request, access);
 
-        if checked == Err(Refusal::Undecided) {
+        if result == Err(Refusal::Undecided) {
             let reason =
                 "without a quorum of the cluster, this node cannot know the rights of the client";
             let problem =
@@ -254,7 +254,7 @@ impl Guard {
             self.log_problem(request, &problem);
         }
 
-        checked
+        result
     }
 
     /// Ensures that a request gets an audit record even though it never reaches authorization.
@@ -262,9 +262,11 @@ impl Guard {
     pub fn mark_unidentified(&self, request: &mut Request<'_>) {
         request.identity = request.info.peer.identity_or_unknown();
         request.is_unknown_client = true;
-        request.is_due.set(request.trail.is_some());
+        request.is_record_pending.set(request.audit_log.is_some());
     }
 
+    /// Authenticates the client and applies its policy. `needs_admin` only selects the reason that
+    /// is logged for a denial.
     fn authorize(&self, request: &mut Request<'_>, needs_admin: bool) -> Result<(), Refusal> {
         let _span = request.step_span("authorize");
 
@@ -309,43 +311,42 @@ impl Guard {
             }
         }
 
-        let decided = self.decide(&request.identity, &request.info.path);
+        let decision = self.decide(&request.identity, &request.info.path);
         let is_unknown_client = matches!(
-            &decided,
+            &decision,
             Err(reason) if matches!(reason.denied, AccessDenied::UnknownIdentity { .. })
         );
 
         let needs_no_quorum = || {
-            decided.is_ok()
+            decision.is_ok()
                 && request.info.works_without_quorum
                 && (self.authorizer.allows_without_quorum(&request.identity)
                     || self.authorizer.serves_backup(&request.info.path)
                     || request.info.is_status_only && self.authorizer.is_monitor(&request.identity))
         };
-        if self.is_undecided(request, &decided) && !needs_no_quorum() {
+        if self.is_undecided(request, &decision) && !needs_no_quorum() {
             request.is_unknown_client = is_unknown_client;
             return Err(Refusal::Undecided);
         }
 
-        let mut denied = match decided {
+        let mut denial = match decision {
             Ok(_permit) => {
                 request.is_authorized = true;
                 request.is_unknown_client = false;
                 return Ok(());
             }
-            Err(denied) => denied,
+            Err(denial) => denial,
         };
 
-        if let (
-            AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. },
-            Some(rule),
-        ) = (&mut denied.denied, request.rule_to_suggest)
+        if let Some(rule) = request.rule_to_suggest
+            && let AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. } =
+                &mut denial.denied
         {
             *path = rule;
         }
 
         // Don't advise a rule that would have no effect.
-        let reason: &dyn fmt::Display = if needs_admin { &NOT_ADMIN } else { &denied };
+        let reason: &dyn fmt::Display = if needs_admin { &NOT_ADMIN } else { &denial };
         self.log_rejection(request, reason, is_unknown_client);
         request.is_unknown_client = is_unknown_client;
         Err(Refusal::NotAllowed)
@@ -356,12 +357,12 @@ impl Guard {
     fn is_undecided(
         &self,
         request: &Request<'_>,
-        decided: &Result<Permit, DenialReason<'_>>,
+        decision: &Result<Permit, DenialReason<'_>>,
     ) -> bool {
         !request.has_current_policies
             && self
                 .authorizer
-                .needs_read_barrier(&request.identity, decided)
+                .needs_read_barrier(&request.identity, decision)
     }
 
     /// Decides whether `identity` may call `path`. `deny` rules may match case-insensitively, but

@@ -109,9 +109,9 @@ pub struct Request<'a> {
     /// admin. Audit records for unknown clients are rate-limited.
     pub(crate) is_unknown_client: bool,
     /// The audit log, if one is configured.
-    pub(crate) trail: Option<&'a AuditLog>,
+    pub(crate) audit_log: Option<&'a AuditLog>,
     /// Whether the request's audit record still has to be written.
-    pub(crate) is_due: Cell<bool>,
+    pub(crate) is_record_pending: Cell<bool>,
     /// Whether the request body names another key than the path.
     pub(crate) has_second_key: Cell<bool>,
     /// Additional fields of the audit record.
@@ -121,7 +121,7 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    pub(crate) fn new(info: RequestInfo<'a>, trail: Option<&'a AuditLog>) -> Self {
+    pub(crate) fn new(info: RequestInfo<'a>, audit_log: Option<&'a AuditLog>) -> Self {
         Self {
             info,
             rule_to_suggest: None,
@@ -131,8 +131,8 @@ impl<'a> Request<'a> {
             is_authorized: false,
             has_current_policies: false,
             is_unknown_client: false,
-            trail,
-            is_due: Cell::new(false),
+            audit_log,
+            is_record_pending: Cell::new(false),
             has_second_key: Cell::new(false),
             details: RefCell::default(),
             effects: OnceCell::new(),
@@ -184,14 +184,14 @@ impl<'a> Request<'a> {
 
     /// Returns whether the server has an audit log.
     pub fn is_audited(&self) -> bool {
-        self.trail.is_some()
+        self.audit_log.is_some()
     }
 
     /// Adds the field `name` to the audit record, or replaces it. Call this before the request's
     /// change begins.
     pub fn add_detail(&self, name: &'static str, detail: Detail) {
         let mut details = self.details.borrow_mut();
-        details.retain(|(known, _)| *known != name);
+        details.retain(|(field, _)| *field != name);
         details.push((name, detail));
     }
 
@@ -205,25 +205,24 @@ impl<'a> Request<'a> {
     /// Takes over the job of writing this request's audit record, and returns the audit log.
     /// Returns `None` if auditing is disabled or no record is pending.
     pub(crate) fn take_audit_obligation(&self) -> Option<&'a AuditLog> {
-        if self.is_due.replace(false) {
-            self.trail
+        if self.is_record_pending.replace(false) {
+            self.audit_log
         } else {
             None
         }
     }
 
+    /// Builds the audit record of this request.
     pub(crate) fn record(
         &self,
         outcome: RequestOutcome,
         status: u16,
         answer: ResponseDelivery,
     ) -> RequestRecord<'_> {
-        let (identity, policy) = self
-            .login_identity
-            .get()
-            .map_or((&self.identity, &self.policy), |(identity, policy)| {
-                (identity, policy)
-            });
+        let (identity, policy) = match self.login_identity.get() {
+            Some((identity, policy)) => (identity, policy),
+            None => (&self.identity, &self.policy),
+        };
 
         RequestRecord {
             time: Timestamp::now(),
@@ -254,16 +253,16 @@ impl<'a> Request<'a> {
 
     /// Submits the audit record for a failed request, if the record is still pending.
     fn submit_failure(&self, outcome: RequestOutcome, status: u16, answer: ResponseDelivery) {
-        let Some(trail) = self.take_audit_obligation() else {
+        let Some(audit_log) = self.take_audit_obligation() else {
             return;
         };
 
-        if !self.is_unknown_client || trail.should_record_unknown_client(outcome) {
+        if !self.is_unknown_client || audit_log.should_record_unknown_client(outcome) {
             let mut record = self.record(outcome, status, answer);
             if self.is_result_unknown(status) {
                 mark_result_unknown(&mut record);
             }
-            trail.submit(&record);
+            audit_log.submit(&record);
         }
     }
 
@@ -292,11 +291,11 @@ impl<'a> Request<'a> {
     ///
     /// [`AuditLogUnwritable`] if the write fails or takes too long.
     pub async fn succeeded_and_written(&self) -> Result<(), AuditLogUnwritable> {
-        let Some(trail) = self.take_audit_obligation() else {
+        let Some(audit_log) = self.take_audit_obligation() else {
             return Ok(());
         };
 
-        trail
+        audit_log
             .submit_awaited(&self.record(RequestOutcome::Allowed, 200, ResponseDelivery::Sent))
             .done()
             .await
@@ -305,21 +304,21 @@ impl<'a> Request<'a> {
     /// Submits the audit record for a successful request. Returns the pending write if the response
     /// must wait for it.
     fn submit_success(&self, status: u16) -> Option<PendingWrite> {
-        let trail = self.take_audit_obligation()?;
+        let audit_log = self.take_audit_obligation()?;
         if self.is_unknown_client
             && self.login_identity.get().is_none()
-            && !trail.should_record_unknown_client(RequestOutcome::Allowed)
+            && !audit_log.should_record_unknown_client(RequestOutcome::Allowed)
         {
             return None;
         }
 
         let record = self.record(RequestOutcome::Allowed, status, ResponseDelivery::Sent);
         if self.info.is_status_only {
-            trail.submit(&record);
+            audit_log.submit(&record);
             return None;
         }
 
-        trail.submit_success(&record)
+        audit_log.submit_success(&record)
     }
 
     /// Creates a child span for one step of the request.
@@ -341,10 +340,10 @@ impl<'a> Request<'a> {
         log!(error, self, cause);
     }
 
-    /// Logs why the request was rejected. Logs a warning if `is_news` is true, and a debug message
+    /// Logs why the request was rejected. Logs a warning if `is_new` is true, and a debug message
     /// otherwise.
-    pub(crate) fn log_denied(&self, reason: &str, is_news: bool) {
-        if is_news {
+    pub(crate) fn log_denied(&self, reason: &str, is_new: bool) {
+        if is_new {
             log!(warn, self, truncate(reason, LOGGED_REASON_BYTES_MAX));
         } else {
             log!(debug, self, truncate(reason, LOGGED_REASON_BYTES_MAX));

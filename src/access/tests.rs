@@ -25,15 +25,15 @@ use crate::authz::replicated::{Assignment, ReplicatedChange, ReplicatedPolicies}
 use crate::authz::{Authorizer, ClusterPolicySource};
 use crate::{Access, AuthenticationError, Failure, Guard, Peer, Refusal, Request, RequestInfo};
 
-const UNKNOWN: Peer = Peer {
+const ANONYMOUS: Peer = Peer {
     ip: None,
     identity: Err(AuthenticationError::NoCertificate),
 };
 
-fn peer(who: &str) -> Peer {
+fn peer(identity: &str) -> Peer {
     Peer {
         ip: Some([192, 0, 2, 7].into()),
-        identity: Ok(who.into()),
+        identity: Ok(identity.into()),
     }
 }
 
@@ -88,15 +88,15 @@ async fn rejected_requests_are_recorded_and_logged() {
     let guard = guard(&recorder);
     let check = |peer: &Peer, access| {
         let mut request = receive(&guard, peer, "/v1/backup");
-        let decided = guard.check(&mut request, access);
-        if let Err(refusal) = &decided {
+        let decision = guard.check(&mut request, access);
+        if let Err(refusal) = &decision {
             request.failed(refusal);
         }
         assert_eq!(
             request.is_authorized(),
-            decided.is_ok() && access != Access::Identified
+            decision.is_ok() && access != Access::Identified
         );
-        decided
+        decision
     };
     let no_certificate = Refusal::NotAuthenticated(AuthenticationError::NoCertificate);
 
@@ -104,27 +104,27 @@ async fn rejected_requests_are_recorded_and_logged() {
         log.configure(Levels::uniform(Severity::DEBUG), Format::Text);
         assert_eq!(check(&peer("app"), Access::Authorized), Ok(()));
         assert_eq!(check(&peer("root"), Access::Admin), Ok(()));
-        assert_eq!(check(&UNKNOWN, Access::Identified), Ok(()));
+        assert_eq!(check(&ANONYMOUS, Access::Identified), Ok(()));
         let denied = [
             (peer("app"), Access::Admin, Refusal::NotAllowed),
             (peer("other"), Access::Authorized, Refusal::NotAllowed),
-            (UNKNOWN, Access::Authorized, no_certificate),
+            (ANONYMOUS, Access::Authorized, no_certificate),
         ];
         for (peer, access, refusal) in denied {
             assert_eq!(check(&peer, access), Err(refusal));
         }
     });
 
-    let told = [
+    let expected_parts = [
         "\"the client is not the admin\" req.method=PUT req.path=/v1/backup req.ip=192.0.2.7 \
          req.identity=app ",
         " req.ip=192.0.2.7 req.identity=other ",
         "\"the client has no identity\" req.method=PUT req.path=/v1/backup req.ip=\"invalid IP\" \
          req.identity=<unknown> ",
     ];
-    assert_eq!(lines.len(), told.len(), "{lines:?}");
-    for (line, told) in lines.iter().zip(told) {
-        assert!(line.contains(told), "{line}");
+    assert_eq!(lines.len(), expected_parts.len(), "{lines:?}");
+    for (line, part) in lines.iter().zip(expected_parts) {
+        assert!(line.contains(part), "{line}");
     }
 
     let requests = [
@@ -144,7 +144,8 @@ async fn rejected_requests_are_recorded_and_logged() {
 struct FakePolicySource {
     is_outdated: Arc<AtomicBool>,
     /// The cluster's current policies, or `None` if it has no quorum.
-    news: Arc<Mutex<Option<ReplicatedPolicies>>>,
+    current_policies: Arc<Mutex<Option<ReplicatedPolicies>>>,
+    /// The node's policies, which `catch_up` updates.
     policies: Option<Published<PolicySet>>,
 }
 
@@ -154,11 +155,11 @@ impl ClusterPolicySource for FakePolicySource {
     }
 
     fn catch_up(&self) -> BoxFuture<'_, bool> {
-        let news = self.news.lock().expect("news").clone();
+        let current_policies = self.current_policies.lock().expect("the lock").clone();
         let published = self.policies.as_ref().expect("policies");
-        let has_quorum = news.is_some();
-        if let Some(news) = news {
-            published.publish(published.load_full().with_replicated(news));
+        let has_quorum = current_policies.is_some();
+        if let Some(current_policies) = current_policies {
+            published.publish(published.load_full().with_replicated(current_policies));
         }
         Box::pin(ready(has_quorum))
     }
@@ -186,10 +187,31 @@ fn policies_allowing(identities: &[&str]) -> ReplicatedPolicies {
     std::iter::once(policy).chain(assignments).collect()
 }
 
+/// The outcome of all checks of a request.
+#[derive(PartialEq, Debug)]
+enum Outcome {
+    /// The node has decided with its own copy of the policies.
+    Local(Decision),
+    /// The first check was undecided, and the node has tried to catch up with the leader.
+    AfterBarrier(Decision),
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Decision {
+    /// The request is allowed. `second_key` is the result of checking another path.
+    Allowed {
+        second_key: Result<(), Refusal>,
+    },
+    Refused(Refusal),
+}
+
 /// Clients treat a denial as final, so the node first checks whether the cluster has changed their
 /// permissions.
 #[tokio::test]
 async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
+    use Decision::{Allowed, Refused};
+    use Outcome::{AfterBarrier, Local};
+
     const KEY: &str = "/v1/key/create/x";
     let recorder = CapturingAuditSink::start(1);
     let configured = guard(&recorder).authorizer.policies();
@@ -202,50 +224,65 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     authorizer.set_policy_source(source.clone());
     let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
 
-    let check = async |who: &str| {
-        let peer = peer(who);
+    let check = async |identity: &str| {
+        let peer = peer(identity);
         let mut request = receive(&guard, &peer, KEY);
-        let first = guard.check(&mut request, Access::Authorized);
-        let last = match first {
-            Err(Refusal::Undecided) => guard.check_again(&mut request, Access::Authorized).await,
-            decided => decided,
-        };
-        let also = match last {
-            Ok(()) => {
-                guard
+        let mut result = guard.check(&mut request, Access::Authorized);
+        let needs_barrier = result == Err(Refusal::Undecided);
+        if needs_barrier {
+            result = guard.check_again(&mut request, Access::Authorized).await;
+        }
+
+        let decision = match result {
+            Ok(()) => Allowed {
+                second_key: guard
                     .check_second_key(&request, "/v1/policy/read/", "x")
-                    .await
-            }
-            Err(_) => Ok(()),
+                    .await,
+            },
+            Err(refusal) => Refused(refusal),
         };
-        (first, last, also)
+        if needs_barrier {
+            AfterBarrier(decision)
+        } else {
+            Local(decision)
+        }
     };
 
-    let (undecided, denied) = (Err(Refusal::Undecided), Err(Refusal::NotAllowed));
+    let both_allowed = Allowed { second_key: Ok(()) };
+    let second_undecided = Allowed {
+        second_key: Err(Refusal::Undecided),
+    };
+    let second_denied = Allowed {
+        second_key: Err(Refusal::NotAllowed),
+    };
+    let undecided = Refused(Refusal::Undecided);
+    let denied = Refused(Refusal::NotAllowed);
     assert_eq!(Refusal::Undecided.status(), 503);
 
-    // Without a quorum.
-    assert_eq!(check("app").await, (Ok(()), Ok(()), Ok(())));
-    assert_eq!(check("amy").await, (Ok(()), Ok(()), undecided));
-    assert_eq!(check("ben").await, (undecided, undecided, Ok(())));
+    // Without a quorum. `app` has a configured policy, `amy` a replicated one, and `ben` none.
+    assert_eq!(check("app").await, Local(both_allowed));
+    assert_eq!(check("amy").await, Local(second_undecided));
+    assert_eq!(check("ben").await, AfterBarrier(undecided));
     source.is_outdated.store(true, Ordering::Relaxed);
-    assert_eq!(check("app").await, (Ok(()), Ok(()), Ok(())));
-    assert_eq!(check("amy").await, (undecided, undecided, Ok(())));
+    assert_eq!(check("app").await, Local(both_allowed));
+    assert_eq!(check("amy").await, AfterBarrier(undecided));
 
     // With a quorum and unchanged policies.
-    *source.news.lock().expect("news") = Some(policies_allowing(&["amy"]));
-    assert_eq!(check("amy").await, (undecided, Ok(()), denied));
-    assert_eq!(check("ben").await, (undecided, denied, Ok(())));
-    *source.news.lock().expect("news") = Some(policies_allowing(&["ben"]));
-    assert_eq!(check("amy").await, (undecided, denied, Ok(())));
-    assert_eq!(check("ben").await, (undecided, Ok(()), denied));
+    *source.current_policies.lock().expect("the lock") = Some(policies_allowing(&["amy"]));
+    assert_eq!(check("amy").await, AfterBarrier(second_denied));
+    assert_eq!(check("ben").await, AfterBarrier(denied));
+
+    // The cluster has moved the policy from `amy` to `ben`.
+    *source.current_policies.lock().expect("the lock") = Some(policies_allowing(&["ben"]));
+    assert_eq!(check("amy").await, AfterBarrier(denied));
+    assert_eq!(check("ben").await, AfterBarrier(second_denied));
 }
 
 /// Clients without a policy can't push other clients' records out of the audit log, even without a
 /// quorum.
 #[tokio::test]
 async fn records_of_unknown_clients_are_rate_limited_without_a_quorum() {
-    const TIMES: usize = 2000;
+    const REQUESTS: usize = 2000;
     let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     guard.authorizer.set_policy_source(FakePolicySource {
@@ -253,7 +290,7 @@ async fn records_of_unknown_clients_are_rate_limited_without_a_quorum() {
         ..FakePolicySource::default()
     });
     let other = peer("other");
-    for _ in 0..TIMES {
+    for _ in 0..REQUESTS {
         let mut request = receive(&guard, &other, "/v1/key/create/x");
         let first = guard.check(&mut request, Access::Authorized);
         assert_eq!(first, Err(Refusal::Undecided));
@@ -261,7 +298,7 @@ async fn records_of_unknown_clients_are_rate_limited_without_a_quorum() {
         request.failed(&last.expect_err("a refusal"));
     }
     let records = recorder.requests().await.len();
-    assert!((1..TIMES).contains(&records), "{records}");
+    assert!((1..REQUESTS).contains(&records), "{records}");
 }
 
 #[tokio::test]
@@ -289,23 +326,24 @@ async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
         ("/denied", Err(FakeFailure(403))),
     ] {
         let mut request = receive(&guard, &app, path);
-        let checked = guard.check(&mut request, Access::Authorized);
-        assert_eq!(checked, Ok(()));
+        let decision = guard.check(&mut request, Access::Authorized);
+        assert_eq!(decision, Ok(()));
 
-        let (begun, is_begun) = oneshot::channel();
-        let (end, ended) = oneshot::channel();
+        let (start_sender, start_receiver) = oneshot::channel();
+        let (outcome_sender, outcome_receiver) = oneshot::channel();
         let work = async move {
-            begun.send(()).expect("the test waits");
-            ended.await.expect("an outcome")
+            start_sender.send(()).expect("an open channel");
+            outcome_receiver.await.expect("an outcome")
         };
         let change = guard.run_recorded(&request, work);
         tokio::select! {
-            done = change => panic!("it cannot end yet: {done:?}"),
-            begun = is_begun => begun.expect("it has begun"),
+            result = change => panic!("the change ended without its outcome: {result:?}"),
+            signal = start_receiver => signal.expect("the start of the change"),
         }
 
+        // The client disconnects while the change runs.
         drop(request);
-        end.send(outcome).expect("it goes on");
+        outcome_sender.send(outcome).expect("a running change");
         while recorder.sink().queue_len() > 0 {
             polling::pause().await;
         }
@@ -323,35 +361,35 @@ async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
 /// is logged once.
 #[tokio::test]
 async fn only_records_of_unknown_clients_are_rate_limited() {
-    const TIMES: usize = 2000;
+    const REQUESTS: usize = 2000;
     let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
-    let refuse = |who: &str| {
-        let peer = peer(who);
+    let refuse = |identity: &str| {
+        let peer = peer(identity);
         let mut request = receive(&guard, &peer, "/v1/cluster/status");
-        let refused = guard.check(&mut request, Access::Admin);
-        request.failed(&refused.expect_err("a refusal"));
+        let decision = guard.check(&mut request, Access::Admin);
+        request.failed(&decision.expect_err("a refusal"));
     };
 
     let lines = capture_log_lines(|_| {
-        for who in ["other", "app"] {
-            (0..TIMES).for_each(|_| refuse(who));
+        for identity in ["other", "app"] {
+            (0..REQUESTS).for_each(|_| refuse(identity));
         }
     });
-    let [stranger, known] = lines.as_slice() else {
+    let [unknown_line, known_line] = lines.as_slice() else {
         panic!("{lines:?}");
     };
-    assert!(stranger.contains("level=WARN") && stranger.contains("not the admin"));
-    assert!(known.contains("level=WARN") && known.contains("not the admin"));
+    assert!(unknown_line.contains("level=WARN") && unknown_line.contains("not the admin"));
+    assert!(known_line.contains("level=WARN") && known_line.contains("not the admin"));
 
     let requests = recorder.requests().await;
-    let count = |who: &str| {
-        let is_of = |request: &&String| request.contains(who);
-        requests.iter().filter(is_of).count()
+    let count = |identity: &str| {
+        let has_identity = |request: &&String| request.contains(identity);
+        requests.iter().filter(has_identity).count()
     };
-    assert_eq!(count(" app "), TIMES);
+    assert_eq!(count(" app "), REQUESTS);
     assert!(
-        (1..TIMES).contains(&count(" other ")),
+        (1..REQUESTS).contains(&count(" other ")),
         "{}",
         count(" other ")
     );
@@ -372,13 +410,13 @@ async fn the_log_says_that_a_rule_ignores_case() {
         for path in ["/v1/key/delete/prod-1", "/v1/key/delete/PROD-1"] {
             let client = peer("app");
             let mut request = receive(&guard, &client, path);
-            let decided = guard.check(&mut request, Access::Authorized);
-            assert_eq!(decided, Err(Refusal::NotAllowed));
+            let decision = guard.check(&mut request, Access::Authorized);
+            assert_eq!(decision, Err(Refusal::NotAllowed));
             request.failed(&Refusal::NotAllowed);
         }
     });
-    let says_so = lines.iter().map(|line| line.contains("ignores case"));
-    assert!(says_so.eq([false, true]), "{lines:?}");
+    let mentions_case = lines.iter().map(|line| line.contains("ignores case"));
+    assert!(mentions_case.eq([false, true]), "{lines:?}");
 }
 
 /// Requests that succeed for any client must not push other records out of the audit log. Their
@@ -386,14 +424,14 @@ async fn the_log_says_that_a_rule_ignores_case() {
 /// requests. Changes are always recorded.
 #[tokio::test]
 async fn success_records_of_unknown_clients_are_rate_limited() {
-    const TIMES: usize = 2000;
+    const REQUESTS: usize = 2000;
     let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     let path = "/v1/identity/self/describe";
 
-    for who in ["other", "app"] {
-        let peer = peer(who);
-        for _ in 0..TIMES {
+    for identity in ["other", "app"] {
+        let peer = peer(identity);
+        for _ in 0..REQUESTS {
             let mut request = receive(&guard, &peer, path);
             assert_eq!(guard.check(&mut request, Access::Identified), Ok(()));
             assert!(request.succeeded(204).await.is_ok());
@@ -405,7 +443,7 @@ async fn success_records_of_unknown_clients_are_rate_limited() {
     let refusal = guard.check(&mut denied, Access::Authorized);
     denied.failed(&refusal.expect_err("a refusal"));
 
-    for _ in 0..TIMES {
+    for _ in 0..REQUESTS {
         let mut request = receive(&guard, &other, "/v1/cluster/unseal");
         assert_eq!(guard.check(&mut request, Access::Identified), Ok(()));
         let change = guard.run_recorded(&request, async { Ok::<_, FakeFailure>(()) });
@@ -413,34 +451,34 @@ async fn success_records_of_unknown_clients_are_rate_limited() {
     }
 
     let requests = recorder.requests().await;
-    let count = |path: &str, who: &str| {
-        let is_it = |request: &&String| request.contains(path) && request.contains(who);
-        requests.iter().filter(is_it).count()
+    let count = |path: &str, identity: &str| {
+        let is_match = |request: &&String| request.contains(path) && request.contains(identity);
+        requests.iter().filter(is_match).count()
     };
-    assert_eq!(count("/v1/cluster/unseal", " other "), TIMES);
+    assert_eq!(count("/v1/cluster/unseal", " other "), REQUESTS);
     assert_eq!(count("/v1/status", " other denied "), 1);
-    assert_eq!(count(path, " app "), TIMES);
+    assert_eq!(count(path, " app "), REQUESTS);
     let recorded = count(path, " other ");
-    assert!((1..TIMES).contains(&recorded), "{recorded}");
+    assert!((1..REQUESTS).contains(&recorded), "{recorded}");
 }
 
 /// A partitioned node can't know whether the cluster has assigned a policy to the client in the
 /// meantime.
 #[tokio::test]
 async fn records_of_unknown_clients_are_rate_limited_on_a_partitioned_node() {
-    const TIMES: usize = 2000;
+    const REQUESTS: usize = 2000;
     let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     guard
         .authorizer
         .set_policy_source(FakePolicySource::default());
     let other = peer("other");
-    for _ in 0..TIMES {
+    for _ in 0..REQUESTS {
         let mut request = receive(&guard, &other, "/v1/status");
         let refusal = guard.check(&mut request, Access::Authorized);
         assert_eq!(refusal, Err(Refusal::Undecided));
         request.failed(&Refusal::Undecided);
     }
     let recorded = recorder.requests().await.len();
-    assert!((1..TIMES).contains(&recorded), "{recorded}");
+    assert!((1..REQUESTS).contains(&recorded), "{recorded}");
 }

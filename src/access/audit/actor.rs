@@ -48,7 +48,7 @@ pub struct AuditActor {
     settings: AuditConsoleSettings,
     metrics: Arc<Metrics>,
     subscribers: broadcast::Sender<Arc<AuditEvent>>,
-    _watch: ActorExitGuard,
+    _exit_guard: ActorExitGuard,
 }
 
 impl AuditActor {
@@ -57,7 +57,7 @@ impl AuditActor {
         console: Console,
         settings: AuditConsoleSettings,
         metrics: Arc<Metrics>,
-        watch: ActorExitGuard,
+        exit_guard: ActorExitGuard,
     ) -> AuditSink {
         let (queue, records) = mpsc::channel(MAILBOX_CAPACITY);
         let (subscribers, _) = broadcast::channel(LOG_SUBSCRIBER_QUEUE);
@@ -73,7 +73,7 @@ impl AuditActor {
                 settings,
                 metrics,
                 subscribers,
-                _watch: watch,
+                _exit_guard: exit_guard,
             }
         });
 

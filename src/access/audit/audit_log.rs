@@ -1,7 +1,7 @@
 //! The audit log interface for request handlers. They use it to submit records and to check that
 //! the log is writable.
 //!
-//! Hot path: `AuditLog::check` reads three numbers, and records go into a per-thread buffer
+//! Hot path: `AuditLog::check` reads three atomics, and records go into a per-thread buffer
 //! (`intake`). A request waits for the write only if it makes a change, or if the disk or the sync
 //! setting requires it.
 
@@ -58,7 +58,7 @@ pub(super) struct AuditLogState {
     foreign_changes: RecentEvents,
     /// Whether every successful response is held back until its audit record is written.
     responses_wait: AtomicBool,
-    calls: DiskOperationTimer,
+    disk_timer: DiskOperationTimer,
     /// Number of audit records dropped since the last `lost` line. This and the next two counters
     /// correspond to [`UnrecordedRequestCounts`].
     lost: AtomicU64,
@@ -69,12 +69,12 @@ pub(super) struct AuditLogState {
     /// Rate-limits audit records for successful requests from unknown clients. A separate limiter
     /// keeps anonymous health checks from crowding out denied requests.
     served_unknown_clients: RecordRateLimiter,
-    end: Slot<Option<StopRequest>>,
-    pub(super) figures: Arc<AuditMetrics>,
+    stop_request: Slot<Option<StopRequest>>,
+    pub(super) metrics: Arc<AuditMetrics>,
 }
 
 impl AuditLogState {
-    pub(super) fn new(mode: Mode, node: &str, figures: Arc<AuditMetrics>) -> Self {
+    pub(super) fn new(mode: Mode, node: &str, metrics: Arc<AuditMetrics>) -> Self {
         Self {
             mode,
             intake: RecordBuffers::new(node),
@@ -84,26 +84,26 @@ impl AuditLogState {
             last_error: Published::new(String::new()),
             foreign_changes: RecentEvents::default(),
             responses_wait: AtomicBool::new(true),
-            calls: DiskOperationTimer::new(),
+            disk_timer: DiskOperationTimer::new(),
             lost: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             denied: AtomicU64::new(0),
             denied_unknown_clients: RecordRateLimiter::new(Instant::now()),
             served_unknown_clients: RecordRateLimiter::new(Instant::now()),
-            end: Slot::new(None),
-            figures,
+            stop_request: Slot::new(None),
+            metrics,
         }
     }
 
     pub(super) fn set_writable(&self, is_writable: bool) {
         self.is_writable.store(is_writable, Ordering::Relaxed);
-        self.figures.set_writable(is_writable);
+        self.metrics.set_writable(is_writable);
     }
 
     /// Records that another process has changed, replaced or deleted the audit log.
     pub(super) fn record_foreign_change(&self) {
         self.foreign_changes.record(());
-        self.figures.count_foreign_change();
+        self.metrics.count_foreign_change();
     }
 
     fn facts(&self) -> AuditFacts {
@@ -127,7 +127,7 @@ impl AuditLogState {
     /// Adds to the count of lost audit records.
     pub(super) fn count_lost(&self, records: u64) {
         self.lost.fetch_add(records, Ordering::Relaxed);
-        self.figures.count_lost(records);
+        self.metrics.count_lost(records);
     }
 
     /// Returns the unrecorded request counts that have not yet been written to the audit log.
@@ -141,10 +141,10 @@ impl AuditLogState {
 
     /// Subtracts the counts that were just written to the audit log from the unrecorded request
     /// counters.
-    pub(super) fn subtract_reported(&self, missing: UnrecordedRequestCounts) {
-        self.lost.fetch_sub(missing.lost, Ordering::Relaxed);
-        self.refused.fetch_sub(missing.refused, Ordering::Relaxed);
-        self.denied.fetch_sub(missing.denied, Ordering::Relaxed);
+    pub(super) fn subtract_reported(&self, reported: UnrecordedRequestCounts) {
+        self.lost.fetch_sub(reported.lost, Ordering::Relaxed);
+        self.refused.fetch_sub(reported.refused, Ordering::Relaxed);
+        self.denied.fetch_sub(reported.denied, Ordering::Relaxed);
     }
 
     /// Sets whether every successful response is held back until its audit record is written.
@@ -154,30 +154,30 @@ impl AuditLogState {
 
     /// Marks the start of a disk operation on the writer thread. Dropping the guard marks its end.
     pub(super) fn begin_disk_operation(&self) -> DiskOperationGuard<'_> {
-        self.calls.begin();
+        self.disk_timer.begin();
         DiskOperationGuard(self)
     }
 
     /// Returns whether the writer thread's disk operation has exceeded `AUDIT_WRITE_TIMEOUT`. The
     /// first caller that notices logs an error, because the blocked writer can't.
     fn is_writer_hung(&self, now: Instant) -> bool {
-        let hangs = self.calls.age(now) >= AUDIT_WRITE_TIMEOUT;
-        if hangs && !self.calls.is_logged.swap(true, Ordering::Relaxed) {
+        let is_hung = self.disk_timer.age(now) >= AUDIT_WRITE_TIMEOUT;
+        if is_hung && !self.disk_timer.is_logged.swap(true, Ordering::Relaxed) {
             let effect = self.mode.failure_consequence(false);
             tracing::error!("audit log not writable: disk is not responding; {effect}");
-            self.figures.set_writable(false);
+            self.metrics.set_writable(false);
         }
-        hangs
+        is_hung
     }
 
-    fn request_stop(&self, end: StopRequest) {
-        *self.end.wait_for_lock() = Some(end);
+    fn request_stop(&self, stop_request: StopRequest) {
+        *self.stop_request.wait_for_lock() = Some(stop_request);
         self.intake.wake();
     }
 
     /// Takes the pending request to stop the writer thread, if any.
     pub(super) fn take_stop_request(&self) -> Option<StopRequest> {
-        self.end.wait_for_lock().take()
+        self.stop_request.wait_for_lock().take()
     }
 }
 
@@ -186,6 +186,7 @@ struct DiskOperationTimer {
     epoch: Instant,
     /// Start of the operation in milliseconds since `epoch`, or zero if none is in progress.
     since: AtomicU64,
+    /// Whether the current operation has been logged as hung.
     is_logged: AtomicBool,
 }
 
@@ -199,8 +200,8 @@ impl DiskOperationTimer {
     }
 
     fn millis(&self, now: Instant) -> u64 {
-        let passed = now.saturating_duration_since(self.epoch).as_millis();
-        u64::try_from(passed).unwrap_or(u64::MAX).max(1)
+        let elapsed = now.saturating_duration_since(self.epoch).as_millis();
+        u64::try_from(elapsed).unwrap_or(u64::MAX).max(1)
     }
 
     fn begin(&self) {
@@ -222,14 +223,14 @@ pub(super) struct DiskOperationGuard<'a>(&'a AuditLogState);
 
 impl Drop for DiskOperationGuard<'_> {
     fn drop(&mut self) {
-        let calls = &self.0.calls;
-        calls.since.store(0, Ordering::Relaxed);
+        let disk_timer = &self.0.disk_timer;
+        disk_timer.since.store(0, Ordering::Relaxed);
 
-        if calls.is_logged.load(Ordering::Relaxed) {
-            calls.is_logged.store(false, Ordering::Relaxed);
+        if disk_timer.is_logged.load(Ordering::Relaxed) {
+            disk_timer.is_logged.store(false, Ordering::Relaxed);
             tracing::warn!("audit log disk is responding again");
             let is_writable = self.0.is_writable.load(Ordering::Relaxed);
-            self.0.figures.set_writable(is_writable);
+            self.0.metrics.set_writable(is_writable);
         }
     }
 }
@@ -269,7 +270,7 @@ impl AuditLog {
 
         let shared = self.shared();
         shared.refused.fetch_add(1, Ordering::Relaxed);
-        shared.figures.count_rejected();
+        shared.metrics.count_rejected();
         Err(AuditLogUnwritable)
     }
 
@@ -277,10 +278,10 @@ impl AuditLog {
     /// unwritable.
     pub fn refuses(&self, now: Instant) -> bool {
         let shared = self.shared();
-        let hangs = shared.is_writer_hung(now);
+        let is_hung = shared.is_writer_hung(now);
         let is_full = shared.intake.own_bytes() >= AUDIT_BUFFER_BYTES_MAX / 2;
         let is_writable = shared.is_writable.load(Ordering::Relaxed);
-        shared.mode == Mode::Required && (hangs || is_full || !is_writable)
+        shared.mode == Mode::Required && (is_hung || is_full || !is_writable)
     }
 
     /// Returns whether the disk of the open audit log is not responding.
@@ -297,12 +298,12 @@ impl AuditLog {
     /// the rate limit are only counted, so that unknown clients can't flood the audit log.
     pub(crate) fn should_record_unknown_client(&self, outcome: RequestOutcome) -> bool {
         let shared = self.shared();
-        let allowance = match outcome {
+        let limiter = match outcome {
             RequestOutcome::Allowed => &shared.served_unknown_clients,
             RequestOutcome::Denied | RequestOutcome::Failed => &shared.denied_unknown_clients,
         };
 
-        let is_admitted = allowance.try_acquire(Instant::now());
+        let is_admitted = limiter.try_acquire(Instant::now());
         if !is_admitted {
             shared.denied.fetch_add(1, Ordering::Relaxed);
         }

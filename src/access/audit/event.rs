@@ -50,7 +50,7 @@ impl AuditEvent {
             message: self.message.clone(),
             fields: fields
                 .into_iter()
-                .map(|(n, v)| (Cow::Borrowed(n), v))
+                .map(|(name, value)| (Cow::Borrowed(name), value))
                 .collect(),
         }
     }

@@ -30,7 +30,7 @@ impl AuditPermit {
 pub struct AuditSink {
     queue: mpsc::Sender<AuditEvent>,
     subscribers: broadcast::Sender<Arc<AuditEvent>>,
-    trail: Option<AuditLog>,
+    audit_log: Option<AuditLog>,
     own_changes: OwnChangeRecorder,
 }
 
@@ -45,25 +45,25 @@ impl AuditSink {
         Self {
             queue,
             subscribers,
-            trail: None,
+            audit_log: None,
             own_changes,
         }
     }
 
     /// Sets the audit log, which records all requests.
-    pub fn with_audit_log(self, trail: Option<AuditLog>) -> Self {
-        self.own_changes.connect(trail.as_ref());
-        Self { trail, ..self }
+    pub fn with_audit_log(self, audit_log: Option<AuditLog>) -> Self {
+        self.own_changes.connect(audit_log.as_ref());
+        Self { audit_log, ..self }
     }
 
-    /// Returns the recorder for changes that no request names.
+    /// Returns the recorder for changes that the server makes by itself, such as rotations.
     pub fn own_changes(&self) -> &OwnChangeRecorder {
         &self.own_changes
     }
 
     /// Returns the audit log, if one is configured.
     pub fn audit_log(&self) -> Option<&AuditLog> {
-        self.trail.as_ref()
+        self.audit_log.as_ref()
     }
 
     /// Reserves a queue slot for one audit event.
@@ -131,17 +131,17 @@ mod tests {
         let sink = AuditSink::new(queue, broadcast::channel(1).0);
         sink.wait_until_drained().await;
         let permit = sink.reserve().expect("room");
-        let given_up = sink.reserve().expect("room");
-        let waiting = sink.clone();
-        let drained = task::spawn(async move { waiting.wait_until_drained().await });
+        let unused_permit = sink.reserve().expect("room");
+        let sink_clone = sink.clone();
+        let drain_task = task::spawn(async move { sink_clone.wait_until_drained().await });
         tokio::task::yield_now().await;
         assert!(sink.reserve().is_err(), "no new records while it waits");
         permit.record(event());
-        drop(given_up);
+        drop(unused_permit);
         tokio::task::yield_now().await;
-        assert!(!drained.is_finished(), "a record is still in the queue");
+        assert!(!drain_task.is_finished(), "a record is still in the queue");
         assert!(records.recv().await.is_some());
-        drained.await.expect("drained");
+        drain_task.await.expect("drained");
         assert!(sink.reserve().is_ok());
     }
 }

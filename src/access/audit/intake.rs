@@ -98,20 +98,21 @@ impl RecordBuffers {
     ) -> Result<(), BufferFull> {
         let is_awaited = written.is_some();
         let (buffer, mut records) = self.lock_any_buffer();
-        let before = records.text.len();
-        if before >= AUDIT_BUFFER_BYTES_MAX {
+        let bytes_before = records.text.len();
+        if bytes_before >= AUDIT_BUFFER_BYTES_MAX {
             return Err(BufferFull);
         }
 
         records.push(record, &self.node, written);
-        let after = records.text.len();
-        buffer.bytes.store(after, Ordering::Relaxed);
+        let bytes_after = records.text.len();
+        buffer.bytes.store(bytes_after, Ordering::Relaxed);
         drop(records);
 
-        let fills = before < WAKE_WRITER_BYTES && after >= WAKE_WRITER_BYTES;
+        let crosses_threshold =
+            bytes_before < WAKE_WRITER_BYTES && bytes_after >= WAKE_WRITER_BYTES;
         // No wakeup is lost: the writer sets `is_asleep` before it checks the buffers. Either it
         // sees this record, or this thread sees the flag.
-        if is_awaited || fills || self.is_asleep.load(Ordering::Relaxed) {
+        if is_awaited || crosses_threshold || self.is_asleep.load(Ordering::Relaxed) {
             self.wake();
         }
 
@@ -120,11 +121,11 @@ impl RecordBuffers {
 
     /// Locks this thread's buffer, or the next free buffer if that one is locked.
     fn lock_any_buffer(&self) -> (&Buffer, SlotGuard<'_, Records>) {
-        let own = OWN_BUFFER_INDEX.with(|own| *own);
-        let (before, from_own) = self.buffers.split_at(own);
+        let own_index = OWN_BUFFER_INDEX.with(|own_index| *own_index);
+        let (earlier_buffers, own_and_later) = self.buffers.split_at(own_index);
 
         loop {
-            for buffer in from_own.iter().chain(before) {
+            for buffer in own_and_later.iter().chain(earlier_buffers) {
                 if let Some(records) = buffer.records.try_lock() {
                     return (buffer, records);
                 }
@@ -165,16 +166,16 @@ impl RecordBuffers {
 
     /// Moves all buffered audit records into an empty batch. Returns whether any records were
     /// moved.
-    pub(super) fn take(&self, group: &mut RecordBatch) -> bool {
-        for (buffer, taken) in self.buffers.iter().zip(&mut group.0) {
+    pub(super) fn take(&self, batch: &mut RecordBatch) -> bool {
+        for (buffer, batch_records) in self.buffers.iter().zip(&mut batch.0) {
             let mut records = buffer.records.wait_for_lock();
             if !records.is_empty() {
-                std::mem::swap(&mut *records, taken);
+                std::mem::swap(&mut *records, batch_records);
                 buffer.bytes.store(0, Ordering::Relaxed);
             }
         }
 
-        !group.is_empty()
+        !batch.is_empty()
     }
 
     /// Notifies all waiting requests that their records are not written yet. The records stay
@@ -242,6 +243,7 @@ impl RecordBatch {
 #[derive(Default)]
 struct Records {
     text: Vec<u8>,
+    /// For each record, its end offset in `text` and whether the client got the response.
     ends: Vec<(usize, ResponseDelivery)>,
     /// Requests that are waiting for their audit record to be written, each with the record's
     /// index.
@@ -261,8 +263,8 @@ impl Records {
         written: Option<oneshot::Sender<bool>>,
     ) {
         // Discard any partial record left behind by a panic.
-        let good = self.ends.last().map_or(0, |(end, _)| *end);
-        self.text.truncate(good);
+        let complete_bytes = self.ends.last().map_or(0, |(end, _)| *end);
+        self.text.truncate(complete_bytes);
 
         line::request(&mut self.text, record, node, &mut self.clock);
         if let Some(written) = written {

@@ -1,5 +1,5 @@
-//! Audit records for changes to keys that no request names: scheduled rotations, expired keys,
-//! predefined keys and the keys of a merge.
+//! Audit records for changes that the server makes to keys without a request that names them:
+//! scheduled rotations, expired keys, predefined keys and the keys of a merge.
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -67,23 +67,21 @@ impl OwnChangeRecorder {
 
     /// Writes a record for each of `changes`, and waits for the disk once.
     pub async fn record_all(&self, changes: impl IntoIterator<Item = OwnChange<'_>>) {
-        let last = changes
+        let last_write = changes
             .into_iter()
             .filter_map(|change| self.submit(&change))
             .last();
-        if let Some(last) = last {
+        if let Some(last_write) = last_write {
             // Ignore the error: the records wait in memory, and the changes can't be undone.
-            let _ = last.done().await;
+            let _ = last_write.done().await;
         }
     }
 
     fn submit(&self, change: &OwnChange<'_>) -> Option<PendingWrite> {
         let mut details = vec![("cause", Detail::text(change.cause))];
-        details.extend(
-            change
-                .version
-                .map(|number| ("version", Detail::Text(number.to_string()))),
-        );
+        if let Some(number) = change.version {
+            details.push(("version", Detail::Text(number.to_string())));
+        }
 
         let record = RequestRecord {
             time: Timestamp::now(),

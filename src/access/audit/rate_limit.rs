@@ -34,13 +34,15 @@ impl RecordRateLimiter {
         let millis = |time: u128| u64::try_from(time).unwrap_or(u64::MAX / 2);
         let now = millis(now.saturating_duration_since(self.epoch).as_millis());
         let interval = millis(AUDIT_UNKNOWN_CLIENT_INTERVAL.as_millis());
-        let latest = now + interval * AUDIT_UNKNOWN_CLIENT_BURST;
-        let next =
-            |refilled_at: u64| Some(refilled_at.max(now) + interval).filter(|next| *next <= latest);
+        let latest_refill = now + interval * AUDIT_UNKNOWN_CLIENT_BURST;
+        let take_permit = |refilled_at: u64| {
+            let next = refilled_at.max(now) + interval;
+            (next <= latest_refill).then_some(next)
+        };
 
-        let after = Ordering::Relaxed;
-        let before = Ordering::Relaxed;
-        self.refilled_at.fetch_update(after, before, next).is_ok()
+        self.refilled_at
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_permit)
+            .is_ok()
     }
 }
 
@@ -51,13 +53,14 @@ mod tests {
     #[test]
     fn a_burst_is_allowed_and_then_one_record_per_interval() {
         let epoch = Instant::now();
-        let allowance = RecordRateLimiter::new(epoch);
-        let taken = |now: Instant| (0..3000).filter(|_| allowance.try_acquire(now)).count() as u64;
-        assert_eq!(taken(epoch), AUDIT_UNKNOWN_CLIENT_BURST);
-        assert_eq!(taken(epoch), 0);
-        assert_eq!(taken(epoch + AUDIT_UNKNOWN_CLIENT_INTERVAL), 1);
-        assert_eq!(taken(epoch + 8 * AUDIT_UNKNOWN_CLIENT_INTERVAL), 7);
+        let limiter = RecordRateLimiter::new(epoch);
+        let permits_at =
+            |now: Instant| (0..3000).filter(|_| limiter.try_acquire(now)).count() as u64;
+        assert_eq!(permits_at(epoch), AUDIT_UNKNOWN_CLIENT_BURST);
+        assert_eq!(permits_at(epoch), 0);
+        assert_eq!(permits_at(epoch + AUDIT_UNKNOWN_CLIENT_INTERVAL), 1);
+        assert_eq!(permits_at(epoch + 8 * AUDIT_UNKNOWN_CLIENT_INTERVAL), 7);
         let later = epoch + 5000 * AUDIT_UNKNOWN_CLIENT_INTERVAL;
-        assert_eq!(taken(later), AUDIT_UNKNOWN_CLIENT_BURST);
+        assert_eq!(permits_at(later), AUDIT_UNKNOWN_CLIENT_BURST);
     }
 }

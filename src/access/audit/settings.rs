@@ -14,9 +14,9 @@ pub enum Mode {
 
 impl Mode {
     /// Describes how the server reacts to an audit log failure, for use in log messages. Set
-    /// `is_ahead` if writes still succeed but the disk space reserve has run out.
-    pub(super) fn failure_consequence(self, is_ahead: bool) -> &'static str {
-        match (self, is_ahead) {
+    /// `is_reserve_only` if writes still succeed but the disk space reserve has run out.
+    pub(super) fn failure_consequence(self, is_reserve_only: bool) -> &'static str {
+        match (self, is_reserve_only) {
             (Self::Required, _) => "rejecting requests",
             (Self::BestEffort, true) => "writing records until the disk is full",
             (Self::BestEffort, false) => {
@@ -50,10 +50,11 @@ pub struct AuditLogSettings {
     pub syslog: Option<SyslogSettings>,
     /// Node name to include in audit records.
     pub node: String,
-    /// End of the chain that has all records of the server's previous run. Empty if no chain has
-    /// them, and `None` if no previous run is known.
+    /// ID and length of the hash chain that has all records of the server's previous run. Empty if
+    /// no chain has them, and `None` if no previous run is known.
     pub previous_chain: Option<String>,
-    /// Whether an earlier run has written a log at this path. A missing folder is then no typo.
+    /// Whether an earlier run has written a log at this path. If so, a missing folder is an outage
+    /// and not a wrong setting.
     pub has_worked: bool,
 }
 

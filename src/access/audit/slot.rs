@@ -19,8 +19,8 @@ impl<T> Slot<T> {
     /// Locks the slot, or returns `None` if another thread holds it.
     pub(super) fn try_lock(&self) -> Option<SlotGuard<'_, T>> {
         match self.0.try_lock() {
-            Ok(held) => Some(held),
-            Err(TryLockError::Poisoned(held)) => Some(held.into_inner()),
+            Ok(guard) => Some(guard),
+            Err(TryLockError::Poisoned(guard)) => Some(guard.into_inner()),
             Err(TryLockError::WouldBlock) => None,
         }
     }
@@ -38,18 +38,18 @@ mod tests {
     #[test]
     fn the_lock_is_exclusive_and_survives_a_panic() {
         let slot = Slot::new(1);
-        let held = slot.try_lock().expect("free");
+        let guard = slot.try_lock().expect("free");
         assert!(slot.try_lock().is_none());
-        drop(held);
+        drop(guard);
         std::thread::scope(|scope| {
-            let panicked = scope.spawn(|| {
+            let thread = scope.spawn(|| {
                 *slot.wait_for_lock() = 2;
-                let _held = slot.wait_for_lock();
+                let _guard = slot.wait_for_lock();
                 panic!("on purpose");
             });
-            assert!(panicked.join().is_err());
+            assert!(thread.join().is_err());
         });
-        assert_eq!(slot.try_lock().map(|held| *held), Some(2));
+        assert_eq!(slot.try_lock().map(|guard| *guard), Some(2));
         assert_eq!(*slot.wait_for_lock(), 2);
     }
 }

@@ -59,15 +59,15 @@ impl SenderTiming {
 /// Handle that queues lines for the syslog server, up to [`AUDIT_SYSLOG_BYTES`].
 pub(super) struct Syslog {
     /// Sending end of the line queue; `None` only during drop. The channel is unbounded, but the
-    /// `waiting` counter limits the queued bytes.
+    /// `queued_bytes` counter limits the queued bytes.
     queue: Option<Sender<Vec<u8>>>,
     /// Dropping this sender signals shutdown immediately. Closing `queue` isn't enough, because the
     /// sender thread notices that only after draining it.
-    running: Option<Sender<Infallible>>,
+    stop_sender: Option<Sender<Infallible>>,
     /// Channel that disconnects when the sender thread has exited.
-    ended: Receiver<Infallible>,
-    waiting: Arc<AtomicUsize>,
-    figures: Arc<AuditMetrics>,
+    thread_exit: Receiver<Infallible>,
+    queued_bytes: Arc<AtomicUsize>,
+    metrics: Arc<AuditMetrics>,
 }
 
 impl Syslog {
@@ -75,12 +75,12 @@ impl Syslog {
     pub(super) fn start(
         settings: SyslogSettings,
         node: &str,
-        figures: Arc<AuditMetrics>,
+        metrics: Arc<AuditMetrics>,
     ) -> Result<Self, AuditLogError> {
-        let (syslog, courier) = Self::new(settings, node, figures, SenderTiming::DEFAULT);
+        let (syslog, sender) = Self::new(settings, node, metrics, SenderTiming::DEFAULT);
         std::thread::Builder::new()
             .name("audit-syslog".to_owned())
-            .spawn(move || supervise(|| courier.run()))
+            .spawn(move || supervise(|| sender.run()))
             .map_err(AuditLogError::Thread)?;
         Ok(syslog)
     }
@@ -88,20 +88,20 @@ impl Syslog {
     fn new(
         settings: SyslogSettings,
         node: &str,
-        figures: Arc<AuditMetrics>,
-        pace: SenderTiming,
+        metrics: Arc<AuditMetrics>,
+        timing: SenderTiming,
     ) -> (Self, SyslogSender) {
-        let (queue, groups) = channel();
-        let (running, stop) = channel();
-        let (end, ended) = channel();
-        let waiting = Arc::new(AtomicUsize::new(0));
+        let (queue, batches) = channel();
+        let (stop_sender, stop) = channel();
+        let (exit_sender, thread_exit) = channel();
+        let queued_bytes = Arc::new(AtomicUsize::new(0));
 
-        let courier = SyslogSender {
-            groups,
+        let sender = SyslogSender {
+            batches,
             stop,
-            _end: end,
-            waiting: Arc::clone(&waiting),
-            figures: Arc::clone(&figures),
+            _exit_sender: exit_sender,
+            queued_bytes: Arc::clone(&queued_bytes),
+            metrics: Arc::clone(&metrics),
             source: format!(
                 "{} {} {} audit -",
                 header_field(node),
@@ -109,33 +109,36 @@ impl Syslog {
                 std::process::id()
             ),
             target: settings.target,
-            pace,
+            timing,
             connection: None,
             connect_at: Instant::now(),
             errors: LogThrottle::default(),
-            is_away: false,
+            is_outage_logged: false,
             is_oversize_reported: false,
         };
 
         let syslog = Self {
             queue: Some(queue),
-            running: Some(running),
-            ended,
-            waiting,
-            figures,
+            stop_sender: Some(stop_sender),
+            thread_exit,
+            queued_bytes,
+            metrics,
         };
 
-        (syslog, courier)
+        (syslog, sender)
     }
 
     /// Queues complete lines. If the queue is full, drops them and counts them as lost.
     pub(super) fn send(&self, lines: &[u8]) {
-        let before = self.waiting.fetch_add(lines.len(), Ordering::Relaxed);
+        let before = self.queued_bytes.fetch_add(lines.len(), Ordering::Relaxed);
         let has_room = before < AUDIT_SYSLOG_BYTES;
-        let queue = self.queue.as_ref().filter(|_| has_room);
-        if queue.is_none_or(|queue| queue.send(lines.to_vec()).is_err()) {
-            self.waiting.fetch_sub(lines.len(), Ordering::Relaxed);
-            self.figures.count_syslog_lost(count(lines));
+        let is_queued = match &self.queue {
+            Some(queue) if has_room => queue.send(lines.to_vec()).is_ok(),
+            _ => false,
+        };
+        if !is_queued {
+            self.queued_bytes.fetch_sub(lines.len(), Ordering::Relaxed);
+            self.metrics.count_syslog_lost(count_lines(lines));
         }
     }
 }
@@ -145,12 +148,12 @@ impl Drop for Syslog {
     /// node's last lines at shutdown.
     fn drop(&mut self) {
         self.queue = None;
-        self.running = None;
-        let _ = self.ended.recv_timeout(FLUSH_TIMEOUT);
+        self.stop_sender = None;
+        let _ = self.thread_exit.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
-fn count(lines: &[u8]) -> u64 {
+fn count_lines(lines: &[u8]) -> u64 {
     let breaks = lines.iter().filter(|byte| **byte == b'\n').count();
     u64::try_from(breaks).unwrap_or(u64::MAX)
 }
@@ -172,22 +175,22 @@ fn header_field(text: &str) -> String {
 
 /// The thread that sends queued lines to the syslog server.
 struct SyslogSender {
-    groups: Receiver<Vec<u8>>,
+    batches: Receiver<Vec<u8>>,
     /// Channel that disconnects when the audit log is closed.
     stop: Receiver<Infallible>,
-    _end: Sender<Infallible>,
-    waiting: Arc<AtomicUsize>,
-    figures: Arc<AuditMetrics>,
+    _exit_sender: Sender<Infallible>,
+    queued_bytes: Arc<AtomicUsize>,
+    metrics: Arc<AuditMetrics>,
     /// The syslog header fields that follow the timestamp.
     source: String,
     target: SyslogTarget,
-    pace: SenderTiming,
+    timing: SenderTiming,
     connection: Option<Connection>,
     /// Earliest time of the next connection attempt.
     connect_at: Instant,
     errors: LogThrottle,
     /// Whether the current syslog outage has already been logged.
-    is_away: bool,
+    is_outage_logged: bool,
     /// Whether an oversized line has already been reported.
     is_oversize_reported: bool,
 }
@@ -195,16 +198,16 @@ struct SyslogSender {
 impl SyslogSender {
     fn run(mut self) {
         let mut has_given_up = false;
-        while let Ok(group) = self.groups.recv() {
+        while let Ok(batch) = self.batches.recv() {
             let unsent = if has_given_up {
-                &group[..]
+                &batch[..]
             } else {
-                self.send_batch(&group)
+                self.send_batch(&batch)
             };
 
             has_given_up = !unsent.is_empty();
-            self.figures.count_syslog_lost(count(unsent));
-            self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
+            self.metrics.count_syslog_lost(count_lines(unsent));
+            self.queued_bytes.fetch_sub(batch.len(), Ordering::Relaxed);
         }
 
         if let Some(connection) = self.connection.take() {
@@ -214,21 +217,21 @@ impl SyslogSender {
 
     /// Sends a batch of lines, retrying indefinitely. If the audit log is closed first, returns the
     /// unsent lines.
-    fn send_batch<'a>(&mut self, group: &'a [u8]) -> &'a [u8] {
+    fn send_batch<'a>(&mut self, batch: &'a [u8]) -> &'a [u8] {
         self.drop_closed_connection();
 
         let head = self.head();
-        let mut rest = group;
+        let mut rest = batch;
         while !rest.is_empty() {
             match self.send_some(&head, &mut rest) {
-                Ok(()) => self.succeeded(),
+                Ok(()) => self.record_success(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.raw_os_error() == Some(system::MESSAGE_SIZE_ERROR) => {
                     rest = split_line(rest).1;
                     self.report_oversized_line();
                 }
                 Err(error) => {
-                    self.failed(&error);
+                    self.record_failure(&error);
                     if self.is_stopping() {
                         break;
                     }
@@ -250,7 +253,7 @@ impl SyslogSender {
             None | Some(Ok(false)) => {}
             // Servers routinely close idle connections, so this is not a failure.
             Some(Ok(true)) => self.connection = None,
-            Some(Err(error)) => self.failed(&error),
+            Some(Err(error)) => self.record_failure(&error),
         }
     }
 
@@ -262,8 +265,8 @@ impl SyslogSender {
                 // The pause ends early if the audit log is closed.
                 let _ = self.stop.recv_timeout(pause);
 
-                self.connect_at = Instant::now() + self.pace.reconnect;
-                let connection = Connection::open(&self.target, self.pace.timeout)?;
+                self.connect_at = Instant::now() + self.timing.reconnect;
+                let connection = Connection::open(&self.target, self.timing.timeout)?;
                 self.connection.insert(connection)
             }
         };
@@ -286,27 +289,27 @@ impl SyslogSender {
         self.stop.try_recv() == Err(TryRecvError::Disconnected)
     }
 
-    fn succeeded(&mut self) {
-        if self.is_away {
-            self.is_away = false;
+    fn record_success(&mut self) {
+        if self.is_outage_logged {
+            self.is_outage_logged = false;
             tracing::warn!("syslog server reachable again; resuming audit records");
         }
     }
 
-    fn failed(&mut self, error: &io::Error) {
+    fn record_failure(&mut self, error: &io::Error) {
         let is_slow = error.kind() == io::ErrorKind::WouldBlock;
         // Keep the connection after a timeout: a slow server may resume reading, and then no line
         // is lost.
         if !is_slow && let Some(connection) = self.connection.take() {
-            self.figures
+            self.metrics
                 .count_syslog_lost(connection.lost_before(error));
         }
 
-        if self.is_away || !self.errors.allow(ERROR_LOG_INTERVAL) {
+        if self.is_outage_logged || !self.errors.allow(ERROR_LOG_INTERVAL) {
             return;
         }
 
-        self.is_away = true;
+        self.is_outage_logged = true;
         let reason = if is_slow {
             "no response".to_owned()
         } else {
@@ -316,7 +319,7 @@ impl SyslogSender {
     }
 
     fn report_oversized_line(&mut self) {
-        self.figures.count_syslog_lost(1);
+        self.metrics.count_syslog_lost(1);
         if !self.is_oversize_reported {
             self.is_oversize_reported = true;
             tracing::error!(

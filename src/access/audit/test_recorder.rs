@@ -44,24 +44,24 @@ pub(super) fn audit_log_settings(dir: &Path, mode: Mode) -> AuditLogSettings {
 /// Captures everything that is sent to an [`AuditSink`]. Its audit log runs in required mode.
 pub struct CapturingAuditSink {
     dir: TempDir,
-    trail: AuditLog,
+    audit_log: AuditLog,
     queue: mpsc::Sender<AuditEvent>,
     events: mpsc::Receiver<AuditEvent>,
 }
 
 impl CapturingAuditSink {
-    /// Starts a recorder with a queue capacity of `room` audit events.
-    pub fn start(room: usize) -> Self {
+    /// Starts a recorder with a queue capacity of `capacity` audit events.
+    pub fn start(capacity: usize) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let metrics = Metrics::new(Uptime::start(), std::iter::empty());
         let settings = audit_log_settings(dir.path(), Mode::Required);
-        let figures = metrics.enable_audit_metrics();
-        let watch = ActorExitGuard::new("audit log", |_| {});
-        let trail = writer::start(settings, |_| None, figures, watch).expect("a log");
-        let (queue, events) = mpsc::channel(room);
+        let log_metrics = metrics.enable_audit_metrics();
+        let exit_guard = ActorExitGuard::new("audit log", |_| {});
+        let audit_log = writer::start(settings, |_| None, log_metrics, exit_guard).expect("a log");
+        let (queue, events) = mpsc::channel(capacity);
         Self {
             dir,
-            trail,
+            audit_log,
             queue,
             events,
         }
@@ -69,7 +69,7 @@ impl CapturingAuditSink {
 
     pub fn sink(&self) -> AuditSink {
         let subscribers = broadcast::channel(1).0;
-        AuditSink::new(self.queue.clone(), subscribers).with_audit_log(Some(self.trail.clone()))
+        AuditSink::new(self.queue.clone(), subscribers).with_audit_log(Some(self.audit_log.clone()))
     }
 
     /// Waits for the next event and returns its message, path and identity.
@@ -97,19 +97,20 @@ impl CapturingAuditSink {
     /// Closes the audit log and returns one summary per request, in order. A summary lists the
     /// path, key, identity, outcome, status and response delivery.
     pub async fn requests(&self) -> Vec<String> {
-        self.trail.close(Duration::from_secs(10)).await;
+        self.audit_log.close(Duration::from_secs(10)).await;
         let text = std::fs::read_to_string(self.path()).expect("the log");
         let requests = text
             .lines()
             .map(|line| serde_json::from_str::<Value>(line).expect("JSON"))
             .filter(|record| record["type"] == "request");
-        let text = |value: &Value| match value.as_str() {
+        let text_or_dash = |value: &Value| match value.as_str() {
             None | Some("") => "-".to_owned(),
             Some(text) => text.to_owned(),
         };
         requests
             .map(|record| {
-                let fields = ["path", "key", "identity", "outcome"].map(|name| text(&record[name]));
+                let fields =
+                    ["path", "key", "identity", "outcome"].map(|name| text_or_dash(&record[name]));
                 let answer = record["answer"].as_str().unwrap_or("sent");
                 format!("{} {} {answer}", fields.join(" "), record["status"])
             })

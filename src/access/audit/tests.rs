@@ -150,7 +150,7 @@ impl TestLog {
     }
 
     fn finding(&self) -> VerificationFailure {
-        self.verify().finding.expect("something is wrong")
+        self.verify().finding.expect("a verification failure")
     }
 }
 
@@ -164,15 +164,15 @@ fn verify_files(files: Vec<PathBuf>) -> Report {
 }
 
 /// Writes batches of three requests each, with a `seal` line after every second batch.
-pub(super) fn write(log: &mut LogFile, groups: std::ops::Range<usize>) {
-    for group in groups {
+pub(super) fn write(log: &mut LogFile, batches: std::ops::Range<usize>) {
+    for batch in batches {
         log.write(|chain, out| {
             for number in 0..3 {
-                request(chain, out, group * 3 + number);
+                request(chain, out, batch * 3 + number);
             }
         })
         .expect("written");
-        if group % 2 == 1 {
+        if batch % 2 == 1 {
             log.sync().expect("sealed");
         }
     }
@@ -183,13 +183,13 @@ fn closed_log() -> TestLog {
     closed_log_with_batches(8)
 }
 
-/// Returns a closed log with `groups` batches of three requests, and a `seal` line after every
+/// Returns a closed log with `batches` batches of three requests, and a `seal` line after every
 /// second batch.
-fn closed_log_with_batches(groups: usize) -> TestLog {
+fn closed_log_with_batches(batches: usize) -> TestLog {
     let log = TestLog::new();
     let mut file = log.open();
-    write(&mut file, 0..groups);
-    file.close().expect("ended");
+    write(&mut file, 0..batches);
+    file.close().expect("closed");
     log
 }
 
@@ -311,9 +311,9 @@ fn truncation_is_reported() {
 #[test]
 fn spliced_lines_are_reported() {
     let (log, other) = (closed_log(), closed_log());
-    let (lines, alien) = (log.lines(), other.lines());
+    let (lines, other_lines) = (log.lines(), other.lines());
     for at in 1..lines.len() {
-        let spliced = [&lines[..at], &alien[at..]].concat();
+        let spliced = [&lines[..at], &other_lines[at..]].concat();
         log.put(&spliced.concat());
         let finding = log.finding();
         assert_eq!(finding.problem, Problem::Spliced, "{at}: {finding:?}");
@@ -357,11 +357,11 @@ fn a_killed_node_is_not_reported_as_tampering() {
     assert_eq!(before.finding, None, "the seal is older than the tear");
     let mut file = log.open();
     write(&mut file, 3..4);
-    file.close().expect("ended");
+    file.close().expect("closed");
     let report = log.verify();
     assert_eq!(report.finding, None);
-    let told = report.notes.iter().any(|note| note.contains("killed"));
-    assert!(told, "{:?}", report.notes);
+    let has_note = report.notes.iter().any(|note| note.contains("killed"));
+    assert!(has_note, "{:?}", report.notes);
     assert_eq!(report.requests, 8 + 3);
 }
 
@@ -372,13 +372,13 @@ fn a_log_truncated_while_the_node_was_down_keeps_failing_verification() {
     log.put(&lines[..10].concat());
     let mut file = log.open();
     write(&mut file, 8..10);
-    file.close().expect("ended");
+    file.close().expect("closed");
     let finding = log.finding();
     assert_eq!((finding.problem, finding.seq), (Problem::CutOff, Some(10)));
     assert_eq!(
         log.files().len(),
         1,
-        "the evidence goes on in the same file"
+        "the chain must continue in the same file"
     );
 }
 
@@ -391,7 +391,7 @@ fn a_head_file_removed_while_the_node_was_down_is_reported() {
     std::fs::remove_file(head_path(log.path())).expect("removed");
     let mut file = log.open();
     write(&mut file, 4..6);
-    file.close().expect("ended");
+    file.close().expect("closed");
     assert_eq!(log.finding().problem, Problem::CutOff);
 }
 
@@ -406,7 +406,7 @@ fn a_log_modified_while_the_node_was_down_is_rotated_and_reported() {
     log.put(&lines.concat());
     let mut file = log.open();
     write(&mut file, 4..6);
-    file.close().expect("ended");
+    file.close().expect("closed");
     assert_eq!(log.files().len(), 2);
     let finding = log.finding();
     assert_eq!((finding.problem, finding.seq), (Problem::Dropped, Some(4)));
@@ -418,7 +418,7 @@ fn rotated_files_form_one_chain() {
     log.settings.rotate_bytes = 3000;
     let mut file = log.open();
     write(&mut file, 0..12);
-    file.close().expect("ended");
+    file.close().expect("closed");
     drop(file);
     let mut file = log.open();
     write(&mut file, 12..14);
@@ -456,27 +456,27 @@ fn older_files_are_compressed_and_the_oldest_removed() {
     log.settings.compress = true;
     let mut file = log.open();
 
-    let is_tidy = |log: &TestLog| {
+    let is_cleaned_up = |log: &TestLog| {
         let files = log.files();
-        let ended = |path: &PathBuf| path.extension().is_some_and(|end| end == "zst");
-        files.len() == 4 && files.iter().filter(|path| ended(path)).count() == 3
+        let is_compressed = |path: &PathBuf| path.extension().is_some_and(|end| end == "zst");
+        files.len() == 4 && files.iter().filter(|path| is_compressed(path)).count() == 3
     };
 
     // Write in small steps: writing outpaces compression, and a file that is rotated during a
     // cleanup is not compressed until the next cleanup.
-    let comes_to_rest = |log: &TestLog| {
+    let wait_for_cleanup = |log: &TestLog| {
         let began = Instant::now();
-        while began.elapsed() < Duration::from_millis(100) && !is_tidy(log) {
+        while began.elapsed() < Duration::from_millis(100) && !is_cleaned_up(log) {
             polling::pause_thread();
         }
-        is_tidy(log)
+        is_cleaned_up(log)
     };
 
-    let mut group = 0;
-    while !comes_to_rest(&log) {
-        write(&mut file, group..group + 1);
-        group += 1;
-        assert!(group < 1_000, "{:?}", log.files());
+    let mut batch = 0;
+    while !wait_for_cleanup(&log) {
+        write(&mut file, batch..batch + 1);
+        batch += 1;
+        assert!(batch < 1_000, "{:?}", log.files());
     }
     file.sync().expect("sealed");
 
@@ -519,8 +519,8 @@ fn a_moved_file_that_reappears_is_rotated() {
     std::fs::rename(log.path(), &moved).expect("moved");
     // Block the creation of a new file, as a mount that hides the log would.
     std::fs::create_dir(log.path()).expect("in the way");
-    let refused = file.write(|chain, out| request(chain, out, 6));
-    assert!(refused.is_err());
+    let result = file.write(|chain, out| request(chain, out, 6));
+    assert!(result.is_err());
     std::fs::remove_dir(log.path()).expect("out of the way");
     std::fs::rename(&moved, log.path()).expect("back");
     write(&mut file, 2..4);
@@ -535,8 +535,8 @@ fn an_unrelated_file_is_not_modified() {
     write(&mut file, 0..2);
     std::fs::rename(log.path(), log.dir.path().join("moved")).expect("moved");
     log.put(b"precious\n");
-    let refused = file.write(|chain, out| request(chain, out, 0));
-    assert!(refused.is_err());
+    let result = file.write(|chain, out| request(chain, out, 0));
+    assert!(result.is_err());
     assert_eq!(log.text(), b"precious\n");
     std::fs::remove_file(log.path()).expect("removed");
     write(&mut file, 2..4);
@@ -546,17 +546,17 @@ fn an_unrelated_file_is_not_modified() {
 /// Returns the metrics of a node and its audit metrics.
 pub(super) fn audit_metrics() -> (Metrics, Arc<AuditMetrics>) {
     let metrics = Metrics::new(Uptime::start(), std::iter::empty());
-    let figures = metrics.enable_audit_metrics();
-    (metrics, figures)
+    let log_metrics = metrics.enable_audit_metrics();
+    (metrics, log_metrics)
 }
 
 /// Starts the writer thread for `log`, and returns it with the metrics.
 fn start_writer(log: &TestLog, mode: Mode) -> (AuditLog, Metrics) {
-    let (metrics, figures) = audit_metrics();
+    let (metrics, log_metrics) = audit_metrics();
     let settings = log.audit_log_settings(mode);
-    let watch = ActorExitGuard::new("audit log", |_| {});
+    let exit_guard = ActorExitGuard::new("audit log", |_| {});
     (
-        writer::start(settings, |_| None, figures, watch).expect("started"),
+        writer::start(settings, |_| None, log_metrics, exit_guard).expect("started"),
         metrics,
     )
 }
@@ -564,18 +564,18 @@ fn start_writer(log: &TestLog, mode: Mode) -> (AuditLog, Metrics) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn records_of_many_threads_are_each_written_once() {
     let log = TestLog::new();
-    let (trail, _metrics) = start_writer(&log, Mode::Required);
+    let (audit_log, _metrics) = start_writer(&log, Mode::Required);
 
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..500 {
-        let trail = trail.clone();
+        let audit_log = audit_log.clone();
         tasks.spawn(async move {
             let record = record(number);
             let written = match number % 3 {
-                0 => trail.submit_success(&record),
-                1 => trail.submit_change(&record),
+                0 => audit_log.submit_success(&record),
+                1 => audit_log.submit_change(&record),
                 _ => {
-                    trail.submit(&record);
+                    audit_log.submit(&record);
                     None
                 }
             };
@@ -586,7 +586,7 @@ async fn records_of_many_threads_are_each_written_once() {
         });
     }
     assert!(tasks.join_all().await.iter().all(Result::is_ok));
-    trail.close(Duration::from_secs(10)).await;
+    audit_log.close(Duration::from_secs(10)).await;
 
     let report = log.verify();
     assert_eq!((report.finding, report.requests), (None, 500));
@@ -598,10 +598,13 @@ async fn records_of_many_threads_are_each_written_once() {
 }
 
 /// Submits the record of a change and waits until it is written.
-pub(super) async fn write_one(trail: &AuditLog, number: usize) -> Result<(), AuditLogUnwritable> {
-    trail
+pub(super) async fn write_one(
+    audit_log: &AuditLog,
+    number: usize,
+) -> Result<(), AuditLogUnwritable> {
+    audit_log
         .submit_change(&record(number))
-        .expect("something to wait for")
+        .expect("a pending write")
         .done()
         .await
 }
@@ -611,22 +614,22 @@ pub(super) async fn write_one(trail: &AuditLog, number: usize) -> Result<(), Aud
 #[tokio::test]
 async fn an_unwritable_log_rejects_requests_until_it_recovers() {
     let log = TestLog::new();
-    let (trail, _metrics) = start_writer(&log, Mode::Required);
-    write_one(&trail, 0).await.expect("written");
+    let (audit_log, _metrics) = start_writer(&log, Mode::Required);
+    write_one(&audit_log, 0).await.expect("written");
 
-    let away = log.dir.path().join("audit.jsonl.0-moved");
-    std::fs::rename(log.path(), &away).expect("moved");
+    let moved_path = log.dir.path().join("audit.jsonl.0-moved");
+    std::fs::rename(log.path(), &moved_path).expect("moved");
     std::fs::create_dir(log.path()).expect("in the way");
-    assert!(write_one(&trail, 1).await.is_err(), "not written");
-    let refuses = || trail.check(Instant::now()).is_err();
+    assert!(write_one(&audit_log, 1).await.is_err(), "not written");
+    let refuses = || audit_log.check(Instant::now()).is_err();
     assert!(refuses(), "refused before anything is done");
 
     std::fs::remove_dir(log.path()).expect("out of the way");
     while refuses() {
         polling::pause().await;
     }
-    write_one(&trail, 2).await.expect("written");
-    trail.close(Duration::from_secs(10)).await;
+    write_one(&audit_log, 2).await.expect("written");
+    audit_log.close(Duration::from_secs(10)).await;
 
     let report = log.verify();
     assert_eq!((report.finding, report.requests), (None, 3));
@@ -643,14 +646,14 @@ async fn an_unwritable_log_rejects_requests_until_it_recovers() {
 #[tokio::test]
 async fn records_of_unknown_clients_are_rate_limited_and_counted() {
     let log = TestLog::new();
-    let (trail, _metrics) = start_writer(&log, Mode::Required);
+    let (audit_log, _metrics) = start_writer(&log, Mode::Required);
     for number in 0..3000 {
-        if trail.should_record_unknown_client(RequestOutcome::Denied) {
-            trail.submit(&record(number));
+        if audit_log.should_record_unknown_client(RequestOutcome::Denied) {
+            audit_log.submit(&record(number));
         }
     }
-    write_one(&trail, 3000).await.expect("written");
-    trail.close(Duration::from_secs(10)).await;
+    write_one(&audit_log, 3000).await.expect("written");
+    audit_log.close(Duration::from_secs(10)).await;
     let report = log.verify();
     assert_eq!(report.finding, None);
     // The rate limit allows a burst of 1000 records, plus a few more if the test runs slowly.
@@ -669,20 +672,20 @@ async fn records_of_unknown_clients_are_rate_limited_and_counted() {
 #[tokio::test]
 async fn a_key_that_is_removed_is_written_again() {
     let log = TestLog::new();
-    let (trail, _metrics) = start_writer(&log, Mode::Required);
-    write_one(&trail, 0).await.expect("written");
+    let (audit_log, _metrics) = start_writer(&log, Mode::Required);
+    write_one(&audit_log, 0).await.expect("written");
     let key = std::fs::read(log.key()).expect("a key");
     std::fs::remove_file(log.key()).expect("removed");
-    write_one(&trail, 1).await.expect("written");
+    write_one(&audit_log, 1).await.expect("written");
     while !log.key().exists() {
         polling::pause().await;
     }
     std::fs::remove_file(log.key()).expect("removed");
-    trail.close(Duration::from_secs(10)).await;
+    audit_log.close(Duration::from_secs(10)).await;
     assert!(std::fs::read(log.key()).expect("a key") == key);
     let mut file = log.open();
     write(&mut file, 1..2);
-    file.close().expect("ended");
+    file.close().expect("closed");
     let report = log.verify();
     assert_eq!((report.finding, report.requests), (None, 5));
 }
@@ -699,18 +702,18 @@ fn check_reports_startup_errors_without_modifying_files() {
     check(&settings).expect("a log in use");
     assert!(log.text() == text);
     log.put(b"precious\n");
-    let refused = check(&settings).expect_err("another file");
-    assert!(matches!(refused, AuditLogError::NotALog(_)), "{refused}");
+    let error = check(&settings).expect_err("another file");
+    assert!(matches!(error, AuditLogError::NotALog(_)), "{error}");
     std::fs::remove_file(log.key()).expect("removed");
-    let refused = check(&settings).expect_err("no key");
-    assert!(matches!(refused, AuditLogError::NoKey { .. }), "{refused}");
+    let error = check(&settings).expect_err("no key");
+    assert!(matches!(error, AuditLogError::NoKey { .. }), "{error}");
 }
 
 #[test]
 fn no_new_key_is_created_for_an_existing_log() {
     let log = closed_log();
     std::fs::remove_file(log.key()).expect("removed");
-    let refused = || {
+    let open_error = || {
         KeyFile::open(&log.key(), log.path())
             .map(|_| ())
             .expect_err("refused")
@@ -722,9 +725,9 @@ fn no_new_key_is_created_for_an_existing_log() {
         "audit: {key} is missing, and {path} was signed with it; restore the key from a copy, or \
          move {path} and {path}.head away to start a new chain"
     );
-    assert_eq!(refused(), expected);
+    assert_eq!(open_error(), expected);
     std::fs::remove_file(log.path()).expect("removed");
-    assert_eq!(refused(), expected, "the head remains");
+    assert_eq!(open_error(), expected, "the head remains");
     assert!(!log.key().exists());
     std::fs::remove_file(head_path(log.path())).expect("removed");
     // An empty file doesn't count as an existing log.
@@ -757,12 +760,12 @@ fn a_new_chain_keeps_the_rotated_files_of_the_former_chain() {
     for _chain in 0..2 {
         let mut file = log.open();
         write(&mut file, 0..1);
-        file.close().expect("ended");
+        file.close().expect("closed");
         rotated.push(log.text());
         // A start rotates the closed file.
         let mut file = log.open();
         write(&mut file, 1..2);
-        file.close().expect("ended");
+        file.close().expect("closed");
         std::fs::remove_file(log.path()).expect("removed");
         std::fs::remove_file(head_path(log.path())).expect("removed");
     }

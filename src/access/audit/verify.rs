@@ -52,8 +52,9 @@ struct Verifier {
     chain: Option<[u8; 16]>,
     head: Option<Head>,
     /// Whether the log line referenced by the head file has been found and its hash matches.
-    head_is_met: bool,
+    is_head_confirmed: bool,
     last: Option<ValidLine>,
+    /// Number of request lines since the last signed line.
     unsealed: u64,
     report: Report,
 }
@@ -64,7 +65,7 @@ pub fn verify(options: &Options) -> Report {
         public_key: options.public_key,
         chain: None,
         head: None,
-        head_is_met: false,
+        is_head_confirmed: false,
         last: None,
         unsealed: 0,
         report: Report::default(),
@@ -151,9 +152,9 @@ impl Verifier {
                 .and_then(|value| value.as_str())
                 .unwrap_or_default()
         };
-        let is_whole = from_hex(text("key").as_bytes(), &mut key).is_some()
+        let has_key_and_chain = from_hex(text("key").as_bytes(), &mut key).is_some()
             && from_hex(text("chain").as_bytes(), &mut chain).is_some();
-        if !is_whole {
+        if !has_key_and_chain {
             return Err(changed("the header names no key or no chain"));
         }
 
@@ -230,6 +231,8 @@ impl Verifier {
             return Err(finding(line.at, Some(expected), Problem::Changed, detail));
         };
 
+        // Only a `recovered` line may skip sequence numbers, namely those of the lines that it
+        // reports as missing.
         let follows = envelope.previous == last.hash;
         let is_jump = envelope.kind == LineType::Recovered && envelope.seq > expected;
         if follows && (envelope.seq == expected || is_jump) {
@@ -282,7 +285,7 @@ impl Verifier {
         if let Some(head) = &self.head
             && head.seq == envelope.seq
         {
-            self.head_is_met = head.hash == hash && Some(head.chain) == self.chain;
+            self.is_head_confirmed = head.hash == hash && Some(head.chain) == self.chain;
         }
 
         match envelope.kind {
@@ -301,8 +304,8 @@ impl Verifier {
         self.report.first.get_or_insert(envelope.seq);
         self.report.last = Some(envelope.seq);
 
-        let place = &mut self.last;
-        match place {
+        let last_line = &mut self.last;
+        match last_line {
             // Update in place to avoid cloning the path for every line.
             Some(last) if last.at.file == line.at.file => {
                 last.at.line = line.at.line;
@@ -311,7 +314,7 @@ impl Verifier {
                 last.kind = envelope.kind;
             }
             _ => {
-                *place = Some(ValidLine {
+                *last_line = Some(ValidLine {
                     at: line.at.clone(),
                     seq: envelope.seq,
                     hash,

@@ -81,7 +81,7 @@ fn open(
         log,
         key_file,
         shared: Arc::clone(shared),
-        group: RecordBatch::default(),
+        batch: RecordBatch::default(),
         failure: None,
         settings: settings.clone(),
         sync_due: None,
@@ -90,7 +90,7 @@ fn open(
     };
 
     if let Some(error) = failure {
-        writer.failed(&error.to_string(), false);
+        writer.record_failure(&error.to_string(), false);
     }
     Ok(writer)
 }
@@ -100,38 +100,41 @@ struct Writer {
     key_file: KeyFile,
     shared: Arc<AuditLogState>,
     /// The batch that is being written, or whose write has failed.
-    group: RecordBatch,
+    batch: RecordBatch,
     failure: Option<Failure>,
     settings: AuditLogSettings,
+    /// When the log must next be signed and synced, or `None` if nothing is pending.
     sync_due: Option<Instant>,
+    /// Start of the period that the next `lost` line covers.
     lost_since: Instant,
     /// When rate-limited requests from unknown clients were last reported in a `lost` line.
     denials_reported_at: Option<Instant>,
 }
 
+/// The current failure to write the audit log.
 struct Failure {
     /// Whether the failure affects only preallocation, so that audit records for in-flight requests
     /// can still be written.
-    is_ahead: bool,
+    is_reserve_only: bool,
     retry_at: Instant,
     logged_at: Instant,
 }
 
 impl Writer {
-    fn run(mut self, mut watch: ActorExitGuard) {
+    fn run(mut self, mut exit_guard: ActorExitGuard) {
         loop {
             // Read the stop request first, so that the final iteration sees every record submitted
             // before the stop.
-            let end = self.shared.take_stop_request();
-            let mut has_written = self.run_once(end.is_some());
-            while has_written && end.is_some() {
+            let stop_request = self.shared.take_stop_request();
+            let mut has_written = self.run_once(stop_request.is_some());
+            while has_written && stop_request.is_some() {
                 has_written = self.run_once(true);
             }
 
-            match end {
-                Some(StopRequest::Close(closed)) => return self.close(closed, watch),
+            match stop_request {
+                Some(StopRequest::Close(closed)) => return self.close(closed, exit_guard),
                 Some(StopRequest::Abandoned) => {
-                    watch.disarm();
+                    exit_guard.disarm();
                     return;
                 }
                 None => self.wait_for_work(has_written),
@@ -155,7 +158,7 @@ impl Writer {
     fn is_blocked(&self) -> bool {
         self.failure
             .as_ref()
-            .is_some_and(|failure| !failure.is_ahead)
+            .is_some_and(|failure| !failure.is_reserve_only)
     }
 
     fn has_preallocation_failed(&self) -> bool {
@@ -173,15 +176,15 @@ impl Writer {
         }
 
         let shared = Arc::clone(&self.shared);
-        let _calling = shared.begin_disk_operation();
+        let _disk_operation = shared.begin_disk_operation();
         if let Err(error) = self.reopen_if_remounted() {
-            self.failed(&error.to_string(), false);
+            self.record_failure(&error.to_string(), false);
             return false;
         }
 
-        let has_records = !self.group.is_empty() || shared.intake.take(&mut self.group);
-        let tells_denials = self.denials_due().is_some_and(|due| due <= now);
-        if has_records || tells_denials || self.failure.is_some() {
+        let has_records = !self.batch.is_empty() || shared.intake.take(&mut self.batch);
+        let is_denial_report_due = self.denials_due().is_some_and(|due| due <= now);
+        if has_records || is_denial_report_due || self.failure.is_some() {
             self.write_batch();
         }
 
@@ -229,10 +232,10 @@ impl Writer {
     /// Returns when the next report of rate-limited requests from unknown clients is due, or `None`
     /// if there is nothing to report.
     fn denials_due(&self) -> Option<Instant> {
-        let told = self.denials_reported_at;
-        let due = told.map_or(self.lost_since, |told| {
-            told + AUDIT_UNKNOWN_CLIENT_REPORT_INTERVAL
-        });
+        let due = match self.denials_reported_at {
+            Some(reported_at) => reported_at + AUDIT_UNKNOWN_CLIENT_REPORT_INTERVAL,
+            None => self.lost_since,
+        };
         (self.shared.unrecorded_counts().denied > 0).then_some(due)
     }
 
@@ -245,25 +248,25 @@ impl Writer {
         }
 
         let is_due = |due| due <= Instant::now();
-        let missing = self.shared.unrecorded_counts();
+        let unrecorded = self.shared.unrecorded_counts();
         if self.denials_due().is_some_and(is_due) {
-            missing
+            unrecorded
         } else {
             UnrecordedRequestCounts {
                 denied: 0,
-                ..missing
+                ..unrecorded
             }
         }
     }
 
     fn write_batch(&mut self) {
         if let Err(error) = self.try_write_batch() {
-            return self.failed(&error.to_string(), false);
+            return self.record_failure(&error.to_string(), false);
         }
 
         match self.preallocate() {
-            Ok(()) => self.succeeded(),
-            Err(error) => self.failed(&error.to_string(), true),
+            Ok(()) => self.record_success(),
+            Err(error) => self.record_failure(&error.to_string(), true),
         }
     }
 
@@ -277,52 +280,52 @@ impl Writer {
         if self.shared.mode == Mode::BestEffort {
             // Best-effort mode keeps accepting requests, so only this check stops the audit log
             // from using up the cluster storage's disk space.
-            self.log.check_free_space(self.group.bytes())?;
+            self.log.check_free_space(self.batch.bytes())?;
         }
 
         // Requests that timed out while this thread was blocked on the disk have responded
         // with 503.
-        self.group.mark_abandoned_as_withheld();
+        self.batch.mark_abandoned_as_withheld();
 
-        let missing = self.unrecorded_to_report();
-        let group = &self.group;
+        let unrecorded = self.unrecorded_to_report();
+        let batch = &self.batch;
         let since = self.lost_since;
         let began = Instant::now();
         self.log.write(|chain, out| {
-            append_lost_line(chain, out, missing, since);
-            for (text, answer) in group.iter() {
+            append_lost_line(chain, out, unrecorded, since);
+            for (text, answer) in batch.iter() {
                 chain.request(out, text, answer);
             }
         })?;
 
-        self.shared.subtract_reported(missing);
-        if missing.denied > 0 {
+        self.shared.subtract_reported(unrecorded);
+        if unrecorded.denied > 0 {
             self.denials_reported_at = Some(began);
         }
 
-        let is_synced = match self.settings.file.sync {
+        let sync_result = match self.settings.file.sync {
             SyncPolicy::Always => self.log.sync_data(),
             SyncPolicy::Interval(_) | SyncPolicy::Never => Ok(()),
         };
 
         // The records are in the file, so notify the waiting requests.
         self.shared
-            .figures
-            .count_written(self.group.len(), began.elapsed());
-        self.group.end(is_synced.is_ok());
-        is_synced
+            .metrics
+            .count_written(self.batch.len(), began.elapsed());
+        self.batch.end(sync_result.is_ok());
+        sync_result
     }
 
     /// Preallocates disk space so that responses don't have to wait for their audit records. If
     /// space can't be preallocated, makes responses wait.
     fn preallocate(&mut self) -> io::Result<()> {
-        let has_room = self.log.reserve(self.shared.mode)?;
+        let is_preallocated = self.log.reserve(self.shared.mode)?;
         self.shared
-            .set_responses_wait(self.settings.file.sync == SyncPolicy::Always || !has_room);
+            .set_responses_wait(self.settings.file.sync == SyncPolicy::Always || !is_preallocated);
         Ok(())
     }
 
-    fn succeeded(&mut self) {
+    fn record_success(&mut self) {
         if self.failure.take().is_some() {
             tracing::warn!("audit log is writable again");
         }
@@ -346,34 +349,38 @@ impl Writer {
         self.sync_due = None;
         self.key_file.rewrite_if_missing();
         if let Err(error) = self.log.sync() {
-            self.failed(&error.to_string(), false);
+            self.record_failure(&error.to_string(), false);
         }
     }
 
-    fn failed(&mut self, reason: &str, is_ahead: bool) {
+    fn record_failure(&mut self, reason: &str, is_reserve_only: bool) {
         let now = Instant::now();
         let logged_at = self.failure.as_ref().map(|failure| failure.logged_at);
-        let is_due = logged_at.is_none_or(|told| now.duration_since(told) >= ERROR_LOG_INTERVAL);
+        let is_due = logged_at.is_none_or(|time| now.duration_since(time) >= ERROR_LOG_INTERVAL);
         if is_due {
-            let effect = self.shared.mode.failure_consequence(is_ahead);
+            let effect = self.shared.mode.failure_consequence(is_reserve_only);
             tracing::error!("failed to write the audit log: {reason}; {effect}");
         }
 
         self.failure = Some(Failure {
-            is_ahead,
+            is_reserve_only,
             retry_at: now + AUDIT_RETRY_INTERVAL,
-            logged_at: logged_at.filter(|_| !is_due).unwrap_or(now),
+            logged_at: if is_due {
+                now
+            } else {
+                logged_at.unwrap_or(now)
+            },
         });
         self.shared.last_error.publish(reason.to_owned());
         self.shared.set_writable(false);
 
-        if !is_ahead {
-            self.group.fail_waiters();
+        if !is_reserve_only {
+            self.batch.fail_waiters();
             self.shared.intake.fail_waiters();
         }
     }
 
-    fn close(mut self, closed: oneshot::Sender<()>, mut watch: ActorExitGuard) {
+    fn close(mut self, closed: oneshot::Sender<()>, mut exit_guard: ActorExitGuard) {
         self.key_file.rewrite_if_missing();
         if let Err(error) = self.close_log() {
             tracing::error!("failed to close the audit log: {error}");
@@ -381,7 +388,7 @@ impl Writer {
 
         // Dropping the log waits for the last lines to be sent to the syslog server.
         drop(self.log);
-        watch.disarm();
+        exit_guard.disarm();
         let _ = closed.send(());
     }
 
@@ -396,14 +403,14 @@ impl Writer {
             (true, Mode::BestEffort) => self.drop_records(),
         };
 
-        let missing = self.shared.unrecorded_counts();
+        let unrecorded = self.shared.unrecorded_counts();
         let since = self.lost_since;
-        if missing != UnrecordedRequestCounts::default() {
+        if unrecorded != UnrecordedRequestCounts::default() {
             let written = self
                 .log
-                .write(|chain, out| append_lost_line(chain, out, missing, since));
+                .write(|chain, out| append_lost_line(chain, out, unrecorded, since));
             // Leave the audit log unclosed if it would hide a loss. The next start reports a gap.
-            if missing.lost > 0 {
+            if unrecorded.lost > 0 {
                 written?;
             }
         }
@@ -426,9 +433,9 @@ impl Writer {
     /// Discards all buffered records and returns their number.
     fn drop_records(&mut self) -> u64 {
         let mut dropped = 0;
-        while !self.group.is_empty() || self.shared.intake.take(&mut self.group) {
-            dropped += u64::try_from(self.group.len()).unwrap_or(u64::MAX);
-            self.group.end(false);
+        while !self.batch.is_empty() || self.shared.intake.take(&mut self.batch) {
+            dropped += u64::try_from(self.batch.len()).unwrap_or(u64::MAX);
+            self.batch.end(false);
         }
 
         self.shared.count_lost(dropped);
@@ -440,18 +447,18 @@ impl Writer {
 fn append_lost_line(
     chain: &mut Chain,
     out: &mut Vec<u8>,
-    missing: UnrecordedRequestCounts,
+    unrecorded: UnrecordedRequestCounts,
     since: Instant,
 ) {
-    if missing == UnrecordedRequestCounts::default() {
+    if unrecorded == UnrecordedRequestCounts::default() {
         return;
     }
 
     chain.append_signed(out, LineType::Lost, |out| {
-        line::number_field(out, "lost", missing.lost);
-        line::number_field(out, "refused", missing.refused);
-        if missing.denied > 0 {
-            line::number_field(out, "denied", missing.denied);
+        line::number_field(out, "lost", unrecorded.lost);
+        line::number_field(out, "refused", unrecorded.refused);
+        if unrecorded.denied > 0 {
+            line::number_field(out, "denied", unrecorded.denied);
         }
         line::number_field(out, "within_s", since.elapsed().as_secs());
     });
@@ -469,8 +476,8 @@ mod tests {
     use crate::limits::AUDIT_WRITE_TIMEOUT;
 
     fn open_writer(settings: &AuditLogSettings) -> (Writer, AuditLog) {
-        let (_metrics, figures) = audit_metrics();
-        let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
+        let (_metrics, metrics) = audit_metrics();
+        let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, metrics));
         let writer = open(settings, &shared, &mut None).expect("a log");
         (writer, AuditLog::new(shared))
     }
@@ -479,34 +486,37 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_time_out_on_a_hung_writer_and_are_recorded_as_withheld() {
         let log = TestLog::new();
-        let (writer, trail) = open_writer(&log.audit_log_settings(Mode::Required));
+        let (writer, audit_log) = open_writer(&log.audit_log_settings(Mode::Required));
         let shared = Arc::clone(&writer.shared);
-        let calling = shared.begin_disk_operation();
+        let disk_operation = shared.begin_disk_operation();
         let before = tokio::time::Instant::now();
-        let written = trail
+        let written = audit_log
             .submit_change(&record(1))
-            .expect("something to wait for");
+            .expect("a pending write");
         assert!(written.done().await.is_err(), "nothing wrote it");
         let waited = before.elapsed();
         assert!(waited >= AUDIT_WRITE_TIMEOUT, "{waited:?}");
         assert!(waited < AUDIT_WRITE_TIMEOUT * 2, "{waited:?}");
         let now = Instant::now();
-        assert!(trail.check(now).is_ok(), "it has just begun");
+        assert!(audit_log.check(now).is_ok(), "it has just begun");
         let later = now + 2 * AUDIT_WRITE_TIMEOUT;
-        assert!(trail.check(later).is_err(), "refused at once from then on");
+        assert!(
+            audit_log.check(later).is_err(),
+            "refused at once from then on"
+        );
 
         // The disk operation completes.
-        drop(calling);
-        assert!(trail.check(later).is_ok());
-        let watch = ActorExitGuard::new("audit log", |_| {});
+        drop(disk_operation);
+        assert!(audit_log.check(later).is_ok());
+        let exit_guard = ActorExitGuard::new("audit log", |_| {});
         let thread = std::thread::spawn(move || {
             writer.shared.intake.register_writer();
-            writer.run(watch);
+            writer.run(exit_guard);
         });
-        trail.submit(&record(2));
+        audit_log.submit(&record(2));
         // Tokio's paused clock skips ahead instead of waiting for the writer thread, so join the
         // thread.
-        trail.close(Duration::ZERO).await;
+        audit_log.close(Duration::ZERO).await;
         thread.join().expect("no panic");
         let report = log.verify();
         assert_eq!((report.finding, report.requests), (None, 2));
@@ -534,26 +544,26 @@ mod tests {
     fn writer_with_neighbor(neighbor: &TempDir, log: &TestLog) -> (Writer, AuditLog) {
         let mut settings = log.audit_log_settings(Mode::BestEffort);
         settings.file.neighbor = Some(neighbor.path().to_owned());
-        let (mut writer, trail) = open_writer(&settings);
+        let (mut writer, audit_log) = open_writer(&settings);
         for number in 1..3 {
-            trail.submit(&record(number));
+            audit_log.submit(&record(number));
             assert!(!writer.run_once(true), "the neighbor needs the room");
         }
-        (writer, trail)
+        (writer, audit_log)
     }
 
     #[test]
     fn records_stay_in_memory_while_the_cluster_storage_needs_the_space() {
         let log = TestLog::new();
         let (neighbor, huge) = oversized_neighbor();
-        let (mut writer, trail) = writer_with_neighbor(&neighbor, &log);
+        let (mut writer, audit_log) = writer_with_neighbor(&neighbor, &log);
         assert_eq!(log.verify().requests, 0);
         huge.set_len(0).expect("room");
         while writer.run_once(true) {}
         assert!(writer.failure.is_none());
-        trail.submit(&record(3));
+        audit_log.submit(&record(3));
         assert!(writer.run_once(false), "written at once again");
-        writer.close_log().expect("ended");
+        writer.close_log().expect("closed");
         let report = log.verify();
         assert_eq!((report.finding, report.requests), (None, 3));
     }
@@ -561,7 +571,7 @@ mod tests {
     #[test]
     fn records_may_fill_the_disk_without_cluster_storage() {
         let log = TestLog::new();
-        let (mut writer, _trail) = open_writer(&log.audit_log_settings(Mode::BestEffort));
+        let (mut writer, _audit_log) = open_writer(&log.audit_log_settings(Mode::BestEffort));
         // Larger than any disk.
         writer.log.check_free_space(1 << 43).expect("no neighbor");
     }
@@ -570,7 +580,7 @@ mod tests {
     fn closing_the_log_without_space_reports_the_dropped_records() {
         let log = TestLog::new();
         let (neighbor, _huge) = oversized_neighbor();
-        let (mut writer, _trail) = writer_with_neighbor(&neighbor, &log);
+        let (mut writer, _audit_log) = writer_with_neighbor(&neighbor, &log);
         let error = writer.close_log().expect_err("not all is written");
         assert_eq!(error.to_string(), "2 buffered records were not written");
         let report = log.verify();

@@ -19,12 +19,15 @@ pub struct AuthzActor {
     /// Cluster policies and assignments that the configuration overrides, as of the last warning.
     shadowed: ShadowedEntries,
     policies: Published<PolicySet>,
-    _watch: ActorExitGuard,
+    _exit_guard: ActorExitGuard,
 }
 
 impl AuthzActor {
     /// Starts the actor with the policies from the configuration file.
-    pub fn start_with(configured: PolicySet, watch: ActorExitGuard) -> (Addr<Self>, Authorizer) {
+    pub fn start_with(
+        configured: PolicySet,
+        exit_guard: ActorExitGuard,
+    ) -> (Addr<Self>, Authorizer) {
         let policies = Published::new(configured.clone());
         let authorizer = Authorizer::new(policies.clone());
 
@@ -32,7 +35,7 @@ impl AuthzActor {
             set: configured,
             shadowed: ShadowedEntries::default(),
             policies,
-            _watch: watch,
+            _exit_guard: exit_guard,
         };
         (actor.start(), authorizer)
     }
@@ -52,14 +55,14 @@ impl AuthzActor {
     /// of changes, not on the number of policies.
     fn change(&mut self, changes: Vec<ReplicatedChange>) {
         let mut replicated = self.set.replicated().clone();
-        let mut is_news = false;
+        let mut has_shadowing_changed = false;
         for change in changes {
-            is_news |= self.shadowed.record_change(&self.set, &change);
+            has_shadowing_changed |= self.shadowed.record_change(&self.set, &change);
             replicated.apply(change);
         }
 
         self.publish(self.set.with_replicated(replicated));
-        if is_news {
+        if has_shadowing_changed {
             self.shadowed.log_warning();
         }
     }

@@ -81,8 +81,8 @@ pub trait ClusterPolicySource: Send + Sync + 'static {
     /// Hot path.
     fn is_outdated(&self) -> bool;
 
-    /// Returns whether this node is in the phase `decrypt only`, and has no reason to doubt the
-    /// rights that `policy` gives to `identity`.
+    /// Returns whether this node is in the phase `decrypt only`, in which it serves without a
+    /// quorum, and has no reason to doubt the rights that `policy` gives to `identity`.
     fn allows_without_quorum(&self, _identity: &Identity, _policy: &str) -> bool {
         false
     }
@@ -141,9 +141,9 @@ impl Authorizer {
     pub(crate) fn needs_read_barrier<E>(
         &self,
         identity: &Identity,
-        decided: &Result<Permit, E>,
+        decision: &Result<Permit, E>,
     ) -> bool {
-        if matches!(decided, Ok(permit) if !permit.is_from_cluster) {
+        if matches!(decision, Ok(permit) if !permit.is_from_cluster) {
             return false;
         }
         let Some(source) = self.cluster.source.get() else {
@@ -151,7 +151,7 @@ impl Authorizer {
         };
 
         let is_configured = |assigned: AssignedPolicy<'_>| !assigned.origin.is_replicated;
-        match decided {
+        match decision {
             Ok(_) => source.is_outdated(),
             Err(_) => !self
                 .policies
@@ -169,7 +169,7 @@ impl Authorizer {
         };
 
         match self.cluster.barriers.try_acquire() {
-            Ok(_place) => source.catch_up().await,
+            Ok(_permit) => source.catch_up().await,
             Err(_) => false,
         }
     }
@@ -178,11 +178,13 @@ impl Authorizer {
     /// rights of `identity`.
     pub(crate) fn allows_without_quorum(&self, identity: &Identity) -> bool {
         let policies = self.policies.load();
-        self.cluster
-            .source
-            .get()
-            .zip(policies.assigned_policy(identity))
-            .is_some_and(|(source, assigned)| source.allows_without_quorum(identity, assigned.name))
+        match (
+            self.cluster.source.get(),
+            policies.assigned_policy(identity),
+        ) {
+            (Some(source), Some(assigned)) => source.allows_without_quorum(identity, assigned.name),
+            _ => false,
+        }
     }
 
     /// Returns whether this node is a member, and its last policies allow `identity` a diagnosis.
@@ -193,8 +195,8 @@ impl Authorizer {
             && self.authorize(identity, routes::DIAGNOSE).is_ok()
     }
 
-    /// Returns whether this node serves `path` to a backup job by its last policies. The job must
-    /// get the newest snapshot above all when the cluster has lost its quorum.
+    /// Returns whether `path` is a backup route that this node authorizes with its last known
+    /// policies. A backup job needs the newest snapshot most when the cluster has lost its quorum.
     pub(crate) fn serves_backup(&self, path: &str) -> bool {
         let source = self.cluster.source.get();
         [routes::CLUSTER_BACKUP_LIST, routes::CLUSTER_BACKUP_FETCH].contains(&path)
@@ -288,17 +290,17 @@ mod tests {
         );
         let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
         let authorizer = Authorizer::new(Published::new(policies.expect("policies")));
-        let refused = |who: &str, path: &str| {
+        let decide = |identity: &str, path: &str| {
             authorizer
-                .authorize(&who.into(), path)
+                .authorize(&identity.into(), path)
                 .map(drop)
                 .map_err(|denied| denied.to_string())
         };
 
-        assert_eq!(refused("app", "/v1/key/create/my-key"), Ok(()));
-        assert_eq!(refused("root", "/v1/status"), Ok(()));
+        assert_eq!(decide("app", "/v1/key/create/my-key"), Ok(()));
+        assert_eq!(decide("root", "/v1/status"), Ok(()));
 
-        for (who, path, expected) in [
+        for (identity, path, expected) in [
             (
                 "app",
                 "/v1/key/generate/other",
@@ -318,7 +320,11 @@ mod tests {
                  allows '/v1/status'",
             ),
         ] {
-            assert_eq!(refused(who, path), Err(expected.to_owned()), "{who} {path}");
+            assert_eq!(
+                decide(identity, path),
+                Err(expected.to_owned()),
+                "{identity} {path}"
+            );
         }
     }
 }

@@ -37,14 +37,14 @@ impl Pattern {
             exact => (exact, false),
         };
 
-        let Some((same_length, rest)) = path.split_at_checked(start.len()) else {
+        let Some((path_start, rest)) = path.split_at_checked(start.len()) else {
             return false;
         };
 
         let (fixed, name) = start.split_at(name_at.min(start.len()));
         (is_prefix || rest.is_empty())
-            && same_length.starts_with(fixed)
-            && same_length[fixed.len()..].eq_ignore_ascii_case(name)
+            && path_start.starts_with(fixed)
+            && path_start[fixed.len()..].eq_ignore_ascii_case(name)
     }
 
     /// Returns whether the pattern contains glob characters, which are literal here. MinIO KES
@@ -52,8 +52,8 @@ impl Pattern {
     /// more.
     pub fn looks_like_glob(&self) -> bool {
         // Whitespace after the `*` is a different mistake, not a glob.
-        let written = self.0.trim_end();
-        let inner = written.strip_suffix('*').unwrap_or(written);
+        let trimmed = self.0.trim_end();
+        let inner = trimmed.strip_suffix('*').unwrap_or(trimmed);
         inner.contains(['*', '?', '['])
     }
 

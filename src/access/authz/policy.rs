@@ -28,7 +28,8 @@ impl Policy {
         }
     }
 
-    /// Returns this policy with the same rules, of which those for KV secrets grant nothing.
+    /// Returns this policy with its allow rules for KV secrets deactivated: they stay listed, but
+    /// grant nothing.
     pub fn with_inactive_secret_rules(self) -> Self {
         Self {
             has_inactive_secret_rules: self.has_secret_rules(),
@@ -78,6 +79,7 @@ impl Policy {
             return self.allows(path);
         };
 
+        // Spell the name as each matching rule does.
         let mut spellings = self
             .allow
             .iter()
@@ -90,7 +92,7 @@ impl Policy {
             && self.matching_deny_rule_ignoring_case(path).is_none()
     }
 
-    /// Returns whether an active rule grants `path`, and names its operation on KV secrets.
+    /// Returns whether an active rule for KV secrets grants `path`. Wider wildcards don't count.
     fn grants_secret(&self, path: &[u8]) -> bool {
         let mut rules = self.allow.iter().filter(|rule| is_secret_rule(rule));
         !self.has_inactive_secret_rules && rules.any(|rule| rule.matches(path))
@@ -150,7 +152,7 @@ const fn without_final_slash(route: &str) -> &[u8] {
     route.as_bytes().split_at(route.len() - 1).0
 }
 
-/// The cluster routes that are not the admin's alone. No wildcard grants them.
+/// The cluster routes that a policy can grant. Only an exact rule grants them, never a wildcard.
 const EXACT_ONLY_ROUTES: [&[u8]; 3] = [
     routes::CLUSTER_STATUS.as_bytes(),
     routes::CLUSTER_BACKUP_LIST.as_bytes(),
@@ -167,26 +169,26 @@ fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
             .any(|pattern| pattern.as_str().as_bytes() == path);
     }
 
-    let Some(named) = EXPLICIT_ONLY_OPERATIONS
+    let Some(operation) = EXPLICIT_ONLY_OPERATIONS
         .iter()
-        .find(|named| path.starts_with(named))
+        .find(|operation| path.starts_with(operation))
     else {
         return any_matches(patterns, path);
     };
 
-    let names_it = |pattern: &&Pattern| pattern.as_str().as_bytes().starts_with(named);
+    let names_operation = |pattern: &&Pattern| pattern.as_str().as_bytes().starts_with(operation);
     patterns
         .iter()
-        .filter(names_it)
+        .filter(names_operation)
         .any(|pattern| pattern.matches(path))
 }
 
 fn is_secret_rule(rule: &Pattern) -> bool {
-    let names = |right: SecretRight| {
+    let names_right = |right: SecretRight| {
         rule.as_str()
             .starts_with(right.path().trim_end_matches('/'))
     };
-    SecretRight::ALL.into_iter().any(names)
+    SecretRight::ALL.into_iter().any(names_right)
 }
 
 fn any_matches(patterns: &[Pattern], path: &[u8]) -> bool {
@@ -247,21 +249,21 @@ mod tests {
     fn deny_rules_can_ignore_the_case_of_key_names() {
         let rules = ["/v1/key/*/x", "/v1/key/delete/prod*", "/v1/policy/read/ops"];
         let policy = Policy::new(["/*"], rules);
-        let denying = |path| {
+        let deny_rule_for = |path| {
             policy
                 .matching_deny_rule_ignoring_case(path)
                 .map(Pattern::as_str)
         };
         assert_eq!(
-            denying("/v1/key/delete/PROD-1"),
+            deny_rule_for("/v1/key/delete/PROD-1"),
             Some("/v1/key/delete/prod*")
         );
         assert_eq!(
-            denying("/v1/key/delete/prod-1"),
+            deny_rule_for("/v1/key/delete/prod-1"),
             Some("/v1/key/delete/prod*")
         );
-        assert_eq!(denying("/v1/key/decrypt/PROD-1"), None);
-        assert_eq!(denying("/v1/policy/read/OPS"), None);
+        assert_eq!(deny_rule_for("/v1/key/decrypt/PROD-1"), None);
+        assert_eq!(deny_rule_for("/v1/policy/read/OPS"), None);
         assert!(policy.allows("/v1/key/delete/PROD-1"));
     }
 

@@ -113,13 +113,15 @@ impl ConfiguredPolicies {
             name: Arc::from(name.as_str()),
             policy: Arc::new(policy),
         };
-        let defined = PolicyDefinition {
+        let definition = PolicyDefinition {
             policy: Arc::clone(&configured.policy),
             origin: self.origin.clone(),
         };
 
-        let known = self.policies.insert(Arc::clone(&configured.name), defined);
-        if known.is_some() {
+        let previous = self
+            .policies
+            .insert(Arc::clone(&configured.name), definition);
+        if previous.is_some() {
             return Err(PolicySetError::DuplicatePolicy(name));
         }
 
@@ -302,10 +304,10 @@ impl PolicySet {
         };
 
         // Look the policy up by name, so that the identity always gets its current rules.
-        let defined = self.replicated_policy(&assignment.policy)?;
+        let definition = self.replicated_policy(&assignment.policy)?;
         Some(AssignedPolicy {
             name: &assignment.policy,
-            policy: &defined.policy,
+            policy: &definition.policy,
             origin: &assignment.origin,
         })
     }
@@ -353,7 +355,7 @@ impl PolicySet {
         self.configured
             .policies
             .iter()
-            .map(|(name, defined)| (&**name, &*defined.policy))
+            .map(|(name, definition)| (&**name, &*definition.policy))
     }
 
     /// Returns the policy names that start with `prefix`, sorted bytewise.
@@ -378,13 +380,13 @@ impl PolicySet {
             .map(|(identity, _)| identity);
         let admin = self.configured.admin.iter();
 
-        let found: BTreeSet<&Identity> = admin
+        let identities: BTreeSet<&Identity> = admin
             .chain(self.replicated.admins.keys())
             .chain(configured)
             .chain(replicated)
             .filter(|identity| identity.as_str().starts_with(prefix))
             .collect();
-        found.into_iter()
+        identities.into_iter()
     }
 }
 
@@ -425,8 +427,8 @@ mod tests {
         assert!(!set.is_admin(&"bob".into()));
         assert_eq!(set.policy_names("").collect::<Vec<_>>(), ["app", "ops"]);
         assert_eq!(set.policy_names("o").collect::<Vec<_>>(), ["ops"]);
-        let everybody: Vec<_> = set.identities("").map(Identity::as_str).collect();
-        assert_eq!(everybody, ["amy", "bob", "root", "zoe"]);
+        let identities: Vec<_> = set.identities("").map(Identity::as_str).collect();
+        assert_eq!(identities, ["amy", "bob", "root", "zoe"]);
         assert_eq!(set.identities("z").count(), 1);
     }
 

@@ -52,8 +52,8 @@ impl ReplicatedPolicies {
     /// share the policy's strings.
     pub fn apply(&mut self, change: ReplicatedChange) {
         match change {
-            ReplicatedChange::Policy(name, Some(defined)) => {
-                self.policies.insert_mut(name, defined);
+            ReplicatedChange::Policy(name, Some(definition)) => {
+                self.policies.insert_mut(name, definition);
             }
             ReplicatedChange::Policy(name, None) => {
                 self.policies.remove_mut(&name);
@@ -77,10 +77,10 @@ impl ReplicatedPolicies {
     /// Deduplicates the policy name and creator strings in `assignment` by sharing them with the
     /// policy. This saves memory when a policy has many identities.
     fn share_strings(&self, mut assignment: Assignment) -> Assignment {
-        if let Some((name, defined)) = self.policies.get_key_value(&assignment.policy) {
+        if let Some((name, definition)) = self.policies.get_key_value(&assignment.policy) {
             assignment.policy = Arc::clone(name);
-            if assignment.origin.created_by == defined.origin.created_by {
-                assignment.origin.created_by = defined.origin.created_by.clone();
+            if assignment.origin.created_by == definition.origin.created_by {
+                assignment.origin.created_by = definition.origin.created_by.clone();
             }
         }
         assignment
@@ -144,11 +144,11 @@ mod tests {
     }
 
     fn put(name: &str, allowed: &str) -> ReplicatedChange {
-        let defined = PolicyDefinition {
+        let definition = PolicyDefinition {
             policy: Arc::new(Policy::new([allowed], [])),
             origin: origin(),
         };
-        ReplicatedChange::Policy(name.into(), Some(defined))
+        ReplicatedChange::Policy(name.into(), Some(definition))
     }
 
     fn assign(identity: &str, policy: &str) -> ReplicatedChange {
@@ -175,8 +175,8 @@ mod tests {
             .expect("bob has a policy");
         assert!(!bob.origin.is_replicated && bob.policy.allows("/v1/metrics"));
         assert_eq!(set.policy_names("").collect::<Vec<_>>(), ["app", "ops"]);
-        let everybody: Vec<_> = set.identities("").map(Identity::as_str).collect();
-        assert_eq!(everybody, ["amy", "bob", "root"]);
+        let identities: Vec<_> = set.identities("").map(Identity::as_str).collect();
+        assert_eq!(identities, ["amy", "bob", "root"]);
     }
 
     #[test]
@@ -196,8 +196,8 @@ mod tests {
             .expect("bob has a policy");
         assert_eq!(bob.name.as_ref(), "ops");
         assert_eq!(set.assigned_policy(&"root".into()), None);
-        let everybody: Vec<_> = set.identities("").map(Identity::as_str).collect();
-        assert_eq!(everybody, ["bob", "root"]);
+        let identities: Vec<_> = set.identities("").map(Identity::as_str).collect();
+        assert_eq!(identities, ["bob", "root"]);
         assert_eq!(set.policy_names("").collect::<Vec<_>>(), ["app", "ops"]);
     }
 

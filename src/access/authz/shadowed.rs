@@ -48,8 +48,8 @@ impl ShadowedEntries {
             }
             ReplicatedChange::Admin(..) => false,
             ReplicatedChange::Assignment(identity, assigned) => {
-                let overrules = |assigned| set.overrides_assignment(identity, assigned);
-                let is_shadowed = assigned.as_ref().is_some_and(overrules);
+                let is_overridden = |assigned| set.overrides_assignment(identity, assigned);
+                let is_shadowed = assigned.as_ref().is_some_and(is_overridden);
                 set_membership(&mut self.identities, identity, is_shadowed)
             }
         }
@@ -123,12 +123,12 @@ pub fn replaced_rights(set: &PolicySet) -> Vec<String> {
     warnings.collect()
 }
 
-/// Inserts the value into the set if `is_in` is true, and removes it otherwise. Returns whether the
-/// set changed.
-fn set_membership<T: Ord + Clone>(all: &mut BTreeSet<T>, one: &T, is_in: bool) -> bool {
-    if is_in {
-        all.insert(one.clone())
+/// Inserts the value into the set if `is_member` is true, and removes it otherwise. Returns whether
+/// the set changed.
+fn set_membership<T: Ord + Clone>(set: &mut BTreeSet<T>, value: &T, is_member: bool) -> bool {
+    if is_member {
+        set.insert(value.clone())
     } else {
-        all.remove(one)
+        set.remove(value)
     }
 }

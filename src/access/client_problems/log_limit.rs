@@ -1,5 +1,5 @@
-//! Limits the log lines about each client. Only clients without rights that have the same address
-//! share a limit.
+//! Limits the log lines about each client. A client with rights has its own limit. Clients without
+//! rights share the limits of their address.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -24,10 +24,10 @@ pub(super) const LINES_PER_ADDRESS_MAX: usize = 100;
 /// Maximum number of lines per period about the malformed request bodies of a client with rights.
 const INVALID_BODY_LINES_MAX: usize = 100;
 
-/// Numbers of problems from which a client counts as returning. Each number has its own limit, so a
-/// client that keeps retrying reaches a limit that a flood of short-lived identities has not used
-/// up.
-const RETURNING_FROM: [u64; 4] = [3, 10, 30, 100];
+/// Problem counts at which a client counts as returning. Each threshold has its own limit of lines,
+/// so a client that keeps retrying reaches a limit that a flood of short-lived identities has not
+/// used up.
+const RETURNING_THRESHOLDS: [u64; 4] = [3, 10, 30, 100];
 
 /// Clients without rights that share a limit. A limit for each identity would limit nothing,
 /// because a client can use a new identity for each request. Such a client only exhausts the limit
@@ -36,8 +36,8 @@ const RETURNING_FROM: [u64; 4] = [3, 10, 30, 100];
 pub(super) enum ClientGroup {
     WithoutIdentity,
     NewIdentities,
-    /// Identities that repeat a problem which the limit for new identities has kept out of the log,
-    /// at least this often.
+    /// Identities that have had a problem at least this often, and that the limit for new
+    /// identities has kept out of the log.
     ReturningIdentities(u64),
 }
 
@@ -121,9 +121,11 @@ impl LogLimiter {
             return take_line(ClientGroup::WithoutIdentity);
         }
 
-        let reached = RETURNING_FROM.into_iter().filter(|from| count >= *from);
+        let reached_thresholds = RETURNING_THRESHOLDS
+            .into_iter()
+            .filter(|threshold| count >= *threshold);
         std::iter::once(ClientGroup::NewIdentities)
-            .chain(reached.map(ClientGroup::ReturningIdentities))
+            .chain(reached_thresholds.map(ClientGroup::ReturningIdentities))
             .map(take_line)
             .find(|decision| *decision != LogDecision::BeyondLimit)
             .unwrap_or(LogDecision::BeyondLimit)

@@ -52,18 +52,19 @@ impl RecentProblems {
         };
 
         let (latest, summary) = entry_of(&mut self.0, group, now);
-        if now.duration_since(std::mem::replace(latest, now)) >= RETENTION {
+        if now.duration_since(*latest) >= RETENTION {
             *summary = ClientProblemSummary::default();
         }
+        *latest = now;
 
         summary.count += 1;
         summary.ip = ip;
         summary.occurred_at = Some(Timestamp::now());
         summary.version = problem.part.version();
-        summary.whole_key = problem
-            .key
-            .filter(|_| problem.part == KeyPart::Whole)
-            .map(str::to_owned);
+        summary.whole_key = match problem.part {
+            KeyPart::Whole => problem.key.map(str::to_owned),
+            KeyPart::Version(_) | KeyPart::Unknown => None,
+        };
         truncate(problem.message, MESSAGE_BYTES_MAX).clone_into(&mut summary.message);
         if summary.keys.len() < KEYS_MAX {
             summary.keys.extend(problem.key.map(str::to_owned));
@@ -89,7 +90,7 @@ impl RecentProblems {
         });
 
         let reported = recent
-            .chunk_by(|(one, _), (next, _)| one.kind == next.kind)
+            .chunk_by(|(previous, _), (next, _)| previous.kind == next.kind)
             .flat_map(|entries| entries.iter().take(CLIENTS_PER_KIND_MAX))
             .map(|(group, (latest, summary))| ClientProblemSummary {
                 kind: group.kind,

@@ -94,9 +94,11 @@ fn floods_hide_no_client_that_retries_from_the_same_address() {
     }
     let logged = (0..2 * LINES_PER_ADDRESS_MAX).filter(|number| record(&identity(*number), ""));
     assert_eq!(logged.count(), LINES_PER_ADDRESS_MAX);
+    // The third attempt reaches the first threshold for returning identities.
     let logged = [(); 4].map(|()| record(&identity(9999), ""));
     assert_eq!(logged, [false, false, true, false]);
 
+    // Use up the limit of that threshold too. The next threshold is at ten attempts.
     for number in 1000..1000 + 2 * LINES_PER_ADDRESS_MAX {
         for _ in 0..3 {
             record(&identity(number), "");

@@ -29,7 +29,7 @@ impl Guard {
         if request.key_name() != Some(key) {
             request.has_second_key.set(true);
         }
-        if request.trail.is_some() {
+        if request.audit_log.is_some() {
             request.add_detail("other_key", Detail::text(key));
         }
 
@@ -38,21 +38,21 @@ impl Guard {
         }
 
         let path = &format!("{operation}{key}");
-        let mut decided = self.decide(&request.identity, path);
-        if self.is_undecided(request, &decided) {
+        let mut decision = self.decide(&request.identity, path);
+        if self.is_undecided(request, &decision) {
             if !self.authorizer.catch_up().await {
                 return Err(Refusal::Undecided);
             }
-            decided = self.decide(&request.identity, path);
+            decision = self.decide(&request.identity, path);
         }
 
-        decided
+        decision
             .map(drop)
             .map_err(|denied| self.refuse_other_path(request, path, &denied))
     }
 
-    /// Checks that no `deny` rule of the client matches `path`, which the request doesn't name but
-    /// has the effect of. No `allow` rule is needed.
+    /// Checks that no `deny` rule of the client matches `path`. Use this for a request that has the
+    /// same effect as a request to `path`. No `allow` rule is needed.
     ///
     /// # Errors
     ///
@@ -108,8 +108,8 @@ impl Guard {
     /// [`Self::check_second_key`], this never waits for the leader, and returns false if the
     /// policies may be outdated.
     pub fn allows(&self, request: &Request<'_>, path: &str) -> bool {
-        let decided = self.decide(&request.identity, path);
-        decided.is_ok() && !self.is_undecided(request, &decided)
+        let decision = self.decide(&request.identity, path);
+        decision.is_ok() && !self.is_undecided(request, &decision)
     }
 
     /// Returns whether this node's policies allow `identity` to call `path`, whatever their age.

@@ -14,8 +14,8 @@ impl Guard {
         &self.problems
     }
 
-    /// Records and logs why an authorized client can't use the key that its request names, or that
-    /// `version` of it.
+    /// Records and logs why an authorized client can't use the key that its request names, or a
+    /// `part` of that key.
     pub fn log_key_problem(
         &self,
         request: &Request<'_>,
@@ -45,9 +45,10 @@ impl Guard {
     /// costly requests in progress.
     pub fn log_busy_client(&self, request: &Request<'_>, route: &str) {
         let name = self.authorizer.policy_name(&request.identity);
-        let client = name.map_or("the client".to_owned(), |name| {
-            format!("the client '{name}'")
-        });
+        let client = match name {
+            Some(name) => format!("the client '{name}'"),
+            None => "the client".to_owned(),
+        };
         let cause = format!("{client} has too many requests to {route} in progress, and gets 503");
 
         let problem = ClientProblem {
@@ -98,7 +99,7 @@ impl Guard {
     /// Logs a problem: as a warning the first time, and at debug level for repetitions and beyond
     /// the client's limit.
     pub(super) fn log_problem(&self, request: &Request<'_>, problem: &ClientProblem<'_>) {
-        let is_news = self.problems.record(problem, request.info.received);
-        request.log_denied(problem.message, is_news);
+        let is_new = self.problems.record(problem, request.info.received);
+        request.log_denied(problem.message, is_new);
     }
 }

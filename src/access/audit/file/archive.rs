@@ -1,7 +1,7 @@
-//! Compresses rotated audit files and deletes the oldest ones when there are too many. Runs in a
-//! low-priority background thread.
+//! Lists the rotated files of an audit log, compresses them, and deletes the oldest ones when there
+//! are too many. Compression and deletion run in a low-priority background thread.
 
-use std::ffi::OsString;
+use std::ffi::OsStr;
 use std::fs::{DirEntry, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -21,6 +21,9 @@ const COMPRESSION_LEVEL: i32 = 1;
 /// output is barely larger.
 const FRAME_BYTES: u64 = 128 << 10;
 
+/// Width to which the number in the name of a rotated file is padded with zeros.
+const NUMBER_DIGITS_MIN: usize = 16;
+
 /// Compresses and deletes rotated audit files.
 pub(in crate::audit) struct RotatedFileArchiver {
     path: PathBuf,
@@ -34,6 +37,14 @@ pub(in crate::audit) struct RotatedFileArchiver {
 struct RotatedFile {
     path: PathBuf,
     bytes: u64,
+    is_compressed: bool,
+}
+
+/// The directory entry of a rotated audit file, and the facts in its name.
+struct RotatedEntry {
+    entry: DirEntry,
+    /// The number, or `None` if it is too large for a `u64`.
+    number: Option<u64>,
     is_compressed: bool,
 }
 
@@ -61,14 +72,14 @@ impl RotatedFileArchiver {
         let keep_bytes = self.keep_bytes;
         let is_busy = Arc::clone(&self.is_busy);
 
-        let started = background::spawn("audit-archive", move || {
-            let tidied = compress_and_prune(&path, compress, keep_files, keep_bytes);
+        let thread = background::spawn("audit-archive", move || {
+            let result = compress_and_prune(&path, compress, keep_files, keep_bytes);
             is_busy.store(false, Ordering::Relaxed);
-            if let Err(error) = tidied {
+            if let Err(error) = result {
                 tracing::warn!("failed to compress or delete rotated audit files: {error}");
             }
         });
-        if started.is_err() {
+        if thread.is_err() {
             self.is_busy.store(false, Ordering::Relaxed);
         }
     }
@@ -145,7 +156,7 @@ pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 pub(in crate::audit) fn rotated_paths(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = rotated_entries(path)?
         .iter()
-        .map(|(entry, _)| entry.path())
+        .map(|rotated| rotated.entry.path())
         .collect::<Vec<_>>();
     paths.sort();
     Ok(paths)
@@ -154,23 +165,18 @@ pub(in crate::audit) fn rotated_paths(path: &Path) -> io::Result<Vec<PathBuf>> {
 /// Returns the highest number in the names of the rotated files of the audit log at `path`, or
 /// `None` if there are no such files.
 pub(in crate::audit) fn highest_rotated_number(path: &Path) -> io::Result<Option<u64>> {
-    let number = |(entry, _): &(DirEntry, bool)| -> Option<u64> {
-        let name = entry.file_name();
-        let (_, digits) = name.to_str()?.trim_end_matches(".zst").rsplit_once('.')?;
-        digits.parse().ok()
-    };
-
-    Ok(rotated_entries(path)?.iter().filter_map(number).max())
+    let entries = rotated_entries(path)?;
+    Ok(entries.iter().filter_map(|rotated| rotated.number).max())
 }
 
 /// Lists the rotated files of the audit log at `path`, oldest first.
 fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
     let mut files = Vec::new();
-    for (entry, is_compressed) in rotated_entries(path)? {
+    for rotated in rotated_entries(path)? {
         files.push(RotatedFile {
-            path: entry.path(),
-            bytes: entry.metadata()?.len(),
-            is_compressed,
+            path: rotated.entry.path(),
+            bytes: rotated.entry.metadata()?.len(),
+            is_compressed: rotated.is_compressed,
         });
     }
 
@@ -178,9 +184,8 @@ fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
     Ok(files)
 }
 
-/// Returns the directory entry of each rotated file of the audit log at `path`, and whether the
-/// file is compressed.
-fn rotated_entries(path: &Path) -> io::Result<Vec<(DirEntry, bool)>> {
+/// Lists the directory entries of the rotated files of the audit log at `path`, in no order.
+fn rotated_entries(path: &Path) -> io::Result<Vec<RotatedEntry>> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -190,26 +195,29 @@ fn rotated_entries(path: &Path) -> io::Result<Vec<(DirEntry, bool)>> {
 
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        if let Some(is_compressed) = rotated_file_is_compressed(&entry.file_name(), &prefix) {
-            files.push((entry, is_compressed));
+        if let Some(rotated) = parse_rotated_entry(entry?, &prefix) {
+            files.push(rotated);
         }
     }
 
     Ok(files)
 }
 
-/// Returns whether the rotated file `name` is compressed, or `None` if `name` is not a rotated
-/// file.
-fn rotated_file_is_compressed(name: &OsString, prefix: &OsString) -> Option<bool> {
-    let number = name.to_str()?.strip_prefix(prefix.to_str()?)?;
-    let (number, is_compressed) = match number.strip_suffix(".zst") {
-        Some(number) => (number, true),
-        None => (number, false),
-    };
+/// Parses the name of `entry`. Returns `None` unless it consists of `prefix`, a number and an
+/// optional `.zst`.
+fn parse_rotated_entry(entry: DirEntry, prefix: &OsStr) -> Option<RotatedEntry> {
+    let name = entry.file_name();
+    let suffix = name.to_str()?.strip_prefix(prefix.to_str()?)?;
+    let digits = suffix.strip_suffix(".zst").unwrap_or(suffix);
+    if digits.len() < NUMBER_DIGITS_MIN || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
 
-    let is_number = number.len() >= 16 && number.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then_some(is_compressed)
+    Some(RotatedEntry {
+        entry,
+        number: digits.parse().ok(),
+        is_compressed: digits.len() < suffix.len(),
+    })
 }
 
 /// Replaces a file with its compressed version.
@@ -218,11 +226,11 @@ fn compress_file(path: &Path) -> io::Result<()> {
     let target = with_suffix(path, ".zst");
     let mut source = File::open(path)?;
 
-    let copied = atomic_file::replace(&target, &temporary, 0o640, |out| {
+    let result = atomic_file::replace(&target, &temporary, 0o640, |out| {
         compress(&mut source, out)?;
         out.sync_all()
     });
-    if let Err(error) = copied {
+    if let Err(error) = result {
         // Remove the partial file to free disk space.
         let _ = std::fs::remove_file(&temporary);
         return Err(error);

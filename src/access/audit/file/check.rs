@@ -20,8 +20,8 @@ pub fn check(settings: &AuditLogSettings) -> Result<(), AuditLogError> {
         return Ok(());
     };
 
-    let found = recovery::inspect_log(log, &key.public_key())?;
-    match found.file.map(|file| file.end) {
+    let existing = recovery::inspect_log(log, &key.public_key())?;
+    match existing.file.map(|file| file.end) {
         // An unclosed log file must be writable, because the server appends to it. Any other log
         // file is only renamed.
         Some(FileEnding::Open | FileEnding::Torn(_)) => OpenOptions::new()

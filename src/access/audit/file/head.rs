@@ -39,29 +39,29 @@ impl Head {
 
         let fields: serde_json::Map<String, serde_json::Value> =
             serde_json::from_slice(line).ok()?;
-        let text = |name: &str| fields.get(name)?.as_str().map(str::as_bytes);
+        let field = |name: &str| fields.get(name)?.as_str().map(str::as_bytes);
 
         let mut chain = [0; 16];
         let mut hash = [0; 32];
-        from_hex(text("chain")?, &mut chain)?;
-        from_hex(text("hash")?, &mut hash)?;
+        from_hex(field("chain")?, &mut chain)?;
+        from_hex(field("hash")?, &mut hash)?;
         let seq = fields.get("seq")?.as_u64()?;
 
         Some(Self { chain, seq, hash })
     }
 }
 
-/// Atomically replaces the head file of the audit log at `path`. Syncs it to disk if `is_synced` is
+/// Atomically replaces the head file of the audit log at `path`. Syncs it to disk if `must_sync` is
 /// set.
-pub(in crate::audit) fn replace(path: &Path, line: &[u8], is_synced: bool) -> io::Result<()> {
+pub(in crate::audit) fn replace(path: &Path, line: &[u8], must_sync: bool) -> io::Result<()> {
     let target = head_path(path);
     atomic_file::replace(&target, &with_suffix(&target, ".new"), 0o640, |file| {
         file.write_all(line)?;
         file.write_all(b"\n")?;
-        if is_synced { file.sync_data() } else { Ok(()) }
+        if must_sync { file.sync_data() } else { Ok(()) }
     })?;
 
-    if is_synced {
+    if must_sync {
         sync_directory(parent_of(path))?;
     }
     Ok(())

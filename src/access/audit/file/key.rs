@@ -22,7 +22,7 @@ pub(in crate::audit) struct KeyFile {
     /// Device and inode numbers of the parent directory, recorded when the key file was opened.
     directory: Option<Inode>,
     /// Whether a failure to recreate the missing key file has already been logged.
-    is_lost: bool,
+    is_loss_logged: bool,
 }
 
 impl KeyFile {
@@ -54,7 +54,7 @@ impl KeyFile {
             path: path.to_owned(),
             text,
             directory: directory_inode(path),
-            is_lost: false,
+            is_loss_logged: false,
         };
         Ok((file, key))
     }
@@ -63,12 +63,12 @@ impl KeyFile {
     pub(in crate::audit) fn rewrite_if_missing(&mut self) {
         // If the directory's device or inode has changed, the volume is probably unmounted and the
         // key file still exists on it.
-        let is_gone = matches!(
+        let is_missing = matches!(
             self.path.symlink_metadata(),
             Err(error) if error.kind() == ErrorKind::NotFound
         );
-        if !is_gone || directory_inode(&self.path) != self.directory {
-            self.is_lost = false;
+        if !is_missing || directory_inode(&self.path) != self.directory {
+            self.is_loss_logged = false;
             return;
         }
 
@@ -77,8 +77,8 @@ impl KeyFile {
             Ok(()) => {
                 tracing::warn!("missing key file of the audit log restored: {file}");
             }
-            Err(error) if !self.is_lost => {
-                self.is_lost = true;
+            Err(error) if !self.is_loss_logged => {
+                self.is_loss_logged = true;
                 tracing::error!(
                     "failed to restore the missing key file of the audit log: {file}: {error}; \
                      without the key the next start fails"
@@ -126,10 +126,10 @@ pub fn load_key(path: &Path) -> Result<SigningKey, AuditLogError> {
 }
 
 fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
-    let failed = |source| AuditLogError::io("read", path, source);
-    let text = SecretBytes::new(std::fs::read(path).map_err(failed)?);
+    let read_error = |source| AuditLogError::io("read", path, source);
+    let text = SecretBytes::new(std::fs::read(path).map_err(read_error)?);
 
-    let mode = system::mode(&std::fs::metadata(path).map_err(failed)?);
+    let mode = system::mode(&std::fs::metadata(path).map_err(read_error)?);
     if mode.is_some_and(|mode| mode & 0o007 != 0) {
         return Err(AuditLogError::OpenKey(path.to_owned()));
     }
@@ -144,14 +144,12 @@ fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
 /// Removes the permissions of the group from the key file. Kubernetes adds them to all files of a
 /// volume with `fsGroup`.
 fn remove_group_access(path: &Path) {
-    let Some(mode) = path
-        .metadata()
-        .ok()
-        .and_then(|file| system::mode(&file))
-        .filter(|mode| mode & 0o070 != 0)
-    else {
+    let Some(mode) = path.metadata().ok().and_then(|file| system::mode(&file)) else {
         return;
     };
+    if mode & 0o070 == 0 {
+        return;
+    }
 
     let file = path.display();
     match system::set_mode(path, mode & 0o700) {
@@ -172,7 +170,7 @@ fn directory_inode(path: &Path) -> Option<Inode> {
 
 /// Returns whether the audit log or its head file exists and is not empty.
 fn log_exists(log: &Path) -> bool {
-    let has_text = |path: &Path| path.metadata().is_ok_and(|found| found.len() > 0);
+    let has_text = |path: &Path| path.metadata().is_ok_and(|metadata| metadata.len() > 0);
     has_text(log) || has_text(&head_path(log))
 }
 
@@ -213,17 +211,17 @@ mod tests {
     fn the_key_file_is_private_despite_leftovers_of_an_interrupted_start() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("audit.key");
-        let left = directory.path().join("audit.key.new");
-        std::fs::write(&left, "half a key").expect("written");
+        let leftover = directory.path().join("audit.key.new");
+        std::fs::write(&leftover, "half a key").expect("written");
         let readable = Permissions::from_mode(0o644);
-        std::fs::set_permissions(&left, readable).expect("readable for others");
+        std::fs::set_permissions(&leftover, readable).expect("readable for others");
         let log = directory.path().join("audit.jsonl");
         let (_file, created) = KeyFile::open(&path, &log).expect("a key");
         let mode = std::fs::metadata(&path).expect("the key").mode();
         assert_eq!(mode & 0o777, 0o600);
         let loaded = load_key(&path).expect("the same key");
         assert_eq!(loaded.public_key(), created.public_key());
-        assert!(!left.exists());
+        assert!(!leftover.exists());
     }
 
     #[test]

@@ -14,7 +14,7 @@ const NODE_SEPARATOR: &str = "@";
 
 /// The audit log that this process writes.
 pub struct LogLocation {
-    /// Random ID of this value.
+    /// Random ID, which is new each time that a log is locked.
     pub id: u64,
     /// Path of the current file.
     pub path: PathBuf,
@@ -24,18 +24,18 @@ pub struct LogLocation {
 }
 
 impl LogLocation {
-    /// Locks the log of `settings`. If another server has it, changes `settings` to a file with the
-    /// node's name. A node that has such a file keeps it, so that the order in which servers start
-    /// doesn't matter.
+    /// Locks the log of `settings`. If another server holds the lock, changes `settings` to a file
+    /// with the node's name. A node that has such a file keeps it, so that the order in which
+    /// servers start doesn't matter.
     pub fn lock(settings: &mut AuditLogSettings) -> Self {
         let configured = settings.file.path.clone();
-        let own = with_suffix(&configured, &format!("{NODE_SEPARATOR}{}", settings.node));
-        // Single servers on one host have the same name.
-        let numbered = (2..=u16::MAX).map(|number| with_suffix(&own, &format!("-{number}")));
-        let former = Some(own.clone()).filter(|own| own.exists());
-        let mut candidates = former
+        let node_path = with_suffix(&configured, &format!("{NODE_SEPARATOR}{}", settings.node));
+        // Standalone servers on one host have the same node name, so a number distinguishes them.
+        let numbered = (2..=u16::MAX).map(|number| with_suffix(&node_path, &format!("-{number}")));
+        let former_path = node_path.exists().then(|| node_path.clone());
+        let mut candidates = former_path
             .into_iter()
-            .chain([configured.clone(), own.clone()])
+            .chain([configured.clone(), node_path.clone()])
             .chain(numbered);
 
         let chosen = candidates.find_map(|path| match try_lock(&path) {
@@ -87,9 +87,13 @@ impl LogLocation {
                 .strip_prefix(&*configured)?
                 .strip_suffix(".head")?;
             let is_related = suffix.is_empty() || suffix.starts_with(NODE_SEPARATOR);
-            let changed = || Some(Timestamp::from(entry.metadata().ok()?.modified().ok()?));
-            (is_related && Some(changed()?.seconds) >= since)
-                .then(|| with_suffix(&self.configured, suffix))
+            if !is_related {
+                return None;
+            }
+
+            let modified_at = Timestamp::from(entry.metadata().ok()?.modified().ok()?);
+            let is_recent = since.is_none_or(|since| modified_at.seconds >= since);
+            is_recent.then(|| with_suffix(&self.configured, suffix))
         });
 
         logs.filter(|log| *log != self.path).collect()

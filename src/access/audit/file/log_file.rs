@@ -38,7 +38,7 @@ pub(in crate::audit) struct LogFile {
     is_dirty: bool,
     /// Set if a finished log file still has to be renamed for rotation. Holds the sequence number
     /// of that file's header.
-    aside: Option<u64>,
+    pending_rotation: Option<u64>,
     /// Identifies the last log file that was moved away: device, inode and header sequence number.
     /// The file may reappear, for example if it was only hidden by a mount.
     moved: Option<(Option<Inode>, u64)>,
@@ -57,16 +57,18 @@ struct OpenFile {
     bytes: u64,
     /// Whether the file may have invalid data after `bytes`.
     is_torn: bool,
+    /// Sequence number of the file's header.
     first: u64,
     inode: Option<Inode>,
+    /// When this process opened the file.
     since: Instant,
-    room: Preallocation,
+    preallocation: Preallocation,
 }
 
 impl OpenFile {
     /// Truncates the file to its valid length. This also releases preallocated space.
     fn truncate_to_valid(&mut self) -> io::Result<()> {
-        self.room = Preallocation::default();
+        self.preallocation = Preallocation::default();
         self.file.set_len(self.bytes)?;
         self.is_torn = false;
         Ok(())
@@ -75,7 +77,9 @@ impl OpenFile {
 
 /// The content of a `recovered` line.
 struct RecoveryFinding {
+    /// Length of the incomplete last line that was removed.
     cut_bytes: u64,
+    /// First and last sequence number of the lines that the log has lost, if any.
     missing: Option<(u64, u64)>,
     head: HeadFileState,
     /// Whether the audit log is intact, but lacks a whole run of the server.
@@ -105,10 +109,10 @@ impl LogFile {
     ) -> io::Result<()> {
         self.prepare()?;
 
-        let before = self.chain.place;
+        let before = self.chain.position;
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
-        self.preamble(&mut buffer);
+        self.append_preamble(&mut buffer);
         lines(&mut self.chain, &mut buffer);
 
         let written = self.append(&buffer);
@@ -117,7 +121,7 @@ impl LogFile {
                 self.finding = None;
                 self.copy_to_syslog(&buffer);
             }
-            Err(_) => self.chain.place = before,
+            Err(_) => self.chain.position = before,
         }
 
         // Release the memory that an unusually large batch has allocated.
@@ -128,7 +132,7 @@ impl LogFile {
 
     /// Signs any unsigned lines, syncs the audit log if configured to, and updates the head file.
     pub(in crate::audit) fn sync(&mut self) -> io::Result<()> {
-        if self.chain.place.unsealed > 0 {
+        if self.chain.position.unsealed > 0 {
             self.write(Chain::seal)?;
         }
         self.sync_sealed()
@@ -137,7 +141,7 @@ impl LogFile {
     /// Syncs the written data to disk.
     pub(in crate::audit) fn sync_data(&mut self) -> io::Result<()> {
         let Some(open) = &self.open else {
-            return match self.aside {
+            return match self.pending_rotation {
                 Some(_) => File::open(&self.settings.path)?.sync_data(),
                 None => Ok(()),
             };
@@ -149,7 +153,7 @@ impl LogFile {
             // After a failed sync, it is unknown which data the kernel has discarded. Start a new
             // file instead of retrying.
             self.abandon_file("sync failed");
-            self.aside = Some(first);
+            self.pending_rotation = Some(first);
         }
 
         synced
@@ -177,7 +181,7 @@ impl LogFile {
         };
 
         let neighbor = self.settings.neighbor.as_deref();
-        open.room
+        open.preallocation
             .ensure(&open.file, (open.bytes, next), mode, neighbor)
     }
 
@@ -198,7 +202,7 @@ impl LogFile {
         }
 
         let name = self.settings.path.file_name().unwrap_or_default();
-        let ChainPosition { next, last, .. } = self.chain.place;
+        let ChainPosition { next, last, .. } = self.chain.position;
         let seq = next.saturating_sub(1);
         let head = self.chain.head(seq, &last, &name.to_string_lossy());
         head::replace(&self.settings.path, &head, is_synced)?;
@@ -209,10 +213,10 @@ impl LogFile {
 
     /// Appends a header if the log file is new, and a `recovered` line if the audit log was unclean
     /// at startup.
-    fn preamble(&mut self, buffer: &mut Vec<u8>) {
+    fn append_preamble(&mut self, buffer: &mut Vec<u8>) {
         let is_new = self.open.as_ref().is_none_or(|open| open.bytes == 0);
         if is_new {
-            let first = self.chain.place.next;
+            let first = self.chain.position.next;
             self.chain.header(buffer, self.reason);
             if let Some(open) = &mut self.open {
                 open.first = first;
@@ -274,11 +278,11 @@ impl LogFile {
             open.truncate_to_valid()?;
         }
 
-        let before = self.chain.place;
+        let before = self.chain.position;
         let mut buffer = Vec::new();
         self.chain.close(&mut buffer, reason);
         if let Err(error) = self.append(&buffer) {
-            self.chain.place = before;
+            self.chain.position = before;
             return Err(error);
         }
         self.copy_to_syslog(&buffer);

@@ -50,12 +50,12 @@ impl Preallocation {
         let budget = neighbor.map(DiskBudget::of);
         let reserve_for = |purpose| budget.map_or(0, |budget| budget.reserve_for(purpose));
 
-        let mut piece = PREALLOCATION_STEP_BYTES.saturating_add(next);
-        let mut needed = piece.saturating_add(reserve_for(DiskUse::Change));
+        let mut step_bytes = PREALLOCATION_STEP_BYTES.saturating_add(next);
+        let mut needed = step_bytes.saturating_add(reserve_for(DiskUse::Change));
         if free < needed && mode == Mode::Required && budget.is_some() {
             // Reads depend on this log, so it continues after changes and revocations have stopped.
-            piece = (AUDIT_PREALLOCATED_BYTES_MIN + SMALL_STEP_BYTES).saturating_add(next);
-            let added = piece.saturating_sub(self.end.saturating_sub(used));
+            step_bytes = (AUDIT_PREALLOCATED_BYTES_MIN + SMALL_STEP_BYTES).saturating_add(next);
+            let added = step_bytes.saturating_sub(self.end.saturating_sub(used));
             needed = added.saturating_add(reserve_for(DiskUse::Reads));
         }
         if free < needed {
@@ -63,11 +63,11 @@ impl Preallocation {
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
 
-        if mode == Mode::Required && !system::preallocate(file, used, piece)? {
+        if mode == Mode::Required && !system::preallocate(file, used, step_bytes)? {
             return Ok(false);
         }
 
-        self.end = used.saturating_add(piece);
+        self.end = used.saturating_add(step_bytes);
         Ok(mode == Mode::Required)
     }
 }
@@ -84,12 +84,12 @@ mod tests {
     #[test]
     fn space_is_preallocated_without_changing_the_file_length() {
         let mut file = tempfile::tempfile().expect("a file");
-        let mut room = Preallocation::default();
-        let has_room = room
+        let mut preallocation = Preallocation::default();
+        let is_preallocated = preallocation
             .ensure(&file, (0, 0), Mode::Required, None)
             .expect("room");
         assert!(
-            has_room,
+            is_preallocated,
             "the disk of temporary files cannot set room aside"
         );
         let blocks = || file.metadata().expect("metadata").blocks() * 512;
@@ -123,8 +123,8 @@ mod tests {
     #[test]
     fn the_next_write_counts_against_the_free_space() {
         let file = tempfile::tempfile().expect("a file");
-        let mut room = Preallocation::default();
-        let mut ensure = |next| room.ensure(&file, (0, next), Mode::BestEffort, None);
+        let mut preallocation = Preallocation::default();
+        let mut ensure = |next| preallocation.ensure(&file, (0, next), Mode::BestEffort, None);
         ensure(0).expect("room");
         // Larger than any disk.
         let error = ensure(1 << 43).expect_err("no room");

@@ -13,9 +13,10 @@ use crate::audit::format::line::{LineType, from_hex};
 
 /// Result of inspecting the audit log at startup.
 pub(in crate::audit) struct ExistingLog {
+    /// ID of the hash chain, or `None` if neither the log nor its head file has one.
     pub(in crate::audit) chain: Option<[u8; 16]>,
     /// Position at which the hash chain continues.
-    pub(in crate::audit) place: ChainPosition,
+    pub(in crate::audit) position: ChainPosition,
     /// The current log file, or `None` if it is missing or has no complete header.
     pub(in crate::audit) file: Option<ExistingFile>,
     /// Inclusive range of sequence numbers that are missing from the audit log, according to the
@@ -68,7 +69,7 @@ pub(in crate::audit) fn inspect_log(
     public_key: &[u8; 32],
 ) -> Result<ExistingLog, AuditLogError> {
     let head_file = head_path(path);
-    let (head, mut found_head) = match std::fs::read(&head_file) {
+    let (head, mut head_state) = match std::fs::read(&head_file) {
         Ok(text) => match Head::parse(&text, public_key) {
             Some(head) => (Some(head), HeadFileState::Agrees),
             None => (None, HeadFileState::Invalid),
@@ -83,49 +84,55 @@ pub(in crate::audit) fn inspect_log(
         Err(error) => return Err(AuditLogError::io("open", path, error)),
     };
 
-    let mut found = ExistingLog {
+    let mut existing = ExistingLog {
         chain: None,
-        place: ChainPosition::START,
+        position: ChainPosition::START,
         file: None,
         missing: None,
-        head: found_head,
+        head: head_state,
     };
     if let Some(scan) = scan {
-        found.chain = Some(scan.chain);
-        found.place = scan.place;
-        found.file = Some(scan.file);
+        existing.chain = Some(scan.chain);
+        existing.position = scan.position;
+        existing.file = Some(scan.file);
         if scan.contradicts {
-            found_head = HeadFileState::Contradicts;
+            head_state = HeadFileState::Contradicts;
         }
     }
 
-    let Some(head) = head else { return Ok(found) };
-    found.head = found_head;
+    let Some(head) = head else {
+        return Ok(existing);
+    };
+    existing.head = head_state;
 
     // The chain IDs can differ if an earlier audit log was moved away without its head file.
-    if found.chain.is_some_and(|chain| chain != head.chain) {
-        found.head = HeadFileState::Contradicts;
-        return Ok(found);
+    if existing.chain.is_some_and(|chain| chain != head.chain) {
+        existing.head = HeadFileState::Contradicts;
+        return Ok(existing);
     }
 
-    if head.seq >= found.place.next {
-        if found.chain.is_some() {
-            found.missing = Some((found.place.next, head.seq));
-            found.place.next = head.seq + 1;
+    // The head file is ahead: either the log has lost lines, or there is no current file and the
+    // chain continues after a rotated one.
+    if head.seq >= existing.position.next {
+        if existing.chain.is_some() {
+            existing.missing = Some((existing.position.next, head.seq));
+            existing.position.next = head.seq + 1;
         } else {
-            found.place.next = head.seq + 1;
-            found.place.last = head.hash;
+            existing.position.next = head.seq + 1;
+            existing.position.last = head.hash;
         }
-        found.chain = Some(head.chain);
+        existing.chain = Some(head.chain);
     }
 
-    Ok(found)
+    Ok(existing)
 }
 
+/// Result of following the hash chain of one file.
 struct Scan {
     chain: [u8; 16],
-    place: ChainPosition,
+    position: ChainPosition,
     file: ExistingFile,
+    /// Whether the line that the head file names has another hash.
     contradicts: bool,
 }
 
@@ -137,12 +144,12 @@ fn scan(
     public_key: &[u8; 32],
     head: Option<&Head>,
 ) -> Result<Option<Scan>, AuditLogError> {
-    let failed = |source| AuditLogError::io("read", path, source);
+    let read_error = |source| AuditLogError::io("read", path, source);
     let mut reader = BufReader::with_capacity(1 << 18, file);
     let mut line = Vec::new();
     let mut read_line = |line: &mut Vec<u8>| {
         line.clear();
-        reader.read_until(b'\n', line).map_err(failed)
+        reader.read_until(b'\n', line).map_err(read_error)
     };
 
     if read_line(&mut line)? == 0 {
@@ -170,7 +177,7 @@ fn scan(
 
     let mut scan = Scan {
         chain,
-        place: ChainPosition {
+        position: ChainPosition {
             next: header.seq + 1,
             last: header.hash(),
             unsealed: 0,
@@ -183,8 +190,9 @@ fn scan(
         contradicts: false,
     };
 
-    let differs = |seq: u64, hash| head.is_some_and(|head| head.seq == seq && head.hash != hash);
-    scan.contradicts = differs(header.seq, scan.place.last);
+    let contradicts_head =
+        |seq: u64, hash| head.is_some_and(|head| head.seq == seq && head.hash != hash);
+    scan.contradicts = contradicts_head(header.seq, scan.position.last);
 
     loop {
         if read_line(&mut line)? == 0 {
@@ -196,7 +204,7 @@ fn scan(
         };
 
         let next = ChainedLine::parse(text).filter(|next| {
-            let follows = next.seq == scan.place.next && next.previous == scan.place.last;
+            let follows = next.seq == scan.position.next && next.previous == scan.position.last;
             follows && scan.file.end == FileEnding::Open
         });
         let Some(next) = next else {
@@ -204,15 +212,15 @@ fn scan(
             return Ok(Some(scan));
         };
 
-        scan.place.next += 1;
-        scan.place.last = next.hash();
-        scan.place.unsealed = if next.kind.is_signed() {
+        scan.position.next += 1;
+        scan.position.last = next.hash();
+        scan.position.unsealed = if next.kind.is_signed() {
             0
         } else {
-            scan.place.unsealed + 1
+            scan.position.unsealed + 1
         };
 
-        scan.contradicts |= differs(next.seq, scan.place.last);
+        scan.contradicts |= contradicts_head(next.seq, scan.position.last);
         scan.file.good_bytes += length(&line);
         if next.kind == LineType::Close {
             scan.file.end = FileEnding::Closed;

@@ -31,7 +31,7 @@ impl ChainPosition {
 pub(in crate::audit) struct Chain {
     /// Random ID of the chain.
     pub(in crate::audit) id: [u8; 16],
-    pub(in crate::audit) place: ChainPosition,
+    pub(in crate::audit) position: ChainPosition,
     key: SigningKey,
     /// Name of the node, as a JSON string.
     node: Vec<u8>,
@@ -41,7 +41,7 @@ pub(in crate::audit) struct Chain {
 impl Chain {
     pub(in crate::audit) fn new(
         id: [u8; 16],
-        place: ChainPosition,
+        position: ChainPosition,
         key: SigningKey,
         node: &str,
     ) -> Self {
@@ -50,7 +50,7 @@ impl Chain {
 
         Self {
             id,
-            place,
+            position,
             key,
             node: quoted,
             clock: TimestampFormatter::default(),
@@ -69,13 +69,18 @@ impl Chain {
         text: &[u8],
         answer: ResponseDelivery,
     ) {
-        let from = out.len();
-        line::begin(out, self.place.next, &self.place.last, LineType::Request);
+        let line_start = out.len();
+        line::begin(
+            out,
+            self.position.next,
+            &self.position.last,
+            LineType::Request,
+        );
         out.extend_from_slice(text);
         line::end_request(out, answer);
 
-        self.advance(out, from);
-        self.place.unsealed += 1;
+        self.advance(out, line_start);
+        self.position.unsealed += 1;
     }
 
     /// Appends the header, which is the first line of a file.
@@ -96,7 +101,7 @@ impl Chain {
 
     /// Appends a `seal` line, whose signature covers all previous lines through the hash chain.
     pub(in crate::audit) fn seal(&mut self, out: &mut Vec<u8>) {
-        let records = self.place.unsealed;
+        let records = self.position.unsealed;
         self.append_signed(out, LineType::Seal, |out| {
             line::number_field(out, "records", records);
         });
@@ -117,14 +122,14 @@ impl Chain {
         kind: LineType,
         fields: impl FnOnce(&mut Vec<u8>),
     ) {
-        let from = out.len();
-        line::begin(out, self.place.next, &self.place.last, kind);
-        self.time(out);
+        let line_start = out.len();
+        line::begin(out, self.position.next, &self.position.last, kind);
+        self.append_time(out);
         fields(out);
-        self.sign(out, from);
+        self.sign(out, line_start);
 
-        self.advance(out, from);
-        self.place.unsealed = 0;
+        self.advance(out, line_start);
+        self.position.unsealed = 0;
     }
 
     /// Builds and signs the contents of the head file, which records where the audit log ends. The
@@ -135,31 +140,32 @@ impl Chain {
         line::number_field(&mut out, "seq", seq);
         line::hex_field(&mut out, "hash", last);
         line::text_field(&mut out, "file", file);
-        self.time(&mut out);
+        self.append_time(&mut out);
 
         self.sign(&mut out, 0);
         out
     }
 
-    fn time(&mut self, out: &mut Vec<u8>) {
+    fn append_time(&mut self, out: &mut Vec<u8>) {
         out.extend_from_slice(b",\"time\":\"");
         self.clock.write(out, Timestamp::now());
         out.push(b'"');
     }
 
-    /// Signs the line that starts at offset `from` and appends the signature field. Doesn't append
-    /// a newline.
-    fn sign(&self, out: &mut Vec<u8>, from: usize) {
-        let line = out.get(from..).unwrap_or_default();
+    /// Signs the line that starts at offset `line_start` and appends the signature field. Doesn't
+    /// append a newline.
+    fn sign(&self, out: &mut Vec<u8>, line_start: usize) {
+        let line = out.get(line_start..).unwrap_or_default();
         let signature = self.key.sign(&[SIGNED_CONTEXT, line].concat());
         out.extend_from_slice(SIGNATURE_FIELD.as_bytes());
         line::hex(out, &signature);
         out.extend_from_slice(b"\"}");
     }
 
-    fn advance(&mut self, out: &mut Vec<u8>, from: usize) {
-        self.place.last = hash(out.get(from..).unwrap_or_default());
-        self.place.next += 1;
+    /// Makes the line at offset `line_start` the last one of the chain, and appends its newline.
+    fn advance(&mut self, out: &mut Vec<u8>, line_start: usize) {
+        self.position.last = hash(out.get(line_start..).unwrap_or_default());
+        self.position.next += 1;
         out.push(b'\n');
     }
 }

@@ -38,9 +38,9 @@ impl<'a> ChainedLine<'a> {
             .into_iter()
             .find(|kind| kind.as_str().as_bytes() == word)?;
 
-        let is_whole =
+        let is_well_formed =
             rest.starts_with(b"\",") && rest.ends_with(b"}") && !contains_another_line(rest);
-        is_whole.then_some(Self {
+        is_well_formed.then_some(Self {
             seq,
             previous,
             kind,

@@ -260,7 +260,7 @@ pub(in crate::audit) fn string(out: &mut Vec<u8>, text: &str) {
     let may_need_escapes = text
         .as_bytes()
         .iter()
-        .fold(false, |has, byte| has | may_need_escaping(byte));
+        .fold(false, |found, byte| found | may_need_escaping(byte));
     if may_need_escapes {
         escape(out, text);
     } else {
@@ -397,9 +397,9 @@ mod tests {
             let text = line(&record(path));
             assert!(!text.contains(is_deceptive), "{text}");
             let value: serde_json::Value = serde_json::from_str(&text).expect(&text);
-            let told = value["path"].as_str().expect("a path");
-            assert!(path.starts_with(told), "{text}");
-            assert_eq!(told.len(), path.len().min(512));
+            let recorded_path = value["path"].as_str().expect("a path");
+            assert!(path.starts_with(recorded_path), "{text}");
+            assert_eq!(recorded_path.len(), path.len().min(512));
             assert_eq!(value.get("path_bytes").is_some(), path.len() > 512);
         }
     }

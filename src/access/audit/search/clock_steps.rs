@@ -3,10 +3,10 @@
 //! A step back has two explanations. Either the clock was ahead and has been corrected, or it is
 //! behind from now on. The log doesn't show which is true, so both periods count.
 
-/// Seconds from which a step back counts. Time synchronization takes smaller steps.
+/// Size in seconds above which a step back counts. Time synchronization takes smaller steps.
 const LARGE_STEP_SECONDS: i64 = 10 * 60;
 
-/// The steps that the times of a log have taken so far. All times are Unix times.
+/// Tracks the jumps between the times of consecutive records. All times are Unix times.
 #[derive(Default)]
 pub(super) struct ClockSteps {
     previous: Option<i64>,
@@ -25,8 +25,13 @@ impl ClockSteps {
 
         if previous - time > LARGE_STEP_SECONDS {
             self.behind_since = Some(previous);
-            let is_undone = (from..to).contains(&time);
-            return is_undone.then(|| (std::mem::take(&mut self.largest_forward).0, time));
+            let undoes_forward_step = (from..to).contains(&time);
+            if !undoes_forward_step {
+                return None;
+            }
+
+            self.largest_forward = (0, 0);
+            return Some((from, time));
         }
 
         if let Some(since) = self.behind_since.take_if(|since| *since <= time) {

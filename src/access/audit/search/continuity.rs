@@ -16,23 +16,26 @@ use crate::audit::format::line::UNRECORDED_RUN;
 /// Maximum number of gaps, and of notes, that are reported for one log.
 const REMARKS_MAX: usize = 100;
 
-/// Seconds between a stop and a start from which they get a note. The server may have run without
-/// its log.
+/// Downtime in seconds above which the result gets a note, because the server may have run without
+/// its log in that time.
 const LONG_STOP_SECONDS: i64 = 10 * 60;
 
 const WRONG_CLOCK: &str = "the server's clock was set back, so records of this period may have \
                            other times; search without '--since' and '--until'";
 
-/// Finds the record of `kes cluster remove` and `replace`, and a few others.
+/// Prefilter for the records of `kes cluster remove` and `replace`. It also matches a few other
+/// paths.
 static MEMBER_REMOVAL: LazyLock<Finder<'_>> =
     LazyLock::new(|| Finder::new(r#""path":"/v1/cluster/re"#));
 
-/// What the lines of a log have shown so far.
+/// Follows the lines of a log, and collects its gaps and notes. Times are texts in the format of
+/// [`LineStart::time`].
 #[derive(Default)]
 pub(super) struct Continuity {
-    /// Start of the period, or empty.
+    /// Start of the searched period, or empty if it has none.
     since: String,
     until: String,
+    /// Period from the oldest to the newest record.
     pub(super) covered: RecordPeriod,
     next_seq: u64,
     /// Time of the latest line, apart from a header that follows another line.
@@ -41,6 +44,7 @@ pub(super) struct Continuity {
     is_closed: bool,
     /// Why something after the latest line can't be read.
     unreadable: Option<String>,
+    /// Number of requests in the period that have no record because of the rate limit.
     rate_limited: u64,
     chain: String,
     removed_members: Vec<String>,
@@ -68,10 +72,12 @@ impl Continuity {
         *time < *self.since
     }
 
+    /// Notes that something after the latest line can't be read. The first problem is kept.
     pub(super) fn unreadable(&mut self, problem: String) {
         self.unreadable.get_or_insert(problem);
     }
 
+    /// Processes the next line of the log.
     pub(super) fn add(&mut self, start: &LineStart<'_>, line: &[u8]) {
         let LineStart {
             seq, kind, time, ..
@@ -95,7 +101,7 @@ impl Continuity {
                         .or(path.strip_prefix(routes::CLUSTER_REPLACE))
                 });
                 if let Some(name) = name.filter(|_| record["outcome"] == "allowed") {
-                    push(&mut self.removed_members, name.to_owned());
+                    push_limited(&mut self.removed_members, name.to_owned());
                 }
             }
             b"recovered" if record()["cause"] == UNRECORDED_RUN => {
@@ -103,9 +109,9 @@ impl Continuity {
                 if seq == 1 {
                     self.previous.clear();
                 }
-                self.gap_until(time, "the server ran without writing this log");
+                self.report_gap_until(time, "the server ran without writing this log");
             }
-            b"recovered" => self.gap_until(
+            b"recovered" => self.report_gap_until(
                 time,
                 "the server ended without a shutdown, so its last records may be missing",
             ),
@@ -115,7 +121,7 @@ impl Continuity {
                     && seconds(time) - seconds(&self.previous) > LONG_STOP_SECONDS
                     && self.overlaps(&self.previous, time) =>
             {
-                push(
+                push_limited(
                     &mut self.notes,
                     format!(
                         "{}Z to {time}Z: the server was stopped, or ran without this log",
@@ -143,38 +149,39 @@ impl Continuity {
         if let Some((from, to)) = period.map(|(from, to)| (time_text(from), time_text(to)))
             && self.overlaps(&from, &to)
         {
-            push(&mut self.gaps, format!("{from}Z to {to}Z: {WRONG_CLOCK}"));
+            push_limited(&mut self.gaps, format!("{from}Z to {to}Z: {WRONG_CLOCK}"));
         }
     }
 
     /// Reports what is missing between the previous line and the line with the number `seq`.
     fn check_sequence(&mut self, seq: u64, time: &str) {
         if let Some(problem) = self.unreadable.take() {
-            self.gap_until(time, &problem);
+            self.report_gap_until(time, &problem);
         } else if seq == self.next_seq {
             if seq == 0 && !self.since.is_empty() && *self.since < *time {
-                push(&mut self.notes, format!("the log began only at {time}Z"));
+                push_limited(&mut self.notes, format!("the log began only at {time}Z"));
             }
         } else if seq == 0 {
-            self.gap_until(
+            self.report_gap_until(
                 time,
                 "a new log was begun, and the end of the former one may be missing",
             );
         } else if self.previous.is_empty() {
             self.first_gap_is_retention = self.gaps.is_empty() && self.overlaps("", time);
-            self.gap_until(time, DELETED_FILES);
+            self.report_gap_until(time, DELETED_FILES);
         } else {
-            self.gap_until(
+            self.report_gap_until(
                 time,
                 "records are missing, because a file was deleted, moved or changed",
             );
         }
     }
 
+    /// Processes a `lost` line, which counts the requests without a record.
     fn add_lost(&mut self, time: &str, record: &Value) {
-        let [lost, refused, denied, within] = ["lost", "refused", "denied", "within_s"]
+        let [lost, refused, denied, within_seconds] = ["lost", "refused", "denied", "within_s"]
             .map(|name| record[name].as_u64().unwrap_or(0));
-        let from = time_text((seconds(time) - 1).saturating_sub_unsigned(within));
+        let from = time_text((seconds(time) - 1).saturating_sub_unsigned(within_seconds));
 
         if self.overlaps(&from, time) {
             self.rate_limited = self.rate_limited.saturating_add(denied);
@@ -183,14 +190,14 @@ impl Continuity {
                     "{from}Z to {time}Z: the records of {lost} requests were lost, and {refused} \
                      were rejected without a record"
                 );
-                push(&mut self.gaps, text);
+                push_limited(&mut self.gaps, text);
             }
         }
     }
 
-    fn gap_until(&mut self, time: &str, problem: &str) {
+    fn report_gap_until(&mut self, time: &str, problem: &str) {
         if self.overlaps(&self.previous, time) {
-            push(
+            push_limited(
                 &mut self.gaps,
                 match &*self.previous {
                     "" => format!("before {time}Z: {problem}"),
@@ -266,7 +273,8 @@ fn seconds(time: &str) -> i64 {
     Timestamp::parse_rfc3339(&format!("{time}Z")).map_or(0, |time| time.seconds)
 }
 
-fn push(remarks: &mut Vec<String>, text: String) {
+/// Adds `text` to `remarks`. Beyond `REMARKS_MAX`, adds only one remark that there are more.
+fn push_limited(remarks: &mut Vec<String>, text: String) {
     match remarks.len() {
         ..REMARKS_MAX => remarks.push(text),
         REMARKS_MAX => remarks.push("there are more; search a shorter period".to_owned()),

@@ -49,14 +49,15 @@ pub fn has_operation(operation: &str, wanted: &str) -> bool {
 /// The matches that have not been sent yet.
 pub(super) struct Matcher<'a> {
     query: &'a AuditQuery,
-    /// Find text that each record about one of the wanted keys has.
+    /// Prefilters: each record about a wanted key contains one of these texts.
     keys: Vec<Finder<'static>>,
-    /// Find the start and the end of the members that describe an activity.
+    /// Finders for the start and the end of the JSON fields that describe an activity.
     bounds: [Finder<'static>; 2],
-    /// The matches for each text of these members, with the number of uses in one record. Most
+    /// The matches for each text of these fields, with the number of uses in one record. Most
     /// records repeat such a text, which is then not parsed again.
     known: HashMap<Vec<u8>, Vec<(u64, ActivityCount)>>,
     records: Vec<String>,
+    /// Approximate size of the collected matches.
     bytes: usize,
     /// Whether a record of an older release, which names no policy, might be one of the wanted
     /// client.
@@ -91,16 +92,17 @@ impl<'a> Matcher<'a> {
             return Some(());
         }
 
-        let members = start
-            .rest
-            .get(self.bounds[0].find(start.rest)?..self.bounds[1].find(start.rest)?)?;
+        let [start_finder, end_finder] = &self.bounds;
+        let fields_start = start_finder.find(start.rest)?;
+        let fields_end = end_finder.find(start.rest)?;
+        let fields = start.rest.get(fields_start..fields_end)?;
 
-        let known = match self.known.get_mut(members) {
+        let known = match self.known.get_mut(fields) {
             Some(known) => known,
             None => {
                 let record: Value = serde_json::from_slice(line).ok()?;
                 let former_key = record["former_key"].as_str().unwrap_or_default();
-                let counts = uses(&record)
+                let counts = uses_by_outcome(&record)
                     .into_iter()
                     .filter(|(uses, activity)| *uses > 0 && self.matches(activity, former_key))
                     .map(|(uses, activity)| {
@@ -113,8 +115,8 @@ impl<'a> Matcher<'a> {
                     })
                     .collect::<Vec<_>>();
 
-                self.bytes += members.len();
-                self.known.entry(members.to_owned()).or_insert(counts)
+                self.bytes += fields.len();
+                self.known.entry(fields.to_owned()).or_insert(counts)
             }
         };
 
@@ -156,6 +158,8 @@ impl<'a> Matcher<'a> {
             })
     }
 
+    /// Returns whether `wanted` is the client of `activity`, and notes if the record is too old to
+    /// show that.
     fn has_client(&mut self, activity: &Activity, wanted: &str) -> bool {
         let is_identity = wanted.contains(':') || is_start_of_hash(wanted);
         self.has_unnamed_clients |= !is_identity
@@ -177,7 +181,7 @@ impl<'a> Matcher<'a> {
             .drain()
             .flat_map(|(_, known)| known)
             .map(|(_, total)| total)
-            .filter(|known| known.count > 0);
+            .filter(|total| total.count > 0);
         SearchPart {
             counts: counts.collect(),
             records: std::mem::take(&mut self.records),
@@ -201,10 +205,10 @@ fn performs(activity: &Activity, wanted: &str) -> bool {
         ("encrypt" | "rewrap", "decrypt") => !activity.other_key.is_empty(),
         (_, operation) => {
             // The operations on KV secrets also match the words for the same operations on keys.
-            let of_secret = operation.trim_start_matches("cluster/").strip_prefix("kv/");
+            let secret_operation = operation.trim_start_matches("cluster/").strip_prefix("kv/");
             let word = if wanted == "remove" { "delete" } else { wanted };
             has_operation(operation, wanted)
-                || of_secret.is_some_and(|operation| has_operation(operation, word))
+                || secret_operation.is_some_and(|operation| has_operation(operation, word))
         }
     }
 }
@@ -235,7 +239,7 @@ pub fn names_client(activity: &Activity, wanted: &str) -> bool {
 
 /// Returns the number of uses that have the outcome of `record`, and that of the failed items of
 /// its batch.
-fn uses(record: &Value) -> [(u64, Activity); 2] {
+fn uses_by_outcome(record: &Value) -> [(u64, Activity); 2] {
     let number = |name: &str| record[name].as_str()?.parse::<u64>().ok();
     let items = number("items").unwrap_or(1);
     let failures = number("failed_items").unwrap_or(0);

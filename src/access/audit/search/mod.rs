@@ -29,26 +29,27 @@ use super::verify::source::Source;
 /// Longest time between two parts of a result. An empty part shows that the search still runs.
 const PART_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Length of a time up to its seconds. Such texts sort like the times.
+/// Length of a timestamp without its fraction of a second. Such texts sort chronologically.
 const SECONDS_BYTES: usize = "2000-01-01T00:00:00".len();
 
-/// The members with which each line begins.
+/// The JSON fields with which each line begins.
 struct LineStart<'a> {
     seq: u64,
     kind: &'a [u8],
-    /// The time up to its seconds.
+    /// The timestamp without its fraction of a second.
     time: &'a str,
     /// The line from the start of the time.
     rest: &'a [u8],
 }
 
 impl<'a> LineStart<'a> {
-    /// Returns `None` if `line` is no record.
+    /// Parses the first fields of `line`. Returns `None` if it is not a record.
     fn parse(line: &'a [u8]) -> Option<Self> {
         let split =
             |text: &'a [u8], end| Some(text.split_at(text.iter().position(|byte| *byte == end)?));
 
         let (seq, rest) = split(line.strip_prefix(br#"{"seq":"#)?, b',')?;
+        // Skip the 64 hexadecimal digits of the previous hash.
         let rest = rest.strip_prefix(br#","prev":""#)?.get(64..)?;
         let (kind, rest) = split(rest.strip_prefix(br#"","type":""#)?, b'"')?;
         let rest = rest
@@ -95,6 +96,7 @@ pub fn logs_at(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
         .collect()
 }
 
+/// Returns the current file of the log to which `file` belongs, or `None` if it belongs to no log.
 fn log_of(file: &Path) -> Option<PathBuf> {
     let name = file
         .file_name()?
@@ -104,7 +106,8 @@ fn log_of(file: &Path) -> Option<PathBuf> {
     match name.trim_end_matches(".zst").rsplit_once('.') {
         Some((log, "head")) => Some(file.with_file_name(log)),
         Some((log, "key")) => {
-            Some(file.with_file_name(log)).filter(|log| with_suffix(log, ".head").exists())
+            let log = file.with_file_name(log);
+            with_suffix(&log, ".head").exists().then_some(log)
         }
         Some((log, number)) if number.len() >= 16 && number.parse::<u64>().is_ok() => {
             Some(file.with_file_name(log))
@@ -122,8 +125,8 @@ fn first_time(file: &Path) -> Option<String> {
     Some(header_of(file)?.0)
 }
 
-/// Returns the time of the first record of `file`, and whether a running server has begun the file
-/// when it ended the former one. Returns `None` if that record can't be read.
+/// Returns the time of the first record of `file`, and whether a rotation has begun the file.
+/// Returns `None` if that record can't be read.
 fn header_of(file: &Path) -> Option<(String, bool)> {
     let mut source = open(file).ok()?;
     let line = source.next().ok()??.text;
@@ -177,8 +180,8 @@ struct Search<'a, F> {
 
 impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
     fn read_log(&mut self, log: &Path) -> ControlFlow<()> {
-        // In this order, the files reach the head even if the server writes and rotates in the
-        // meantime.
+        // Read the head, open the current file, and only then list the rotated files. The files
+        // then reach the head even if the server writes and rotates in the meantime.
         let head = head_number(log);
         let current = Source::open(log);
         let rotated = rotated_paths(log).unwrap_or_else(|error| {
@@ -280,6 +283,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
                     .unreadable(format!("line {number} of {} is damaged", file.display()));
             }
 
+            // Read the clock only every 1024 lines.
             let is_due = self.matcher.is_full()
                 || number % 1024 == 1 && self.sent_at.elapsed() > PART_INTERVAL;
             if is_due && self.send_part().is_break() {
@@ -304,5 +308,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
 /// missing or damaged.
 fn head_number(log: &Path) -> Option<u64> {
     let mut head = Source::open(&with_suffix(log, ".head")).ok()?;
-    serde_json::from_slice::<serde_json::Value>(head.next().ok()??.text).ok()?["seq"].as_u64()
+    let line = head.next().ok()??;
+    let fields: serde_json::Value = serde_json::from_slice(line.text).ok()?;
+    fields["seq"].as_u64()
 }

@@ -5,32 +5,40 @@ use tempfile::TempDir;
 
 use super::*;
 
-fn line(seq: i64, kind: &str, members: &str) -> String {
-    line_at(seq, seq, kind, members)
+fn line(seq: i64, kind: &str, fields: &str) -> String {
+    line_at(seq, seq, kind, fields)
 }
 
-fn line_at(hour: i64, seq: i64, kind: &str, members: &str) -> String {
+fn line_at(hour: i64, seq: i64, kind: &str, fields: &str) -> String {
     let (previous, time) = ("0".repeat(64), time_text(hour * 3600));
     format!(
-        r#"{{"seq":{seq},"prev":"{previous}","type":"{kind}","time":"{time}.000000000Z"{members}}}"#
+        r#"{{"seq":{seq},"prev":"{previous}","type":"{kind}","time":"{time}.000000000Z"{fields}}}"#
     ) + "\n"
 }
 
-/// Returns a file of three records, of which the second has `kind` and `members`.
-fn file(first: i64, kind: &str, members: &str) -> String {
-    line(first, "header", "") + &line(first + 1, kind, members) + &line(first + 2, "seal", "")
+/// Returns a file of three records, of which the second has `kind` and `fields`.
+fn file(first: i64, kind: &str, fields: &str) -> String {
+    line(first, "header", "") + &line(first + 1, kind, fields) + &line(first + 2, "seal", "")
 }
 
-fn request(first: i64, members: &str) -> String {
+fn request(first: i64, fields: &str) -> String {
     file(
         first,
         "request",
-        &format!(r#","identity":"0123456789",{members},"outcome":"allowed","status":200"#),
+        &format!(r#","identity":"0123456789",{fields},"outcome":"allowed","status":200"#),
     )
 }
 
 const OLDEST: &str = "a.0000000000000000.zst";
 const MIDDLE: &str = "a.0000000000000003";
+
+/// The number of matches of a search, and its concatenated gaps and notes.
+#[derive(Default, PartialEq, Debug)]
+struct SearchResult {
+    count: u64,
+    gaps: String,
+    notes: String,
+}
 
 struct Log(TempDir);
 
@@ -61,21 +69,18 @@ impl Log {
         std::fs::write(self.0.path().join(name), content).expect("written");
     }
 
-    /// Returns the number of matches, the gaps and the notes.
-    fn search(&self, query: Value) -> (u64, String, String) {
-        let (query, mut found) = (
-            serde_json::from_value(query).expect("a query"),
-            (0, String::new(), String::new()),
-        );
+    fn search(&self, query: Value) -> SearchResult {
+        let query = serde_json::from_value(query).expect("a query");
+        let mut result = SearchResult::default();
         for log in logs_at(self.0.path()).expect("the logs") {
             search(&log, &query, |part| {
-                found.0 += part.counts.iter().map(|known| known.count).sum::<u64>();
-                found.1 += &part.gaps.concat();
-                found.2 += &part.notes.concat();
+                result.count += part.counts.iter().map(|total| total.count).sum::<u64>();
+                result.gaps += &part.gaps.concat();
+                result.notes += &part.notes.concat();
                 true
             });
         }
-        found
+        result
     }
 }
 
@@ -100,14 +105,17 @@ fn each_filter_selects_its_records() {
     ] {
         assert_eq!(
             log.search(query.clone()),
-            (expected, String::new(), String::new()),
+            SearchResult {
+                count: expected,
+                ..SearchResult::default()
+            },
             "{query}"
         );
     }
 
     assert!(
         log.search(json!({"client": "app"}))
-            .1
+            .gaps
             .contains("older release")
     );
 }
@@ -140,8 +148,8 @@ fn a_gap_is_reported_only_for_its_period() {
             None => std::fs::remove_file(log.0.path().join(name)).expect("removed"),
         }
 
-        assert!(log.search(json!({})).1.contains(expected), "{expected}");
-        assert_eq!(log.search(unaffected.clone()).1, "", "{expected}");
+        assert!(log.search(json!({})).gaps.contains(expected), "{expected}");
+        assert_eq!(log.search(unaffected.clone()).gaps, "", "{expected}");
     }
 }
 
@@ -157,7 +165,7 @@ fn a_rate_limit_a_file_with_two_names_and_an_unfinished_line_are_no_gaps() {
         "a",
         file(6, "lost", r#","lost":0,"denied":5"#) + r#"{"seq":9"#,
     );
-    let (count, gaps, notes) = log.search(json!({}));
+    let SearchResult { count, gaps, notes } = log.search(json!({}));
     assert_eq!((count, &*gaps), (2, ""));
     assert!(notes.starts_with("5 requests"), "{notes}");
 }
@@ -166,10 +174,10 @@ fn a_rate_limit_a_file_with_two_names_and_an_unfinished_line_are_no_gaps() {
 fn each_item_of_a_batch_counts_with_its_own_outcome() {
     let log = Log::new();
     for failed in [0, 3, 500] {
-        let members = format!(r#""key":"b","items":"500","failed_items":"{failed}""#);
-        log.write("a", request(6, &members));
+        let fields = format!(r#""key":"b","items":"500","failed_items":"{failed}""#);
+        log.write("a", request(6, &fields));
 
-        let count = |outcome| log.search(json!({"key": "b", "outcome": outcome})).0;
+        let count = |outcome| log.search(json!({"key": "b", "outcome": outcome})).count;
         assert_eq!([count("allowed"), count("failed")], [500 - failed, failed]);
     }
 }
@@ -213,10 +221,14 @@ fn a_start_with_a_wrong_clock_hides_no_record_and_is_a_gap() {
             }
         }
 
-        let (count, gaps, _) = log.search(json!({"since": 15 * 3600}));
+        let SearchResult { count, gaps, .. } = log.search(json!({"since": 15 * 3600}));
         assert_eq!(count, 2);
         assert!(gaps.contains("clock was set back"), "{gaps}");
-        assert!(log.search(json!({"since": 21 * 3600})).1.contains("clock"));
-        assert_eq!(log.search(json!({"since": 23 * 3600})).1, "");
+        assert!(
+            log.search(json!({"since": 21 * 3600}))
+                .gaps
+                .contains("clock")
+        );
+        assert_eq!(log.search(json!({"since": 23 * 3600})).gaps, "");
     }
 }

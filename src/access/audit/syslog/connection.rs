@@ -119,10 +119,14 @@ pub(super) struct Udp {
 
 impl Udp {
     fn open(address: &str) -> io::Result<Self> {
-        let socket = connect_to_any(address, Security::Plain, |to| {
-            let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = connect_to_any(address, Security::Plain, |socket_address| {
+            let any = if socket_address.is_ipv4() {
+                "0.0.0.0:0"
+            } else {
+                "[::]:0"
+            };
             let socket = UdpSocket::bind(any)?;
-            socket.connect(to)?;
+            socket.connect(socket_address)?;
             Ok(socket)
         })?;
         socket.set_read_timeout(Some(REFUSAL_TIME))?;
@@ -169,9 +173,13 @@ impl Stream {
         mut tls: Option<ClientConnection>,
         timeout: Duration,
     ) -> io::Result<Self> {
-        let security = tls.as_ref().map_or(Security::Plain, |_| Security::Tls);
-        let mut socket = connect_to_any(address, security, |to| {
-            TcpStream::connect_timeout(&to, timeout)
+        let security = if tls.is_some() {
+            Security::Tls
+        } else {
+            Security::Plain
+        };
+        let mut socket = connect_to_any(address, security, |socket_address| {
+            TcpStream::connect_timeout(&socket_address, timeout)
         })?;
         socket.set_write_timeout(Some(timeout))?;
         socket.set_read_timeout(Some(timeout))?;
@@ -251,14 +259,14 @@ impl Stream {
         }
 
         self.socket.set_nonblocking(true)?;
-        let is_ended = self.read();
+        let is_closed = self.discard_input();
         self.socket.set_nonblocking(false)?;
-        is_ended
+        is_closed
     }
 
     /// Reads and discards data from the server. Returns whether the server has closed the
     /// connection.
-    fn read(&mut self) -> io::Result<bool> {
+    fn discard_input(&mut self) -> io::Result<bool> {
         let mut ignored = [0; 1024];
         for _ in 0..READS_MAX {
             let read = match &mut self.tls {
@@ -295,7 +303,7 @@ impl Stream {
         // Read first: closing a socket with unread data resets the connection, which can discard
         // sent data.
         if self.socket.shutdown(std::net::Shutdown::Write).is_ok() {
-            let _ = self.read();
+            let _ = self.discard_input();
         }
     }
 }
@@ -308,8 +316,8 @@ fn connect_to_any<T>(
 ) -> io::Result<T> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the server has no address");
     let (host, port) = split_address(address)?;
-    for to in Resolver::system().resolve_blocking(host, port, security)? {
-        match connect(to) {
+    for socket_address in Resolver::system().resolve_blocking(host, port, security)? {
+        match connect(socket_address) {
             Ok(connected) => return Ok(connected),
             Err(error) => failure = error,
         }
@@ -342,7 +350,7 @@ fn tls_config(ca: Option<&Path>) -> io::Result<ClientConfig> {
     };
 
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let known =
+    let verifier =
         TrustedServerVerifier::new(roots, Vec::new(), &provider).map_err(io::Error::other)?;
 
     let config = ClientConfig::builder_with_provider(provider)
@@ -350,6 +358,6 @@ fn tls_config(ca: Option<&Path>) -> io::Result<ClientConfig> {
         .map_err(io::Error::other)?;
     Ok(config
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(known))
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth())
 }

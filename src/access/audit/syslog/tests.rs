@@ -21,7 +21,7 @@ use crate::audit::settings::Mode;
 use crate::audit::tests::{TestLog, audit_metrics, write_one};
 use crate::audit::writer;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const FAILURE_MESSAGE: &str = "failed to send audit records to the syslog server";
 const RECOVERY_MESSAGE: &str = "syslog server reachable again; resuming audit records";
 
@@ -41,42 +41,45 @@ fn settings(target: SyslogTarget) -> SyslogSettings {
 
 fn unix_server(path: &Path) -> UnixDatagram {
     let server = UnixDatagram::bind(path).expect("a socket");
-    server.set_read_timeout(Some(LIMIT)).expect("a limit");
+    server.set_read_timeout(Some(TIMEOUT)).expect("a limit");
     server
 }
 
 fn udp_server(address: &str) -> UdpSocket {
     let server = UdpSocket::bind(address).expect("a socket");
-    server.set_read_timeout(Some(LIMIT)).expect("a limit");
+    server.set_read_timeout(Some(TIMEOUT)).expect("a limit");
     server
 }
 
 fn tcp_server(address: &str) -> TcpListener {
     let server = TcpListener::bind(address).expect("a socket");
     SockRef::from(&server)
-        .set_read_timeout(Some(LIMIT))
+        .set_read_timeout(Some(TIMEOUT))
         .expect("a limit");
     server
 }
 
 fn accept(server: &TcpListener) -> TcpStream {
     let (stream, _) = server.accept().expect("a connection");
-    stream.set_read_timeout(Some(LIMIT)).expect("a limit");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
     stream
 }
 
 /// Returns a TLS server configuration for `host`, and a file with its certificate.
 fn tls_server(host: &str) -> (Arc<ServerConfig>, NamedTempFile) {
-    let made = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
+    let certified = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
     let file = NamedTempFile::new().expect("a file");
-    std::fs::write(file.path(), made.cert.pem()).expect("written");
-    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    std::fs::write(file.path(), certified.cert.pem()).expect("written");
+    let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], PrivateKeyDer::Pkcs8(key))
+        .with_single_cert(
+            vec![certified.cert.der().clone()],
+            PrivateKeyDer::Pkcs8(key),
+        )
         .expect("a certificate and its key");
     (Arc::new(config), file)
 }
@@ -123,15 +126,16 @@ fn line_of(message: &[u8]) -> &str {
 /// Writes an audit log and asserts that `receive` yields the same lines.
 async fn assert_copied(target: SyslogTarget, mut receive: impl FnMut() -> Vec<u8>) {
     let log = TestLog::new();
-    let (metrics, figures) = audit_metrics();
-    let mut trail_settings = log.audit_log_settings(Mode::Required);
-    trail_settings.syslog = Some(settings(target));
-    let watch = ActorExitGuard::new("audit log", |_| {});
-    let trail = writer::start(trail_settings, |_| None, figures, watch).expect("started");
+    let (metrics, log_metrics) = audit_metrics();
+    let mut log_settings = log.audit_log_settings(Mode::Required);
+    log_settings.syslog = Some(settings(target));
+    let exit_guard = ActorExitGuard::new("audit log", |_| {});
+    let audit_log =
+        writer::start(log_settings, |_| None, log_metrics, exit_guard).expect("started");
     for number in 0..50 {
-        write_one(&trail, number).await.expect("written");
+        write_one(&audit_log, number).await.expect("written");
     }
-    trail.close(LIMIT).await;
+    audit_log.close(TIMEOUT).await;
     let file = String::from_utf8(log.text()).expect("UTF-8");
     assert!(file.lines().count() >= 52, "{file}");
     for line in file.lines() {
@@ -192,18 +196,18 @@ struct SyslogFixture {
 
 impl SyslogFixture {
     fn start(target: SyslogTarget, timeout: Duration) -> Self {
-        let (metrics, figures) = audit_metrics();
-        let pace = SenderTiming {
+        let (metrics, log_metrics) = audit_metrics();
+        let timing = SenderTiming {
             timeout,
             reconnect: Duration::from_millis(20),
         };
-        let (syslog, courier) = Syslog::new(settings(target), "node1", figures, pace);
+        let (syslog, sender) = Syslog::new(settings(target), "node1", log_metrics, timing);
         let log = NamedTempFile::new().expect("a file");
         let subscriber = tracing_subscriber::fmt()
             .with_writer(Mutex::new(log.reopen().expect("a file")))
             .with_ansi(false)
             .finish();
-        std::thread::spawn(|| run_with_subscriber(subscriber, || courier.run()));
+        std::thread::spawn(|| run_with_subscriber(subscriber, || sender.run()));
         Self {
             syslog,
             metrics,
@@ -217,16 +221,16 @@ impl SyslogFixture {
         self.syslog.send(lines.as_bytes());
     }
 
-    fn count_logged(&self, what: &str) -> usize {
+    fn count_logged(&self, message: &str) -> usize {
         let text = std::fs::read_to_string(self.log.path()).expect("the log");
-        text.matches(what).count()
+        text.matches(message).count()
     }
 
     #[track_caller]
-    fn wait_until_logged(&self, what: &str) {
-        let deadline = Instant::now() + LIMIT;
-        while self.count_logged(what) == 0 {
-            assert!(Instant::now() < deadline, "not told: {what}");
+    fn wait_until_logged(&self, message: &str) {
+        let deadline = Instant::now() + TIMEOUT;
+        while self.count_logged(message) == 0 {
+            assert!(Instant::now() < deadline, "not logged: {message}");
             polling::pause_thread();
         }
     }
@@ -250,19 +254,19 @@ fn a_line_too_long_for_a_datagram_is_the_only_one_lost() {
     ];
 
     for (target, receive) in cases {
-        let copies = SyslogFixture::start(target, LIMIT);
-        for group in [0, 2] {
+        let fixture = SyslogFixture::start(target, TIMEOUT);
+        for batch in [0, 2] {
             let long = "x".repeat(1 << 20);
-            let lines = format!("{group}\n{long}\n{}\n", group + 1);
-            copies.syslog.send(lines.as_bytes());
+            let lines = format!("{batch}\n{long}\n{}\n", batch + 1);
+            fixture.syslog.send(lines.as_bytes());
         }
 
         for number in 0..4 {
             assert_eq!(number_of(&receive()), number);
         }
-        assert_eq!(lost(&copies.metrics), 2);
-        assert_eq!(copies.count_logged("too long"), 1);
-        assert_eq!(copies.count_logged(FAILURE_MESSAGE), 0);
+        assert_eq!(lost(&fixture.metrics), 2);
+        assert_eq!(fixture.count_logged("too long"), 1);
+        assert_eq!(fixture.count_logged(FAILURE_MESSAGE), 0);
     }
 }
 
@@ -270,14 +274,14 @@ fn a_line_too_long_for_a_datagram_is_the_only_one_lost() {
 #[test]
 fn no_line_is_lost_when_the_server_closes_an_idle_connection() {
     let server = tcp_server(&address(3));
-    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(3)), LIMIT);
+    let fixture = SyslogFixture::start(SyslogTarget::Tcp(address(3)), TIMEOUT);
     for number in 0..5 {
-        copies.send(number..number + 1, 1);
+        fixture.send(number..number + 1, 1);
         let mut stream = BufReader::new(accept(&server));
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
     }
     assert_eq!(
-        (lost(&copies.metrics), copies.count_logged("audit")),
+        (lost(&fixture.metrics), fixture.count_logged("audit")),
         (0, 0)
     );
 
@@ -287,14 +291,14 @@ fn no_line_is_lost_when_the_server_closes_an_idle_connection() {
         address: address(4),
         ca: Some(ca.path().to_owned()),
     };
-    let copies = SyslogFixture::start(target, LIMIT);
+    let fixture = SyslogFixture::start(target, TIMEOUT);
     for number in 0..5 {
-        copies.send(number..number + 1, 1);
+        fixture.send(number..number + 1, 1);
         let mut stream = accept_tls(&server, &config);
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
     }
     assert_eq!(
-        (lost(&copies.metrics), copies.count_logged("audit")),
+        (lost(&fixture.metrics), fixture.count_logged("audit")),
         (0, 0)
     );
 }
@@ -306,32 +310,32 @@ fn assert_queued_during_outage<S>(
     serve: impl Fn() -> S,
     receive: impl Fn(&mut S) -> Vec<u8>,
 ) -> std::ops::Range<usize> {
-    let copies = SyslogFixture::start(target, LIMIT);
-    copies.send(0..3, 1);
-    copies.wait_until_logged(FAILURE_MESSAGE);
-    copies.send(3..6, 1);
+    let fixture = SyslogFixture::start(target, TIMEOUT);
+    fixture.send(0..3, 1);
+    fixture.wait_until_logged(FAILURE_MESSAGE);
+    fixture.send(3..6, 1);
     let mut server = serve();
     for number in 0..6 {
         assert_eq!(number_of(&receive(&mut server)), number);
     }
-    copies.wait_until_logged(RECOVERY_MESSAGE);
+    fixture.wait_until_logged(RECOVERY_MESSAGE);
     drop(server);
-    copies.send(6..20, 1);
+    fixture.send(6..20, 1);
     let mut server = serve();
     let next = number_of(&receive(&mut server));
     for number in next + 1..20 {
         assert_eq!(number_of(&receive(&mut server)), number);
     }
-    copies.send(20..21, 1);
+    fixture.send(20..21, 1);
     assert_eq!(number_of(&receive(&mut server)), 20);
     assert_eq!(
         (
-            copies.count_logged(FAILURE_MESSAGE),
-            copies.count_logged(RECOVERY_MESSAGE)
+            fixture.count_logged(FAILURE_MESSAGE),
+            fixture.count_logged(RECOVERY_MESSAGE)
         ),
         (1, 1)
     );
-    assert_eq!(lost(&copies.metrics), u64::from(next > 6));
+    assert_eq!(lost(&fixture.metrics), u64::from(next > 6));
     6..next
 }
 
@@ -366,43 +370,43 @@ fn lines_are_queued_while_the_server_is_unreachable() {
 #[test]
 fn a_stalled_server_loses_lines_but_does_not_block_the_writer() {
     const LINE: usize = 8 << 10;
-    const GROUP: usize = 8;
+    const BATCH: usize = 8;
     let server = tcp_server(&address(6));
-    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(6)), Duration::from_millis(50));
+    let fixture = SyslogFixture::start(SyslogTarget::Tcp(address(6)), Duration::from_millis(50));
     let mut stream = BufReader::new({
-        copies.send(0..1, LINE);
+        fixture.send(0..1, LINE);
         accept(&server)
     });
-    copies.send(1..GROUP, LINE);
-    let groups = 3 * AUDIT_SYSLOG_BYTES / LINE / GROUP;
-    for group in 1..groups {
-        copies.send(group * GROUP..(group + 1) * GROUP, LINE);
-        let waiting = copies.syslog.waiting.load(Ordering::Relaxed);
-        assert!(waiting < AUDIT_SYSLOG_BYTES + GROUP * (LINE + 1));
+    fixture.send(1..BATCH, LINE);
+    let batches = 3 * AUDIT_SYSLOG_BYTES / LINE / BATCH;
+    for batch in 1..batches {
+        fixture.send(batch * BATCH..(batch + 1) * BATCH, LINE);
+        let queued_bytes = fixture.syslog.queued_bytes.load(Ordering::Relaxed);
+        assert!(queued_bytes < AUDIT_SYSLOG_BYTES + BATCH * (LINE + 1));
     }
-    copies.wait_until_logged(FAILURE_MESSAGE);
-    let lost_lines = usize::try_from(lost(&copies.metrics)).expect("a number");
+    fixture.wait_until_logged(FAILURE_MESSAGE);
+    let lost_lines = usize::try_from(lost(&fixture.metrics)).expect("a number");
     assert!(lost_lines > 0);
 
     // The server resumes reading and receives, in order, all lines that were not counted as lost.
     let mut last = None;
-    for _ in lost_lines..groups * GROUP {
+    for _ in lost_lines..batches * BATCH {
         let number = number_of(&frame(&mut stream).expect("a message"));
         assert!(last < Some(number), "{number} after {last:?}");
         last = Some(number);
     }
-    let next = groups * GROUP;
-    copies.send(next..next + 1, LINE);
+    let next = batches * BATCH;
+    fixture.send(next..next + 1, LINE);
     assert_eq!(
         number_of(&frame(&mut stream).expect("a message")),
         next,
         "nothing twice"
     );
-    copies.wait_until_logged(RECOVERY_MESSAGE);
+    fixture.wait_until_logged(RECOVERY_MESSAGE);
     assert_eq!(
         (
-            copies.count_logged(FAILURE_MESSAGE),
-            copies.count_logged(RECOVERY_MESSAGE)
+            fixture.count_logged(FAILURE_MESSAGE),
+            fixture.count_logged(RECOVERY_MESSAGE)
         ),
         (1, 1)
     );
@@ -412,8 +416,8 @@ fn a_stalled_server_loses_lines_but_does_not_block_the_writer() {
 fn a_connection_that_breaks_in_a_batch_loses_only_lines_in_flight() {
     const LINES: usize = 3000;
     let server = tcp_server(&address(7));
-    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(7)), LIMIT);
-    copies.send(0..LINES, 8 << 10);
+    let fixture = SyslogFixture::start(SyslogTarget::Tcp(address(7)), TIMEOUT);
+    fixture.send(0..LINES, 8 << 10);
     let mut stream = BufReader::new(accept(&server));
     for number in 0..10 {
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
@@ -425,8 +429,8 @@ fn a_connection_that_breaks_in_a_batch_loses_only_lines_in_flight() {
     for number in next + 1..LINES {
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
     }
-    assert_eq!(lost(&copies.metrics), 0);
-    assert_eq!(copies.count_logged(FAILURE_MESSAGE), 1);
+    assert_eq!(lost(&fixture.metrics), 0);
+    assert_eq!(fixture.count_logged(FAILURE_MESSAGE), 1);
 }
 
 #[test]
@@ -437,16 +441,16 @@ fn a_renewed_ca_is_used_for_the_next_connection() {
         address: address(20),
         ca: Some(ca.path().to_owned()),
     };
-    let copies = SyslogFixture::start(target, LIMIT);
+    let fixture = SyslogFixture::start(target, TIMEOUT);
     for number in 0..3 {
-        copies.send(number..number + 1, 1);
+        fixture.send(number..number + 1, 1);
         let line = frame(&mut accept_tls(&server, &config));
         assert_eq!(number_of(&line.expect("a line")), number);
         let renewed;
         (config, renewed) = tls_server(&host);
         std::fs::copy(renewed.path(), ca.path()).expect("a copy");
     }
-    assert_eq!(lost(&copies.metrics), 0);
+    assert_eq!(lost(&fixture.metrics), 0);
 }
 
 #[test]
@@ -458,18 +462,18 @@ fn a_server_with_an_untrusted_certificate_gets_no_lines() {
         address: address(8),
         ca: Some(other.path().to_owned()),
     };
-    let copies = SyslogFixture::start(target, LIMIT);
-    copies.send(0..1, 1);
+    let fixture = SyslogFixture::start(target, TIMEOUT);
+    fixture.send(0..1, 1);
     assert_eq!(frame(&mut accept_tls(&server, &config)), None);
-    copies.wait_until_logged("invalid peer certificate");
+    fixture.wait_until_logged("invalid peer certificate");
 }
 
 #[test]
 fn closing_flushes_queued_lines_unless_the_server_is_unreachable() {
     let server = tcp_server(&address(9));
-    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(9)), LIMIT);
-    copies.send(0..100, 100);
-    let end = std::thread::spawn(|| drop(copies.syslog));
+    let fixture = SyslogFixture::start(SyslogTarget::Tcp(address(9)), TIMEOUT);
+    fixture.send(0..100, 100);
+    let end = std::thread::spawn(|| drop(fixture.syslog));
     let mut stream = BufReader::new(accept(&server));
     for number in 0..100 {
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
@@ -478,9 +482,9 @@ fn closing_flushes_queued_lines_unless_the_server_is_unreachable() {
     drop((server, stream));
     end.join().expect("no panic");
 
-    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(9)), LIMIT);
-    copies.send(0..2, 1);
-    copies.send(2..3, 1);
-    drop(copies.syslog);
-    assert_eq!(lost(&copies.metrics), 3);
+    let fixture = SyslogFixture::start(SyslogTarget::Tcp(address(9)), TIMEOUT);
+    fixture.send(0..2, 1);
+    fixture.send(2..3, 1);
+    drop(fixture.syslog);
+    assert_eq!(lost(&fixture.metrics), 3);
 }

@@ -41,17 +41,17 @@ pub(super) fn broken_link(
         return finding(at, Some(expected), Problem::Changed, detail);
     }
 
-    let rest = match collect_evidence(&envelope, expected, key, source) {
-        Ok(rest) => rest,
+    let evidence = match collect_evidence(&envelope, expected, key, source) {
+        Ok(evidence) => evidence,
         Err(error) => return finding(at, None, Problem::Unreadable, error.to_string()),
     };
-    if rest.is_signed == Some(false) {
+    if evidence.is_signed == Some(false) {
         let detail = "it and what follows are of another chain, or forged".to_owned();
         return finding(at, Some(seq), Problem::Spliced, detail);
     }
 
     if seq == expected {
-        if rest.is_confirmed == Some(false) {
+        if evidence.is_confirmed == Some(false) {
             let detail = "it is not what the next record says it was".to_owned();
             return finding(at, Some(seq), Problem::Changed, detail);
         }
@@ -64,12 +64,12 @@ pub(super) fn broken_link(
         return finding(at, Some(seq), Problem::Reordered, detail);
     }
 
-    if let Some(place) = rest.expected_at {
+    if let Some(position) = evidence.expected_at {
         let detail = format!(
             "it should come before record {seq}, which is at line {}",
             at.line
         );
-        return finding(&place, Some(expected), Problem::Reordered, detail);
+        return finding(&position, Some(expected), Problem::Reordered, detail);
     }
 
     let detail = if expected == seq - 1 {
@@ -83,18 +83,21 @@ pub(super) fn broken_link(
     finding(at, Some(expected), Problem::Dropped, detail)
 }
 
+/// Reads the lines after `first`, the line that breaks the chain, until the evidence is complete.
 fn collect_evidence(
     first: &ChainedLine<'_>,
     expected: u64,
     key: &[u8; 32],
     source: &mut Source,
 ) -> io::Result<BreakEvidence> {
-    let mut rest = BreakEvidence {
+    let mut evidence = BreakEvidence {
         is_confirmed: None,
         is_signed: first.kind.is_signed().then(|| first.is_signed_by(key)),
         expected_at: None,
     };
 
+    // The latest line of the chain that continues from `first`, or `None` once that chain breaks
+    // too.
     let mut last: Option<(u64, Hash)> = Some((first.seq, first.hash()));
     while let Some(line) = source.next()? {
         let Some(next) = ChainedLine::parse(line.text).filter(|_| line.is_ended) else {
@@ -104,22 +107,22 @@ fn collect_evidence(
 
         if let Some((seq, hash)) = last {
             let follows = next.seq == seq + 1 && next.previous == hash;
-            rest.is_confirmed.get_or_insert(next.previous == hash);
+            evidence.is_confirmed.get_or_insert(next.previous == hash);
             last = follows.then(|| (next.seq, next.hash()));
-            if follows && next.kind.is_signed() && rest.is_signed.is_none() {
-                rest.is_signed = Some(next.is_signed_by(key));
+            if follows && next.kind.is_signed() && evidence.is_signed.is_none() {
+                evidence.is_signed = Some(next.is_signed_by(key));
             }
         }
 
         if next.seq == expected && first.seq != expected {
-            rest.expected_at = Some(line.at.clone());
+            evidence.expected_at = Some(line.at.clone());
         }
 
-        let is_known = rest.is_signed.is_some() || last.is_none();
-        if is_known && (first.seq == expected || rest.expected_at.is_some()) {
+        let is_signature_settled = evidence.is_signed.is_some() || last.is_none();
+        if is_signature_settled && (first.seq == expected || evidence.expected_at.is_some()) {
             break;
         }
     }
 
-    Ok(rest)
+    Ok(evidence)
 }

@@ -18,10 +18,10 @@ impl Verifier {
         let place = format!("{} line {}", line.at.file.display(), line.at.line);
 
         if envelope.kind == LineType::Lost {
-            let number = |name| number(name).unwrap_or(0);
-            let lost = number("lost");
-            let refused = number("refused");
-            let denied = number("denied");
+            let count = |name| number(name).unwrap_or(0);
+            let lost = count("lost");
+            let refused = count("refused");
+            let denied = count("denied");
 
             if lost + refused > 0 {
                 self.report.notes.push(format!(

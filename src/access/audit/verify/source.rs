@@ -14,6 +14,7 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Magic number at the start of a zstd file (RFC 8878).
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
+/// Reader for the lines of one audit log file.
 pub(in crate::audit) struct Source {
     reader: Box<dyn BufRead>,
     buffer: Vec<u8>,
@@ -71,11 +72,11 @@ impl Source {
         }
 
         self.at.line += 1;
-        let ended = self.buffer.strip_suffix(b"\n");
+        let without_newline = self.buffer.strip_suffix(b"\n");
         Ok(Some(Line {
             at: &self.at,
-            text: ended.unwrap_or(&self.buffer),
-            is_ended: ended.is_some(),
+            text: without_newline.unwrap_or(&self.buffer),
+            is_ended: without_newline.is_some(),
         }))
     }
 }

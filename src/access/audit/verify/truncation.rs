@@ -8,6 +8,7 @@ use super::{Options, Position, Problem, Verifier, VerifyResult, finding};
 use crate::audit::file::head::head_path;
 use crate::audit::format::line::LineType;
 
+/// Reads the head file that `options` select. Returns `None` if it is unwanted or unreadable.
 pub(super) fn read_head(options: &Options) -> Option<Vec<u8>> {
     if options.without_head {
         return None;
@@ -135,7 +136,7 @@ impl Verifier {
         }
 
         let is_covered = self.report.first.is_some_and(|first| head.seq >= first);
-        if is_covered && !self.head_is_met {
+        if is_covered && !self.is_head_confirmed {
             let detail = "the head has another hash for this record".to_owned();
             return Err(finding(&last.at, Some(head.seq), Problem::Changed, detail));
         }

@@ -16,8 +16,8 @@ use crate::audit::settings::AuditLogSettings;
 use crate::audit::syslog::Syslog;
 use crate::limits::AUDIT_WRITE_TIMEOUT;
 
-/// How many times longer than a failed attempt to open the audit log the following pause is. Each
-/// attempt may read the whole log file.
+/// The pause after a failed attempt to open the audit log is this many times as long as the
+/// attempt, because each attempt may read the whole log file.
 const OPEN_PAUSE_FACTOR: u32 = 10;
 
 /// Longest pause between two attempts to open the audit log.
@@ -38,15 +38,15 @@ type Locate = Box<dyn Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send>;
 pub fn start(
     settings: AuditLogSettings,
     locate: impl Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send + 'static,
-    figures: Arc<AuditMetrics>,
-    watch: ActorExitGuard,
+    metrics: Arc<AuditMetrics>,
+    exit_guard: ActorExitGuard,
 ) -> Result<AuditLog, AuditLogError> {
     let syslog = match settings.syslog.clone() {
-        Some(syslog) => Some(Syslog::start(syslog, &settings.node, Arc::clone(&figures))?),
+        Some(syslog) => Some(Syslog::start(syslog, &settings.node, Arc::clone(&metrics))?),
         None => None,
     };
 
-    let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
+    let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, metrics));
     let problem = format!(
         "disk is not responding: {} is not open yet",
         settings.file.path.display()
@@ -64,7 +64,7 @@ pub fn start(
     let (reply, first_result) = sync_channel(0);
     let thread = std::thread::Builder::new().name("audit-writer".to_owned());
     thread
-        .spawn(move || opener.run(&reply, watch))
+        .spawn(move || opener.run(&reply, exit_guard))
         .map_err(AuditLogError::Thread)?;
 
     match first_result.recv_timeout(AUDIT_WRITE_TIMEOUT) {
@@ -89,7 +89,11 @@ struct Opener {
 
 impl Opener {
     /// Opens and writes the audit log. `reply` gets an error if the start of the server must fail.
-    fn run(mut self, reply: &SyncSender<Result<(), AuditLogError>>, mut watch: ActorExitGuard) {
+    fn run(
+        mut self,
+        reply: &SyncSender<Result<(), AuditLogError>>,
+        mut exit_guard: ActorExitGuard,
+    ) {
         self.shared.intake.register_writer();
         let began = Instant::now();
 
@@ -101,14 +105,10 @@ impl Opener {
                 Ok(writer)
             }
             Err(error) => {
-                let result = if self.is_outage(&error) {
-                    Ok(())
-                } else {
-                    Err(error)
-                };
-                let is_fatal = result.is_err();
+                let is_fatal = !self.is_outage(&error);
+                let result = if is_fatal { Err(error) } else { Ok(()) };
                 if reply.send(result).is_ok() && is_fatal {
-                    return watch.disarm();
+                    return exit_guard.disarm();
                 }
                 self.retry()
             }
@@ -117,10 +117,10 @@ impl Opener {
         match opened {
             Ok(mut writer) => {
                 writer.lost_since = began;
-                writer.run(watch);
+                writer.run(exit_guard);
             }
             Err(request) => {
-                watch.disarm();
+                exit_guard.disarm();
                 if let StopRequest::Close(closed) = request {
                     tracing::error!(
                         "the audit log was never opened, so its buffered records are lost"
@@ -181,7 +181,7 @@ impl Opener {
                     // Continue as after any failure: write what is buffered, and then accept
                     // requests again.
                     writer.failure.get_or_insert(Failure {
-                        is_ahead: false,
+                        is_reserve_only: false,
                         retry_at,
                         logged_at,
                     });

@@ -33,11 +33,11 @@ fn origin() -> Origin {
 }
 
 fn put(name: &str, allowed: &str) -> ReplicatedChange {
-    let defined = PolicyDefinition {
+    let definition = PolicyDefinition {
         policy: Arc::new(Policy::new([allowed], [])),
         origin: origin(),
     };
-    ReplicatedChange::Policy(name.into(), Some(defined))
+    ReplicatedChange::Policy(name.into(), Some(definition))
 }
 
 fn assign(identity: &str, policy: &str) -> ReplicatedChange {
@@ -55,9 +55,9 @@ where
     Context<AuthzActor>: ToEnvelope<AuthzActor, M>,
     M: Message<Result = ()> + Send + 'static,
 {
-    let (reply, replied) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     actor.try_send(message(reply)).expect("room");
-    replied.await.expect("an answer");
+    response.await.expect("an answer");
 }
 
 fn update_message(
@@ -68,8 +68,8 @@ fn update_message(
 
 #[actix::test]
 async fn configured_and_cluster_policies_are_replaced_independently() {
-    let watch = ActorExitGuard::new("authorization", |_| {});
-    let (actor, authorizer) = AuthzActor::start_with(configured("bob"), watch);
+    let exit_guard = ActorExitGuard::new("authorization", |_| {});
+    let (actor, authorizer) = AuthzActor::start_with(configured("bob"), exit_guard);
     let allows = |identity: &str, path: &str| authorizer.authorize(&identity.into(), path).is_ok();
     assert!(allows("bob", "/v1/metrics") && !allows("amy", "/v1/key/create/x"));
 
@@ -96,8 +96,8 @@ async fn configured_and_cluster_policies_are_replaced_independently() {
 
 #[actix::test]
 async fn incremental_changes_apply_to_the_current_policies() {
-    let watch = ActorExitGuard::new("authorization", |_| {});
-    let (actor, authorizer) = AuthzActor::start_with(configured("bob"), watch);
+    let exit_guard = ActorExitGuard::new("authorization", |_| {});
+    let (actor, authorizer) = AuthzActor::start_with(configured("bob"), exit_guard);
     let allows = |identity: &str, path: &str| authorizer.authorize(&identity.into(), path).is_ok();
     let change =
         |changes| send_and_wait(&actor, update_message(ReplicatedUpdate::Changes(changes)));
@@ -130,7 +130,7 @@ fn unstarted_actor(set: PolicySet) -> AuthzActor {
         policies: Published::new(set.clone()),
         set,
         shadowed: ShadowedEntries::default(),
-        _watch: ActorExitGuard::new("authorization", |_| {}),
+        _exit_guard: ActorExitGuard::new("authorization", |_| {}),
     }
 }
 
@@ -145,13 +145,16 @@ fn a_change_does_not_rebuild_all_policies() {
         [put(&name, "/v1/key/*"), assign(&identity, &name)]
     });
     let mut actor = unstarted_actor(configured("bob").with_replicated(policies.collect()));
-    let all = thread_cpu_time() - began;
+    let build_time = thread_cpu_time() - began;
     let began = thread_cpu_time();
     for number in 0..1000 {
         actor.change(vec![put(&format!("app-{number}"), "/v1/status")]);
     }
-    let changes = thread_cpu_time() - began;
-    assert!(changes < all * 20, "{changes:?}, and {all:?} for all");
+    let change_time = thread_cpu_time() - began;
+    assert!(
+        change_time < build_time * 20,
+        "{change_time:?}, and {build_time:?} for all"
+    );
 }
 
 #[test]

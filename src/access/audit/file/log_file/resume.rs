@@ -22,35 +22,35 @@ impl LogFile {
         node: &str,
         archive: RotatedFileArchiver,
     ) -> Result<Self, AuditLogError> {
-        let found = recovery::inspect_log(&settings.path, &key.public_key())?;
-        let id = match found.chain {
+        let existing = recovery::inspect_log(&settings.path, &key.public_key())?;
+        let id = match existing.chain {
             Some(id) => id,
             None => random::array()?,
         };
 
         let mut log = Self {
-            chain: Chain::new(id, found.place, key, node),
+            chain: Chain::new(id, existing.position, key, node),
             chain_id: id,
             settings,
             open: None,
-            reason: match found.chain {
+            reason: match existing.chain {
                 Some(_) => "started",
                 None => "new chain",
             },
             finding: None,
             buffer: Vec::new(),
             is_dirty: false,
-            aside: None,
+            pending_rotation: None,
             moved: None,
             device: None,
             has_foreign_change: false,
             syslog: None,
             archive,
         };
-        log.resume_existing(&found)
+        log.resume_existing(&existing)
             .map_err(|source| AuditLogError::io("open", &log.settings.path, source))?;
 
-        if found.file.is_some()
+        if existing.file.is_some()
             && log.settings.sync != SyncPolicy::Never
             && let Err(error) = unwritten::rewrite_lost_pages(&log.settings.path)
         {
@@ -63,19 +63,25 @@ impl LogFile {
         Ok(log)
     }
 
-    /// Returns the ID of the chain in hexadecimal, a space, and the number of its lines.
+    /// Describes where the chain ends, as `ID LINES`: its ID in hexadecimal and its number of
+    /// lines.
     pub(in crate::audit) fn chain_end(&self) -> String {
-        format!("{} {}", hex::encode(self.chain_id), self.chain.place.next)
+        format!(
+            "{} {}",
+            hex::encode(self.chain_id),
+            self.chain.position.next
+        )
     }
 
-    /// Reports a gap in the next batch, unless the server's previous run has closed this chain.
+    /// Reports a gap in the next batch, unless this log reaches `closed_chain`, which is the
+    /// [`Self::chain_end`] of the server's previous run.
     pub(in crate::audit) fn check_previous_run(&mut self, closed_chain: &str) {
         // A log from a backup has the same chain, but fewer lines.
         let has_run = closed_chain.split_once(' ').is_some_and(|(id, lines)| {
             id == hex::encode(self.chain_id)
                 && lines
                     .parse::<u64>()
-                    .is_ok_and(|lines| lines <= self.chain.place.next)
+                    .is_ok_and(|lines| lines <= self.chain.position.next)
         });
 
         if !has_run {
@@ -93,14 +99,15 @@ impl LogFile {
         self.finding.is_some()
     }
 
-    fn resume_existing(&mut self, found: &ExistingLog) -> io::Result<()> {
-        let Some(file) = found.file else {
-            if found.head != HeadFileState::Missing && found.head != HeadFileState::Agrees {
+    /// Decides whether to append to the existing file or to rotate it, and notes any damage.
+    fn resume_existing(&mut self, existing: &ExistingLog) -> io::Result<()> {
+        let Some(file) = existing.file else {
+            if existing.head != HeadFileState::Missing && existing.head != HeadFileState::Agrees {
                 self.finding = Some(RecoveryFinding {
                     lacks_run: false,
                     cut_bytes: 0,
-                    missing: found.missing,
-                    head: found.head,
+                    missing: existing.missing,
+                    head: existing.head,
                 });
             }
             return Ok(());
@@ -108,13 +115,15 @@ impl LogFile {
 
         // If the node crashed after creating the log file but before writing the head file, the log
         // contains only a header.
-        let is_new = found.head == HeadFileState::Missing && found.place.next == file.first + 1;
-        let is_well = found.missing.is_none() && (found.head == HeadFileState::Agrees || is_new);
+        let is_new =
+            existing.head == HeadFileState::Missing && existing.position.next == file.first + 1;
+        let is_intact =
+            existing.missing.is_none() && (existing.head == HeadFileState::Agrees || is_new);
 
         // The head file may lag behind the log.
         self.is_dirty = true;
-        if file.end == FileEnding::Closed && is_well {
-            self.aside = Some(file.first);
+        if file.end == FileEnding::Closed && is_intact {
+            self.pending_rotation = Some(file.first);
             return Ok(());
         }
 
@@ -125,11 +134,11 @@ impl LogFile {
         self.finding = Some(RecoveryFinding {
             lacks_run: false,
             cut_bytes,
-            missing: found.missing,
+            missing: existing.missing,
             head: if is_new {
                 HeadFileState::Agrees
             } else {
-                found.head
+                existing.head
             },
         });
 
@@ -138,7 +147,7 @@ impl LogFile {
                 FileEnding::Damaged => "damaged",
                 _ => "started",
             };
-            self.aside = Some(file.first);
+            self.pending_rotation = Some(file.first);
             return Ok(());
         }
 

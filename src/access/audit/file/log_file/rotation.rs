@@ -25,25 +25,27 @@ impl LogFile {
     }
 
     /// Returns whether the path leads to a log on another mount than before, which must be opened
-    /// as at a start. Writing on would overwrite the head file of that log.
+    /// as at a start. Further writes would overwrite the head file of that log.
     pub(in crate::audit) fn is_remounted(&self) -> bool {
-        let Ok(there) = std::fs::metadata(&self.settings.path) else {
+        let Ok(metadata) = std::fs::metadata(&self.settings.path) else {
             return false;
         };
 
-        let has_reappeared = self.moved.is_some_and(|(moved, _)| moved == inode(&there));
-        let is_elsewhere = self.device.is_some() && self.device != system::device(&there);
-        is_elsewhere && there.len() > 0 && !has_reappeared
+        let has_reappeared = self
+            .moved
+            .is_some_and(|(moved, _)| moved == inode(&metadata));
+        let is_other_device = self.device.is_some() && self.device != system::device(&metadata);
+        is_other_device && metadata.len() > 0 && !has_reappeared
     }
 
     /// Ensures that a usable log file is open. Starts a new file if the current one is too large or
     /// too old, or if another process has moved, deleted or modified it.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
         if let Some(open) = &self.open {
-            let due = open.bytes >= self.settings.rotate_bytes
+            let is_due = open.bytes >= self.settings.rotate_bytes
                 || open.since.elapsed() >= self.settings.rotate_age;
             match self.check_path()? {
-                PathState::Own if due && open.bytes > 0 && !open.is_torn => {
+                PathState::Own if is_due && open.bytes > 0 && !open.is_torn => {
                     let first = open.first;
                     self.end_file("rotated")?;
 
@@ -53,7 +55,7 @@ impl LogFile {
                     if self.open.is_some() {
                         self.abandon_file("rotated");
                     }
-                    self.aside = Some(first);
+                    self.pending_rotation = Some(first);
                     synced?;
                 }
                 PathState::Own => {}
@@ -88,25 +90,26 @@ impl LogFile {
                     let first = open.first;
                     self.abandon_file("changed");
                     self.has_foreign_change = true;
-                    self.aside = Some(first);
+                    self.pending_rotation = Some(first);
                 }
             }
         }
 
+        // Rotate a file that was moved away and has reappeared.
         if self.open.is_none()
             && let Some((moved, first)) = self.moved
-            && let Ok(there) = std::fs::metadata(&self.settings.path)
-            && inode(&there) == moved
+            && let Ok(metadata) = std::fs::metadata(&self.settings.path)
+            && inode(&metadata) == moved
         {
-            self.aside = Some(first);
+            self.pending_rotation = Some(first);
         }
 
-        if let Some(first) = self.aside {
+        if let Some(first) = self.pending_rotation {
             // Update the head file first. Until the next file has a header, only the head file
             // records where the chain continues.
             self.sync_sealed()?;
             self.rename_to_rotated(first)?;
-            self.aside = None;
+            self.pending_rotation = None;
             self.archive.start_cleanup();
         }
 
@@ -136,17 +139,17 @@ impl LogFile {
             return Ok(PathState::Own);
         };
 
-        let there = match std::fs::metadata(&self.settings.path) {
-            Ok(there) => Some(there),
+        let metadata = match std::fs::metadata(&self.settings.path) {
+            Ok(metadata) => Some(metadata),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
 
-        if let Some(there) = &there
-            && inode(there) == open.inode
+        if let Some(metadata) = &metadata
+            && inode(metadata) == open.inode
         {
             let is_changed =
-                there.len() < open.bytes || (there.len() > open.bytes && !open.is_torn);
+                metadata.len() < open.bytes || (metadata.len() > open.bytes && !open.is_torn);
             return Ok(if is_changed {
                 PathState::Changed
             } else {
@@ -159,7 +162,7 @@ impl LogFile {
         }
 
         // Editors such as `sed -i` replace the file with an edited copy.
-        if there.is_some_and(|there| there.is_file() && there.len() > 0) {
+        if metadata.is_some_and(|metadata| metadata.is_file() && metadata.len() > 0) {
             Ok(PathState::Changed)
         } else {
             Ok(PathState::Removed)
@@ -192,9 +195,9 @@ impl LogFile {
             is_torn: metadata.len() > 0,
             file,
             bytes: 0,
-            first: self.chain.place.next,
+            first: self.chain.position.next,
             since: Instant::now(),
-            room: Preallocation::default(),
+            preallocation: Preallocation::default(),
         })
     }
 
@@ -245,8 +248,8 @@ fn is_torn_start(path: &Path) -> io::Result<bool> {
         .read_to_end(&mut start)?;
 
     let is_short = start.len() < usize::try_from(TORN_START_BYTES).unwrap_or(usize::MAX);
-    let begins = start.starts_with(b"{\"seq\":") || b"{\"seq\":".starts_with(&start);
-    Ok(is_short && begins && !start.contains(&b'\n'))
+    let begins_like_a_line = start.starts_with(b"{\"seq\":") || b"{\"seq\":".starts_with(&start);
+    Ok(is_short && begins_like_a_line && !start.contains(&b'\n'))
 }
 
 #[cfg(test)]
