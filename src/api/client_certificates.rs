@@ -19,7 +19,8 @@ const RETENTION_SECONDS: i64 = 25 * 60 * 60;
 #[derive(Default)]
 pub struct ClientCertificates(Mutex<HashMap<Identity, Entry>>);
 
-/// Value that each open connection of a client holds.
+/// Token that each open connection of a client holds. Its reference count shows whether the client
+/// is still connected.
 pub(crate) type ConnectionToken = Arc<()>;
 
 type Entry = (Presented, ConnectionToken);
@@ -35,42 +36,43 @@ pub(crate) struct Presented {
 
 impl ClientCertificates {
     /// Records the certificate of a new connection, which must hold the result while it is open.
-    pub(crate) fn record(&self, identity: &Identity, presented: Presented) -> ConnectionToken {
-        insert(&mut self.table(), identity, presented)
+    pub(crate) fn record(&self, identity: &Identity, certificate: Presented) -> ConnectionToken {
+        insert(&mut self.table(), identity, certificate)
     }
 
     /// Records a certificate that a proxy has forwarded with a request. Does nothing if that would
     /// block.
-    pub(crate) fn record_forwarded(&self, identity: &Identity, presented: Presented) {
+    pub(crate) fn record_forwarded(&self, identity: &Identity, certificate: Presented) {
         if let Ok(mut table) = self.0.try_lock() {
-            insert(&mut table, identity, presented);
+            insert(&mut table, identity, certificate);
         }
     }
 
-    /// Returns the certificates that are due or announced at the Unix time `now`, most urgent
-    /// first. Drops the clients that have left or lost their rights.
+    /// Returns the certificates whose renewal is due, or whose expiry is announced in advance, at
+    /// the Unix time `now`, most urgent first. Drops the clients that have left or lost their
+    /// rights.
     pub(crate) fn due(
         &self,
         now: i64,
         has_rights: impl Fn(&Identity) -> bool,
     ) -> Vec<CertificateFacts> {
         let mut table = self.table();
-        table.retain(|identity, (presented, token)| {
+        table.retain(|identity, (certificate, token)| {
             let is_present =
-                Arc::strong_count(token) > 1 || now - presented.seen_at < RETENTION_SECONDS;
-            is_present && (presented.is_proxy || has_rights(identity))
+                Arc::strong_count(token) > 1 || now - certificate.seen_at < RETENTION_SECONDS;
+            is_present && (certificate.is_proxy || has_rights(identity))
         });
 
         let mut due = table
             .iter()
-            .filter(|(_, (presented, _))| {
-                presented.expiry.is_due(now) || presented.expiry.is_announced(now)
+            .filter(|(_, (certificate, _))| {
+                certificate.expiry.is_due(now) || certificate.expiry.is_announced(now)
             })
-            .map(|(identity, (presented, _))| {
+            .map(|(identity, (certificate, _))| {
                 certificate_facts(
                     CertificateFacts::CLIENT,
                     identity.as_str(),
-                    presented.expiry.clone(),
+                    certificate.expiry.clone(),
                     now,
                 )
             })
@@ -86,10 +88,11 @@ impl ClientCertificates {
     }
 }
 
+/// Stores the certificate of a client unless the table is full, and returns the client's token.
 fn insert(
     table: &mut HashMap<Identity, Entry>,
     identity: &Identity,
-    presented: Presented,
+    certificate: Presented,
 ) -> ConnectionToken {
     let token = table
         .remove(identity)
@@ -97,7 +100,7 @@ fn insert(
         .unwrap_or_default();
 
     if table.len() < CLIENTS_MAX {
-        table.insert(identity.clone(), (presented, Arc::clone(&token)));
+        table.insert(identity.clone(), (certificate, Arc::clone(&token)));
     }
     token
 }
@@ -120,6 +123,7 @@ mod tests {
             Timestamp::now().seconds,
         );
 
+        // Connects on `day` with a certificate that is valid for `lifetime_days` from day 0.
         let connect = |lifetime_days: u64, day: i64| {
             let not_after = Duration::from_secs(lifetime_days * 86_400);
             let request = CertificateRequest {
@@ -142,18 +146,21 @@ mod tests {
         };
         let due = |day: i64| clients.due(start + day * 86_400, |_| true).len();
 
-        let (lasting, _) = (connect(100, 0), connect(100, 1));
+        let (open_connection, _) = (connect(100, 0), connect(100, 1));
         assert_eq!([due(89), due(91)], [0, 1]);
 
-        drop(lasting);
+        // The client disconnects.
+        drop(open_connection);
         assert_eq!(due(91), 0);
 
         connect(100, 92);
         assert_eq!(due(93), 1);
 
+        // The client renews its certificate.
         connect(200, 93);
         assert_eq!(due(93), 0);
 
+        // The client loses its rights.
         connect(100, 94);
         assert_eq!(clients.due(start + 94 * 86_400, |_| false), []);
     }

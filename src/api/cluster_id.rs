@@ -13,14 +13,16 @@ use crate::message::reply::Reply;
 ///
 /// Hot path: one header lookup, and no allocation.
 pub(crate) fn check(api: &Api, head: &RequestHead<'_>) -> Result<(), ApiError> {
-    let expected = head
-        .headers
-        .text(CLUSTER_ID_HEADER)
-        .filter(|id| !id.is_empty());
-    match expected.and_then(|expected| Some((expected, own_id(api)?))) {
-        Some((expected, own))
-            if u128::from_str_radix(expected, 16) != Ok(u128::from_be_bytes(own.0)) =>
-        {
+    let Some(expected) = head.headers.text(CLUSTER_ID_HEADER) else {
+        return Ok(());
+    };
+    // An empty header only requests the ID.
+    if expected.is_empty() {
+        return Ok(());
+    }
+
+    match own_id(api) {
+        Some(own) if u128::from_str_radix(expected, 16) != Ok(u128::from_be_bytes(own.0)) => {
             Err(ApiError::OtherCluster)
         }
         _ => Ok(()),
@@ -29,18 +31,16 @@ pub(crate) fn check(api: &Api, head: &RequestHead<'_>) -> Result<(), ApiError> {
 
 /// Adds the ID of this cluster to `reply`, if the client has requested it.
 pub(crate) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Reply {
-    let own = head
-        .headers
-        .last(CLUSTER_ID_HEADER)
-        .and_then(|_| own_id(api));
-    reply
-        .headers
-        .extend(own.map(|id| (CLUSTER_ID_HEADER, id.to_string())));
+    if head.headers.last(CLUSTER_ID_HEADER).is_some()
+        && let Some(id) = own_id(api)
+    {
+        reply.headers.push((CLUSTER_ID_HEADER, id.to_string()));
+    }
     reply
 }
 
-/// Adds the IDs of the root keys that this cluster needs in order to start to `reply`, if the
-/// client has requested them.
+/// If the client has requested them, adds to `reply` the IDs of the root keys that this cluster
+/// needs in order to start.
 ///
 /// Hot path: one header lookup, and no allocation.
 pub(crate) fn report_required_root_keys(api: &Api, head: &RequestHead<'_>, reply: &mut Reply) {

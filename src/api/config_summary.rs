@@ -1,4 +1,5 @@
-//! What `/v1/diagnose` reports about the server's configuration.
+//! What `/v1/diagnose` reports about the server's configuration, and the periodic checks whose
+//! results it reports.
 
 use std::collections::BTreeMap;
 

@@ -47,11 +47,15 @@ impl CostlyRequests {
         kind: CostlyKind,
     ) -> Option<Turn> {
         let identity = request.identity().clone();
-        let ip = request.info.peer.ip.filter(|_| identity.is_unknown());
-        self.wait_in(QueueId { identity, ip, kind }).await
+        let ip = if identity.is_unknown() {
+            request.info.peer.ip
+        } else {
+            None
+        };
+        self.wait_in_queue(QueueId { identity, ip, kind }).await
     }
 
-    async fn wait_in(&self, id: QueueId) -> Option<Turn> {
+    async fn wait_in_queue(&self, id: QueueId) -> Option<Turn> {
         let turn = self.enter(id)?.acquire_owned();
         tokio::time::timeout(WAIT_MAX, turn).await.ok()?.ok()
     }
@@ -93,7 +97,7 @@ mod tests {
         let requests = CostlyRequests::default();
         let wait = |client, kind| {
             Box::pin(tokio::task::unconstrained(
-                requests.wait_in(queue(client, kind)),
+                requests.wait_in_queue(queue(client, kind)),
             ))
         };
         let listing = || wait(0, CostlyKind::Listing);
@@ -111,6 +115,7 @@ mod tests {
                 .all(|request| request.now_or_never().is_none())
         );
 
+        // The full queue rejects a request immediately. Other queues admit one immediately.
         assert!(matches!(listing().now_or_never(), Some(None)));
         assert!(matches!(
             wait(1, CostlyKind::Listing).now_or_never(),
@@ -131,7 +136,9 @@ mod tests {
     async fn empty_queues_are_dropped() {
         let requests = CostlyRequests::default();
         for client in 0..1000 {
-            let turn = requests.wait_in(queue(client, CostlyKind::Report)).await;
+            let turn = requests
+                .wait_in_queue(queue(client, CostlyKind::Report))
+                .await;
             assert!(turn.is_some());
         }
         assert!(requests.0.lock().expect("a lock").len() < 10);

@@ -135,7 +135,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         version: VERSION.to_owned(),
         time,
         uptime: Duration::from_secs_f64(api.uptime.seconds()).as_secs(),
-        not_ready: not_ready(api),
+        not_ready: not_ready_reasons(api),
         entered_key_shares: api.seal_status().map(|sealed| sealed.entered_shares()),
         certificate_expires: api.metrics.certificate_expiry(),
         is_certificate_announced,
@@ -204,7 +204,8 @@ fn has_external_keystore(api: &Api) -> bool {
         .map_or(!api.is_clustered(), ClusterAdmin::uses_external_keystore)
 }
 
-fn not_ready(api: &Api) -> BTreeMap<String, String> {
+/// Returns each phase that keeps this node from being ready, with its details if there are any.
+fn not_ready_reasons(api: &Api) -> BTreeMap<String, String> {
     phase::all_obstacles(api)
         .into_iter()
         .map(|phase| {

@@ -10,31 +10,31 @@ use tokio::sync::watch;
 pub struct Draining {
     /// Lock-free copy of the watch channel's value.
     flag: Arc<AtomicBool>,
-    told: watch::Receiver<bool>,
+    receiver: watch::Receiver<bool>,
 }
 
 /// The only sender of the shutdown signal.
 pub struct DrainSignal {
     flag: Arc<AtomicBool>,
-    tell: watch::Sender<bool>,
+    sender: watch::Sender<bool>,
 }
 
 /// Creates the sender and a receiver of a shutdown signal that is not yet set.
 pub fn drain_signal() -> (DrainSignal, Draining) {
     let flag = Arc::new(AtomicBool::new(false));
-    let (tell, told) = watch::channel(false);
+    let (sender, receiver) = watch::channel(false);
     let signal = DrainSignal {
         flag: Arc::clone(&flag),
-        tell,
+        sender,
     };
-    (signal, Draining { flag, told })
+    (signal, Draining { flag, receiver })
 }
 
 impl DrainSignal {
     /// Notifies all receivers that the node is shutting down.
     pub fn begin(&self) {
         self.flag.store(true, Ordering::Release);
-        self.tell.send_replace(true);
+        self.sender.send_replace(true);
     }
 }
 
@@ -48,6 +48,6 @@ impl Draining {
 
     /// Waits until shutdown begins or the sender is dropped.
     pub(crate) async fn wait_until_begun(mut self) {
-        let _ = self.told.wait_for(|begun| *begun).await;
+        let _ = self.receiver.wait_for(|has_begun| *has_begun).await;
     }
 }

@@ -18,7 +18,7 @@ pub struct ImplicitClusterGrant {
 
 /// Returns the wildcard rules of `policy` that implicitly allow cluster-only routes.
 pub fn implied_permissions(policy: &Policy) -> Vec<ImplicitClusterGrant> {
-    let changes = || {
+    let unmentioned_routes = || {
         ROUTES
             .iter()
             .filter(|route| {
@@ -32,12 +32,12 @@ pub fn implied_permissions(policy: &Policy) -> Vec<ImplicitClusterGrant> {
         .iter()
         .map(|pattern| ImplicitClusterGrant {
             pattern: pattern.as_str().to_owned(),
-            routes: changes()
+            routes: unmentioned_routes()
                 .map(|route| route.path)
                 .filter(|path| covers(pattern.as_str(), path))
                 .collect(),
         })
-        .filter(|right| !right.routes.is_empty())
+        .filter(|grant| !grant.routes.is_empty())
         .collect()
 }
 
@@ -88,7 +88,7 @@ mod tests {
     const WRITE: &str = "/v1/policy/write/";
     const ASSIGN: &str = "/v1/policy/assign/";
     const DELETE: &str = "/v1/policy/delete/";
-    const FORGET: &str = "/v1/identity/delete/";
+    const DELETE_IDENTITY: &str = "/v1/identity/delete/";
 
     #[test]
     fn only_permissions_without_an_explicit_rule_are_implied() {
@@ -101,8 +101,16 @@ mod tests {
                 &[],
                 &[("/v1/policy/*", &[WRITE, ASSIGN, DELETE])],
             ),
-            (&["/v1/identity/*"], &[], &[("/v1/identity/*", &[FORGET])]),
-            (&["*"], &[], &[("*", &[WRITE, ASSIGN, DELETE, FORGET])]),
+            (
+                &["/v1/identity/*"],
+                &[],
+                &[("/v1/identity/*", &[DELETE_IDENTITY])],
+            ),
+            (
+                &["*"],
+                &[],
+                &[("*", &[WRITE, ASSIGN, DELETE, DELETE_IDENTITY])],
+            ),
             (&["/v1/policy/w*"], &[], &[("/v1/policy/w*", &[WRITE])]),
             (&["/v1/policy/write/*", "/v1/policy/assign/a"], &[], &[]),
             (&["/v1/policy/write*"], &[], &[]),
@@ -129,7 +137,7 @@ mod tests {
             let found = implied_permissions(&policy);
             let found: Vec<_> = found
                 .iter()
-                .map(|right| (right.pattern.as_str(), right.routes.as_slice()))
+                .map(|grant| (grant.pattern.as_str(), grant.routes.as_slice()))
                 .collect();
             assert_eq!(found, *expected, "{allow:?} {deny:?}");
         }

@@ -55,7 +55,8 @@ fn grants_any(rule: &Pattern) -> bool {
 
 /// Returns whether the rule can match any request path.
 fn matches_any(rule: &str) -> bool {
-    let is_below = |path: &str, route: &str| {
+    // Whether `path` is `route` followed by a name that a request could contain.
+    let names_resource_of = |path: &str, route: &str| {
         let name = path.strip_prefix(route).filter(|_| route.ends_with('/'));
         let is_impossible = |char: char| {
             char.is_whitespace()
@@ -70,8 +71,8 @@ fn matches_any(rule: &str) -> bool {
         .map(|route| route.policy_path)
         .chain([RANDOM_PATH, HASH_PATH])
         .any(|path| match rule.strip_suffix('*') {
-            Some(start) => path.starts_with(start) || is_below(start, path),
-            None => rule == path || is_below(rule, path),
+            Some(start) => path.starts_with(start) || names_resource_of(start, path),
+            None => rule == path || names_resource_of(rule, path),
         })
 }
 
@@ -128,7 +129,7 @@ mod tests {
             ("", None),
         ] {
             let found = ineffective_rules(&Policy::new([rule], []));
-            let found: Vec<_> = found.iter().map(|void| void.meant.as_deref()).collect();
+            let found: Vec<_> = found.iter().map(|rule| rule.meant.as_deref()).collect();
             assert_eq!(found, [meant], "{rule}");
         }
 
@@ -157,12 +158,12 @@ mod tests {
     #[test]
     fn ineffective_rules_get_a_suggested_correction() {
         let found = ineffective_rules(&Policy::new(["/v1/key/list"], ["/v1/x"]));
-        let told: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let messages: Vec<String> = found.iter().map(ToString::to_string).collect();
         let expected = [
             "the rule '/v1/key/list' matches no path of the API and has no effect; did you mean \
              '/v1/key/list/*'?",
             "the rule '/v1/x' matches no path of the API and has no effect",
         ];
-        assert_eq!(told, expected);
+        assert_eq!(messages, expected);
     }
 }

@@ -138,6 +138,7 @@ fn find_route<'a>(api: &Api, head: &RequestHead<'a>) -> Result<(usize, Cow<'a, s
             RouteMatch::Route { index, path }
                 if ROUTES[index].operation == Operation::CreateSigningKey =>
             {
+                // Policies treat this like the creation of any other key.
                 let route = &ROUTES[index];
                 return Ok((
                     index,
@@ -206,7 +207,7 @@ impl FrontEndOperation for Operation {
                 {
                     return Err(ApiError::CreateDenied);
                 }
-                checked => checked?,
+                result => result?,
             }
         }
 

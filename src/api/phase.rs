@@ -23,22 +23,25 @@ pub(crate) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreE
     }
 
     if let Some(cluster) = &api.cluster {
-        let asked = Instant::now();
+        let started_at = Instant::now();
         // If keys are stored in the cluster, use the cluster's readiness instead of probing the
         // keystore.
         match cluster.phase().await {
             Some(Phase::Ready) => {
                 api.gateway.probe_if_offline();
-                return (Phase::Ready, Some(Ok(asked.elapsed())));
+                return (Phase::Ready, Some(Ok(started_at.elapsed())));
             }
             Some(phase) => return (phase, None),
             None => {}
         }
     }
 
-    let probed = api.gateway.probe_now().await;
-    let phase = probed.as_ref().err().map_or(Phase::Ready, from_store_error);
-    (phase, Some(probed))
+    let probe_result = api.gateway.probe_now().await;
+    let phase = probe_result
+        .as_ref()
+        .err()
+        .map_or(Phase::Ready, from_store_error);
+    (phase, Some(probe_result))
 }
 
 /// Returns the node's last known readiness, without querying the keystore or the cluster. Used for
@@ -76,8 +79,8 @@ fn key_availability(api: &Api) -> Phase {
         return Phase::Sealed;
     }
 
-    let of_cluster = api.cluster.as_ref().and_then(ClusterAdmin::local_phase);
-    of_cluster.unwrap_or_else(|| {
+    let cluster_phase = api.cluster.as_ref().and_then(ClusterAdmin::local_phase);
+    cluster_phase.unwrap_or_else(|| {
         let failure = api.gateway.known_failure();
         failure.as_ref().map_or(Phase::Ready, from_store_error)
     })
@@ -97,8 +100,8 @@ pub(crate) fn is_disk_hung(api: &Api) -> bool {
 }
 
 fn is_audit_log_unwritable(api: &Api) -> bool {
-    let trail = api.audit.audit_log();
-    trail.is_some_and(|trail| trail.refuses(Instant::now()))
+    let audit_log = api.audit.audit_log();
+    audit_log.is_some_and(|audit_log| audit_log.refuses(Instant::now()))
 }
 
 /// Maps a keystore error to the readiness phase that the node reports.

@@ -11,8 +11,8 @@ use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
 /// The certificate files and folders of a configuration.
 #[derive(Clone, Default)]
 pub struct Resources {
-    /// Paths of certificate files, each after the name of its setting, which ends in `ca` or
-    /// `cert`.
+    /// The certificate files, each as the name of its setting and its path. The name ends in `ca`
+    /// or `cert`.
     pub certificates: Vec<(String, PathBuf)>,
     /// The folders that the server writes to, other than its data directory.
     pub folders: Vec<Folder>,
@@ -40,7 +40,7 @@ pub struct Folder {
 pub struct ResourceFacts {
     /// The certificate files.
     pub certificates: Vec<CertificateFacts>,
-    /// Whether the end of the server's own certificate is announced.
+    /// Whether the server's own certificate is long-lived and expires within 90 days.
     pub is_certificate_announced: bool,
     /// The folders that exist or don't respond.
     pub folders: Vec<FolderFacts>,
@@ -56,9 +56,9 @@ impl Folder {
         let disk = disk.filter(|disk| disk.total_bytes > 0)?;
 
         let tenth = disk.total_bytes / 10;
-        let is_beside_data = Some(device_of(&self.path)?) == data_device;
+        let shares_data_disk = Some(device_of(&self.path)?) == data_device;
         let minimum = match &self.data_directory {
-            Some(data) if is_beside_data => DiskBudget::of(data).snapshot_warning_bytes(),
+            Some(data) if shares_data_disk => DiskBudget::of(data).snapshot_warning_bytes(),
             _ => self.free_bytes_min,
         };
         Some(FolderFacts {
@@ -70,7 +70,7 @@ impl Folder {
         })
     }
 
-    /// Returns the facts about this folder if [`Self::measure`] does not end.
+    /// Returns the facts to report about this folder if [`Self::measure`] hangs.
     pub fn unresponsive_facts(&self) -> FolderFacts {
         FolderFacts {
             kind: self.kind.to_owned(),
@@ -86,18 +86,21 @@ impl Resources {
     /// time. Blocks.
     pub fn certificate_facts(&self, now: i64) -> ResourceFacts {
         let certificates = self.certificates.iter().filter_map(|(setting, path)| {
-            let found = certificates_at(path);
+            let certificates = certificates_at(path);
             let (kind, expiry) = match setting.rsplit_once('.')? {
                 // A Kubernetes Secret has the authority in a file of its own.
                 ("tls", "cert") => (
                     CertificateFacts::SERVER_ISSUER,
-                    Expiry::of_issuers(&found, &certificates_at(&path.with_file_name("ca.crt"))),
+                    Expiry::of_issuers(
+                        &certificates,
+                        &certificates_at(&path.with_file_name("ca.crt")),
+                    ),
                 ),
                 ("tls", "ca") if !self.verifies_clients => return None,
-                (_, "cert") => (CertificateFacts::OUTGOING, Expiry::of_chain(&found)),
+                (_, "cert") => (CertificateFacts::OUTGOING, Expiry::of_chain(&certificates)),
                 _ => (
                     CertificateFacts::AUTHORITY,
-                    Expiry::of_authorities(&found, now),
+                    Expiry::of_authorities(&certificates, now),
                 ),
             };
             Some(certificate_facts(kind, setting, expiry?, now))

@@ -51,8 +51,8 @@ impl AwsSettings {
             _ => host,
         };
 
-        let matches = |known: &String| {
-            known.eq_ignore_ascii_case(host) || known.eq_ignore_ascii_case(without_port)
+        let matches = |allowed: &String| {
+            allowed.eq_ignore_ascii_case(host) || allowed.eq_ignore_ascii_case(without_port)
         };
         self.hosts.is_empty() || self.hosts.iter().any(matches)
     }

@@ -1,4 +1,5 @@
-//! Collects the state of the keystore and the key cache for `/v1/status` and the metrics.
+//! Collects the state of the keystore, the key cache, the certificates and the configuration for
+//! `/v1/status`, a diagnosis and the metrics.
 
 use std::time::Duration;
 
@@ -115,7 +116,7 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
         audit_file_queue: api
             .audit
             .audit_log()
-            .map(|trail| trail.buffered_bytes() as u64),
+            .map(|audit_log| audit_log.buffered_bytes() as u64),
         cluster: api.cluster.as_ref().map(ClusterAdmin::metrics),
         has_failed_reload: config.reload_failed,
         would_not_start: config.restart_problem.is_some(),
@@ -158,7 +159,7 @@ fn keystore_metric_values(api: &Api) -> KeystoreStats {
             times: count.times,
         });
 
-    let left = |until: Option<Instant>| {
+    let time_left = |until: Option<Instant>| {
         until.map_or(Duration::ZERO, |until| {
             until.saturating_duration_since(Instant::now())
         })
@@ -185,7 +186,7 @@ fn keystore_metric_values(api: &Api) -> KeystoreStats {
         cached_keys: api.cache.len() as u64,
         cache_hits: api.cache.hits(),
         cache_misses: api.cache.misses(),
-        offline_left: api.cache.offline().map(|offline| left(offline.until)),
+        offline_left: api.cache.offline().map(|offline| time_left(offline.until)),
     }
 }
 
@@ -198,7 +199,9 @@ fn timestamp_ago(time: Duration) -> String {
 fn timestamp_of(moment: Instant) -> String {
     let now = Instant::now();
     match moment.checked_duration_since(now) {
-        Some(left) => timestamp_from_now(i64::try_from(left.as_secs()).unwrap_or(i64::MAX)),
+        Some(time_left) => {
+            timestamp_from_now(i64::try_from(time_left.as_secs()).unwrap_or(i64::MAX))
+        }
         None => timestamp_ago(now.saturating_duration_since(moment)),
     }
 }

@@ -140,17 +140,22 @@ impl TestApi {
             .0
     }
 
-    /// Derives the AWS secret of `client` from the key named `clients`, sending the request as
-    /// `by`. Returns the HTTP status if the request fails.
-    async fn aws_secret(&self, by: &Identity, clients: &str, client: &str) -> Result<String, u16> {
+    /// Derives the AWS secret of `client` from the key named `clients_key`, sending the request as
+    /// `caller`. Returns the HTTP status if the request fails.
+    async fn aws_secret(
+        &self,
+        caller: &Identity,
+        clients_key: &str,
+        client: &str,
+    ) -> Result<String, u16> {
         let message = base64::encode(message_for(client).as_bytes());
-        let path = format!("/v1/key/hmac/{clients}");
+        let path = format!("/v1/key/hmac/{clients_key}");
         let body = format!(r#"{{"message":"{message}"}}"#);
-        let (status, text) = self.kes_request(by, &path, &body).await;
+        let (status, text) = self.kes_request(caller, &path, &body).await;
         match status {
             200 => {
-                let answer: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-                Ok(answer["hmac"].as_str().expect("a text").to_owned())
+                let response: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+                Ok(response["hmac"].as_str().expect("a text").to_owned())
             }
             status => Err(status),
         }
@@ -208,7 +213,7 @@ impl Headers for Vec<(&'static str, String)> {
 
     fn last(&self, name: &str) -> Option<&[u8]> {
         self.iter()
-            .rfind(|(known, _)| *known == name)
+            .rfind(|(header_name, _)| *header_name == name)
             .map(|(_, value)| value.as_bytes())
     }
 }

@@ -49,8 +49,8 @@ pub(super) async fn resolve_for<'a>(
     .await
 }
 
-/// Returns the name of the key that the key ID `id` refers to. The cluster confirms an alias unless
-/// `is_usable` accepts the name that this node knows.
+/// Returns the name of the key that the key ID `id` refers to. For an alias, this node's own copy
+/// suffices if `is_usable` accepts its key name. Otherwise the cluster confirms the alias.
 pub(super) async fn resolve<'a>(
     api: &Api,
     id: &'a str,
@@ -112,6 +112,6 @@ pub(super) async fn change(
                 None => Err(ApiError::AliasNotFound(alias.to_owned())),
             }
         }
-        changed => Ok(changed.map(drop)?),
+        result => Ok(result.map(drop)?),
     }
 }

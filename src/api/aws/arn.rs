@@ -23,6 +23,7 @@ pub(super) fn alias_name(id: &str) -> Option<&str> {
     resource_of(id).strip_prefix(ALIAS_PREFIX)
 }
 
+/// Returns the last part of an ARN, such as `key/NAME`, or all of `id` if it is not an ARN.
 fn resource_of(id: &str) -> &str {
     if id.starts_with("arn:") {
         id.splitn(6, ':').last().unwrap_or_default()
@@ -43,7 +44,8 @@ pub(super) fn encrypting_key_arn(api: &Api, id: Option<&str>, name: &str) -> Str
     static WARNING: Once = Once::new();
 
     let routes = api.routes.load();
-    let [used, configured] = [id, None].map(|id| ArnScope::of(id, routes.aws_settings()));
+    let used = ArnScope::of(id, routes.aws_settings());
+    let configured = ArnScope::of(None, routes.aws_settings());
     if used != configured {
         WARNING.call_once(|| {
             tracing::warn!(
@@ -86,7 +88,7 @@ impl<'a> ArnScope<'a> {
         })
     }
 
-    /// Accepts only characters that need no escaping in JSON.
+    /// Parses the scope of an ARN. Accepts only characters that need no escaping in JSON.
     fn parse(arn: &'a str) -> Option<Self> {
         let is_plain = |part: &&str| {
             part.bytes()

@@ -104,7 +104,7 @@ impl AwsOperation {
         let name = target.strip_prefix("TrentService.")?;
         OPERATIONS
             .iter()
-            .find(|(known, _)| *known == name)
+            .find(|(supported, _)| *supported == name)
             .map(|(_, operation)| *operation)
     }
 
@@ -166,6 +166,7 @@ impl AwsOperation {
                 let key = request
                     .marker
                     .filter(|marker| !marker.starts_with(ALIAS_PREFIX));
+                // The pattern `*~KEY` lists all keys, and continues at `KEY`.
                 return Target::Name(key.map_or_else(|| "*".to_owned(), |key| format!("*~{key}")));
             }
             Self::GenerateRandom => return Target::Name(String::new()),

@@ -49,10 +49,10 @@ pub(super) async fn describe(
         return Err(ApiError::Unusable("PolicyName must be 'default'".into()));
     }
 
-    let (known, purge_in_hours) = api.keys().describe_current_or_removed(permission).await?;
+    let (key, purge_in_hours) = api.keys().describe_current_or_removed(permission).await?;
     let routes = api.routes.load_full();
     let scope = ArnScope::of(body.key_id.as_deref(), routes.aws_settings());
-    let schedule = known.rotate_every_hours.filter(|every| *every > 0);
+    let schedule = key.rotate_every_hours.filter(|every| *every > 0);
 
     Ok(json(&match call {
         AwsOperation::GetKeyRotationStatus => {
@@ -61,7 +61,7 @@ pub(super) async fn describe(
                 "KeyRotationEnabled": schedule.is_some(),
                 "RotationPeriodInDays": schedule.map(|every| every / 24),
             });
-            if let Some(hours) = schedule.and(known.rotate_in_hours) {
+            if let Some(hours) = schedule.and(key.rotate_in_hours) {
                 status["NextRotationDate"] = date_after(hours).into();
             }
             status
@@ -69,9 +69,9 @@ pub(super) async fn describe(
         AwsOperation::ListKeyRotations if purge_in_hours.is_some() => {
             return Err(KeyError::refused("the key is pending deletion").into());
         }
-        AwsOperation::ListKeyRotations => return list_rotations(&known, body, scope),
+        AwsOperation::ListKeyRotations => return list_rotations(&key, body, scope),
         AwsOperation::ListAliasesOfKey => {
-            return list_aliases_of_key(api, &known, body, scope).await;
+            return list_aliases_of_key(api, &key, body, scope).await;
         }
         AwsOperation::GetKeyPolicy => {
             json!({ "PolicyName": POLICY_NAME, "Policy": default_policy(scope).to_string() })
@@ -81,13 +81,13 @@ pub(super) async fn describe(
         }
         AwsOperation::ListGrants => json!({ "Grants": [], "Truncated": false }),
         AwsOperation::ListResourceTags => {
-            let tags = known
+            let tags = key
                 .tags
                 .iter()
                 .map(|(name, value)| json!({ "TagKey": name, "TagValue": value }));
             json!({ "Tags": tags.collect::<Value>(), "Truncated": false })
         }
-        _ => json!({ "KeyMetadata": metadata(&known, purge_in_hours, scope) }),
+        _ => json!({ "KeyMetadata": metadata(&key, purge_in_hours, scope) }),
     }))
 }
 
@@ -102,7 +102,7 @@ fn list_rotations(
     if body
         .include_key_material
         .as_deref()
-        .is_some_and(|what| what != "ROTATIONS_ONLY")
+        .is_some_and(|material| material != "ROTATIONS_ONLY")
     {
         return Err(invalid("IncludeKeyMaterial must be ROTATIONS_ONLY"));
     }
@@ -112,12 +112,14 @@ fn list_rotations(
         return Err(invalid("Limit must be from 1 to 1000"));
     }
 
-    let first = body
-        .marker
-        .as_deref()
-        .map_or(Ok(0), str::parse::<u32>)
-        .map_err(|_| invalid("Marker is not from a former response"))?
-        .max(2);
+    let marker: u32 = match body.marker.as_deref() {
+        Some(text) => text
+            .parse()
+            .map_err(|_| invalid("Marker is not from a former response"))?,
+        None => 0,
+    };
+    // Version 2 is the first rotation.
+    let first = marker.max(2);
 
     // An added version is a removed key that has become part of this key, not a rotation.
     let mut versions = key
@@ -159,11 +161,7 @@ async fn list_aliases_of_key(
     body: &AwsRequest,
     scope: ArnScope<'_>,
 ) -> Result<Reply, ApiError> {
-    let start = body
-        .marker
-        .as_deref()
-        .unwrap_or(ALIAS_PREFIX)
-        .strip_prefix(ALIAS_PREFIX);
+    let start = first_stored_alias(body);
 
     let stored = key
         .aliases
@@ -176,8 +174,8 @@ async fn list_aliases_of_key(
             )
         });
 
-    let by_name = alias_by_name(api, &key.name, scope).await?;
-    let mut aliases = stored.chain(by_name.map(|alias| (key.name.clone(), alias)));
+    let implicit = implicit_alias(api, &key.name, scope).await?;
+    let mut aliases = stored.chain(implicit.map(|alias| (key.name.clone(), alias)));
 
     let limit = body.limit.map_or(usize::MAX, |limit| limit.max(1));
     let items = aliases
@@ -228,12 +226,7 @@ pub(super) async fn list_aliases(
     let mut items = Vec::new();
     let scope = ArnScope::of(None, routes.aws_settings());
 
-    if let Some(start) = body
-        .marker
-        .as_deref()
-        .unwrap_or(ALIAS_PREFIX)
-        .strip_prefix(ALIAS_PREFIX)
-    {
+    if let Some(start) = first_stored_alias(body) {
         let limit = page_size(body).min(STORED_ALIASES_PAGE_MAX);
         for (name, target) in api
             .keys()
@@ -258,12 +251,21 @@ pub(super) async fn list_aliases(
 
     let (names, next) = key_names(api, permission, page_size(body) - items.len()).await?;
     for name in names {
-        items.extend(alias_by_name(api, &name, scope).await?);
+        items.extend(implicit_alias(api, &name, scope).await?);
         // The lookups never wait, so let the other requests of this thread run.
         tokio::task::consume_budget().await;
     }
 
     listing_reply(items.len(), move || page("Aliases", items, next)).await
+}
+
+/// Returns the name at which a page of stored aliases begins, or `None` if the marker is a key name
+/// and therefore past all stored aliases.
+fn first_stored_alias(body: &AwsRequest) -> Option<&str> {
+    match body.marker.as_deref() {
+        Some(marker) => marker.strip_prefix(ALIAS_PREFIX),
+        None => Some(""),
+    }
 }
 
 fn page_size(body: &AwsRequest) -> usize {
@@ -281,6 +283,7 @@ async fn key_names(
     Ok((listing.names, next))
 }
 
+/// Returns one page of a listing, with `items` in `field`. `next` is the marker of the next page.
 fn page(field: &str, items: Vec<Value>, next: Option<String>) -> Reply {
     let mut page = json!({ field: items, "Truncated": next.is_some() });
     if let Some(next) = next {
@@ -289,9 +292,9 @@ fn page(field: &str, items: Vec<Value>, next: Option<String>) -> Reply {
     json(&page)
 }
 
-/// Describes the alias `alias/NAME` of the key `name`. Returns `None` if a stored alias has had
-/// that name first.
-async fn alias_by_name(
+/// Describes the alias `alias/NAME` that the key `name` has implicitly. Returns `None` if a stored
+/// alias has that name.
+async fn implicit_alias(
     api: &Api,
     name: &str,
     scope: ArnScope<'_>,
@@ -327,31 +330,31 @@ fn default_policy(scope: ArnScope<'_>) -> Value {
 
 /// Returns the `KeyMetadata` of a key. `purge_in_hours` is set if the key is removed.
 pub(super) fn metadata(
-    known: &KeyDescription,
+    key: &KeyDescription,
     purge_in_hours: Option<u64>,
     scope: ArnScope<'_>,
 ) -> Value {
-    let state = match (purge_in_hours, &known.state) {
+    let state = match (purge_in_hours, &key.state) {
         (Some(_), _) => "PendingDeletion",
         (None, KeyState::Disabled) => "Disabled",
         (None, _) => "Enabled",
     };
 
-    let created_at = Timestamp::parse_rfc3339(&known.created_at);
+    let created_at = Timestamp::parse_rfc3339(&key.created_at);
     let mut metadata = json!({
         "AWSAccountId": scope.account,
-        "KeyId": known.name,
-        "Arn": scope.key(&known.name),
+        "KeyId": key.name,
+        "Arn": scope.key(&key.name),
         "CreationDate": created_at.map_or(0, |time| time.seconds),
         "Enabled": state == "Enabled",
-        "Description": known.description,
+        "Description": key.description,
         "KeyState": state,
         "Origin": "AWS_KMS",
         "KeyManager": "CUSTOMER",
         "MultiRegion": false,
     });
 
-    for (name, value) in purpose_fields(SigningKeyType::parse(&known.algorithm)) {
+    for (name, value) in purpose_fields(SigningKeyType::parse(&key.algorithm)) {
         metadata[name] = value;
     }
     if let Some(hours) = purge_in_hours {

@@ -43,7 +43,7 @@ pub(super) async fn handle_operation(
         return Err(invalid_request(message));
     }
 
-    let arn = |name| key_arn(api, body.key_id.as_deref(), name);
+    let arn_of = |name| key_arn(api, body.key_id.as_deref(), name);
     let keys = api.keys();
     let common = &request.common;
     let path = call.policy_path();
@@ -66,7 +66,7 @@ pub(super) async fn handle_operation(
         | AwsOperation::ListGrants
         | AwsOperation::ListResourceTags => return describe(api, request, call, &body).await,
         AwsOperation::Sign | AwsOperation::Verify | AwsOperation::GetPublicKey => {
-            let arn = arn(name);
+            let arn = arn_of(name);
             return Box::pin(signing_keys::handle_operation(
                 api, request, call, &arn, body,
             ))
@@ -85,17 +85,17 @@ pub(super) async fn handle_operation(
                 .await?;
         }
         AwsOperation::CreateKey => return create(api, request, name, &body).await,
-        AwsOperation::ScheduleKeyDeletion => return delete(api, request, &arn(name)).await,
+        AwsOperation::ScheduleKeyDeletion => return delete(api, request, &arn_of(name)).await,
         AwsOperation::CancelKeyDeletion => {
             keys.restore_last(Permission::<Restore>::of(common)?)
                 .await?;
-            return Ok(json(&json!({ "KeyId": arn(name) })));
+            return Ok(json(&json!({ "KeyId": arn_of(name) })));
         }
         AwsOperation::RotateKeyOnDemand => {
             let permission = Permission::<Rotate>::of(common)?;
             signing_keys::check_rotatable(api, permission.name()).await?;
             keys.change(permission, Rotate).await?;
-            return Ok(json(&json!({ "KeyId": arn(name) })));
+            return Ok(json(&json!({ "KeyId": arn_of(name) })));
         }
         AwsOperation::EnableKey => {
             let permission = Permission::<Enable>::of(common)?;
@@ -160,7 +160,7 @@ async fn create(
         }
     };
 
-    let known = KeyDescription {
+    let description = KeyDescription {
         algorithm: signing_type.map_or("", SigningKeyType::as_str).to_owned(),
         name: name.to_owned(),
         created_at: Timestamp::now().to_rfc3339(),
@@ -171,7 +171,7 @@ async fn create(
     let routes = api.routes.load();
     let scope = ArnScope::of(None, routes.aws_settings());
     Ok(json(
-        &json!({ "KeyMetadata": metadata(&known, None, scope) }),
+        &json!({ "KeyMetadata": metadata(&description, None, scope) }),
     ))
 }
 
@@ -218,7 +218,7 @@ async fn encrypt(
 
     let encrypt = Encrypt {
         plaintext: body.plaintext,
-        context: context(body.encryption_context.as_ref()),
+        context: kes_context(body.encryption_context.as_ref()),
     };
     let encrypted = api.keys().use_key(permission, encrypt).await?;
 
@@ -272,7 +272,7 @@ async fn re_encrypt(
     let destination =
         KeyName::parse(destination).ok_or_else(|| KeyError::InvalidName(destination.to_owned()))?;
 
-    let may_encrypt = permission
+    let encrypt_permission = permission
         .authorize_additional::<Encrypt>(api.guard(), destination)
         .await?;
 
@@ -288,9 +288,9 @@ async fn re_encrypt(
 
     let encrypt = Encrypt {
         plaintext,
-        context: context(body.destination_encryption_context.as_ref()),
+        context: kes_context(body.destination_encryption_context.as_ref()),
     };
-    let encrypted = api.keys().use_key(may_encrypt, encrypt).await?;
+    let encrypted = api.keys().use_key(encrypt_permission, encrypt).await?;
 
     let destination = destination.as_str();
     Ok(key_result_reply(&AwsCryptoResponse {
@@ -322,7 +322,9 @@ async fn data_key(
         _ => return Err(invalid_request("specify either NumberOfBytes or KeySpec")),
     };
 
-    let context = context(body.encryption_context.as_ref());
+    let context = kes_context(body.encryption_context.as_ref());
+    // `Generate` only makes keys of 32 bytes. A key of another size is generated here and
+    // encrypted.
     let (plaintext, ciphertext) = if bytes == 32 {
         let DataKey {
             plaintext,
@@ -335,8 +337,8 @@ async fn data_key(
             plaintext: plaintext.clone(),
             context,
         };
-        let sealed = api.keys().use_key(permission.for_generated_key(), encrypt);
-        (plaintext, sealed.await?.ciphertext)
+        let encryption = api.keys().use_key(permission.for_generated_key(), encrypt);
+        (plaintext, encryption.await?.ciphertext)
     };
 
     Ok(key_result_reply(&AwsCryptoResponse {
@@ -398,7 +400,7 @@ async fn decrypt_input(
     key: KeyName<'_>,
     blob: &[u8],
     id: Option<&str>,
-    bound_to: Option<&BTreeMap<String, String>>,
+    encryption_context: Option<&BTreeMap<String, String>>,
 ) -> Result<Decrypt, ApiError> {
     if let Some(id) = id
         && !aliases::may_decrypt(api, id, key.as_str()).await?
@@ -409,12 +411,12 @@ async fn decrypt_input(
     let ciphertext = blob::parse(blob).map_or(blob, |(_, ciphertext)| ciphertext);
     Ok(Decrypt {
         ciphertext: ciphertext.to_vec(),
-        context: context(bound_to),
+        context: kes_context(encryption_context),
     })
 }
 
 /// Converts an AWS encryption context to a KES context by encoding it as JSON, sorted by name.
-fn context(pairs: Option<&BTreeMap<String, String>>) -> Vec<u8> {
+fn kes_context(pairs: Option<&BTreeMap<String, String>>) -> Vec<u8> {
     match pairs {
         Some(pairs) if !pairs.is_empty() => serde_json::to_vec(pairs).unwrap_or_default(),
         _ => Vec::new(),

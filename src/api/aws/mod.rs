@@ -47,7 +47,7 @@ pub(crate) use signature::sign_request;
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// The header that names the operation.
-const TARGET: &str = "x-amz-target";
+const TARGET_HEADER: &str = "x-amz-target";
 
 /// Returns whether `head` may belong to an AWS KMS request.
 pub(crate) fn is_aws_request(api: &Api, head: &RequestHead<'_>) -> bool {
@@ -80,7 +80,7 @@ pub(crate) async fn respond(
 ) -> Reply {
     let call = head
         .headers
-        .text(TARGET)
+        .text(TARGET_HEADER)
         .and_then(AwsOperation::from_target);
     let limit = call.map_or(BODY_BYTES_MAX, body_limit);
     let body = receiver.receive(limit, REQUEST_BODY_TIMEOUT).await;
@@ -113,17 +113,20 @@ pub(crate) async fn respond(
         },
     };
 
-    let signer = authenticate_client(api, client, &signed).await;
-    let unknown = Err(AuthenticationError::InvalidSignature);
-    let signed_by = signer.as_ref().map_or(unknown, Clone::clone);
-    let has_old_secret = matches!(signed_by, Ok((_, SecretAge::Old)));
-    if let Ok((identity, _)) = &signed_by {
+    let authentication = authenticate_client(api, client, &signed).await;
+    let signer = match &authentication {
+        Ok(result) => result.clone(),
+        // The secrets are unavailable. The request is rejected below, once it has a route.
+        Err(_) => Err(AuthenticationError::InvalidSignature),
+    };
+    let has_old_secret = matches!(signer, Ok((_, SecretAge::Old)));
+    if let Ok((identity, _)) = &signer {
         client.last_token.record_signer(identity);
     }
 
     let peer = Peer {
         ip: client.peer.ip,
-        identity: signed_by.map(|(identity, _)| identity),
+        identity: signer.map(|(identity, _)| identity),
     };
 
     // An operation without a key shares the limits and metrics of a route that needs no keystore.
@@ -134,13 +137,13 @@ pub(crate) async fn respond(
         return error::unknown_operation();
     };
 
-    let (path, unresolved) = kes_path(api, &peer, call, &target).await;
+    let (path, alias_error) = kes_path(api, &peer, call, &target).await;
     let mut request = RoutedRequest::new(api, head, &peer, index, Cow::Owned(path));
     if call.key_operation().is_none() {
         request.settings.access = Access::Authorized;
     }
 
-    if let Err(error) = signer {
+    if let Err(error) = authentication {
         let error = ApiError::NoClientsKey(error);
         api.guard().mark_unidentified(&mut request.common);
         log_failure(api, &request.common, &error);
@@ -158,9 +161,13 @@ pub(crate) async fn respond(
     // the real cause.
     let decrypts = matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt);
     let is_known = |identity| api.authorizer.is_known_identity(identity);
-    let is_foreign =
+    let is_foreign_ciphertext =
         decrypts && request.resource().is_empty() && peer.identity.as_ref().is_ok_and(is_known);
-    if let Some(error) = unresolved.or(is_foreign.then_some(KeyError::NotAuthentic)) {
+    let key_error = match alias_error {
+        None if is_foreign_ciphertext => Some(KeyError::NotAuthentic),
+        error => error,
+    };
+    if let Some(error) = key_error {
         let error = match api.guard().check(&mut request.common, Access::Identified) {
             Ok(()) => match &target {
                 Target::KeyId(id) if error.is_not_found() => {
@@ -279,15 +286,15 @@ async fn derive_secret(
     let MacWithCreator { mac, created_by } = keys
         .hmac_for_server(clients_key, HmacWithCreator(hmac))
         .await?;
-    let by_admin = api.guard().is_admin(&Identity::from(&*created_by));
+    let is_created_by_admin = api.guard().is_admin(&Identity::from(&*created_by));
     Ok((
         secret_of(&mac.sum),
-        by_admin || is_created_by_server(&created_by),
+        is_created_by_admin || is_created_by_server(&created_by),
     ))
 }
 
-/// Returns the maximum body size of `operation`. The result of every accepted request fits into the
-/// request that takes it back.
+/// Returns the maximum body size of `operation`. A request that decrypts or verifies has space for
+/// the result of any accepted request that encrypts or signs.
 fn body_limit(operation: AwsOperation) -> usize {
     match operation {
         // The request has a ciphertext and two encryption contexts.
@@ -325,8 +332,8 @@ fn json(body: &serde_json::Value) -> Reply {
     aws_json_reply(Bytes::from(body.to_string()))
 }
 
-fn key_result_reply(answer: &AwsCryptoResponse<'_>) -> Reply {
-    aws_json_reply(Bytes::from_owner(SecretBytes::new(answer.to_json())))
+fn key_result_reply(response: &AwsCryptoResponse<'_>) -> Reply {
+    aws_json_reply(Bytes::from_owner(SecretBytes::new(response.to_json())))
 }
 
 fn aws_json_reply(body: Bytes) -> Reply {

@@ -62,13 +62,13 @@ pub(super) fn is_authentic(
     };
 
     let is_recent = parse_amz_date(date)
-        .is_some_and(|then| now.seconds.abs_diff(then) <= CLOCK_SKEW_MAX.unsigned_abs());
+        .is_some_and(|signed_at| now.seconds.abs_diff(signed_at) <= CLOCK_SKEW_MAX.unsigned_abs());
 
     let names = || authorization.headers.split(';');
     // The signature must cover the host, the time and the operation.
     let is_complete = ["host", "x-amz-date", "x-amz-target"]
         .iter()
-        .all(|needed| names().any(|name| name == *needed));
+        .all(|required| names().any(|name| name == *required));
 
     // AWS requires sorted header names. The check also rejects duplicates, which could make a small
     // request expensive to verify.
@@ -99,8 +99,8 @@ fn signature_of(
         let value = (request.header)(name)?;
         canonical.push_str(name);
         canonical.push(':');
-        for (place, word) in value.split_ascii_whitespace().enumerate() {
-            if place > 0 {
+        for (index, word) in value.split_ascii_whitespace().enumerate() {
+            if index > 0 {
                 canonical.push(' ');
             }
             canonical.push_str(word);
@@ -110,12 +110,13 @@ fn signature_of(
     let body = hex::encode(Sha256::digest(request.body));
     canonical.push_str(&format!("\n{}\n{body}", authorization.headers));
 
-    let canonical = hex::encode(Sha256::digest(canonical.as_bytes()));
+    let canonical_hash = hex::encode(Sha256::digest(canonical.as_bytes()));
     let scope = authorization.scope;
-    let text = format!("{ALGORITHM}\n{date}\n{scope}\n{canonical}");
+    let text = format!("{ALGORITHM}\n{date}\n{scope}\n{canonical_hash}");
 
-    let first = SecretString::new(format!("AWS4{}", secret.expose()));
-    let mut key = sum_with(first.expose().as_bytes(), day(scope).as_bytes());
+    // Derive the signing key from the secret and each part of the scope.
+    let prefixed_secret = SecretString::new(format!("AWS4{}", secret.expose()));
+    let mut key = sum_with(prefixed_secret.expose().as_bytes(), day(scope).as_bytes());
     for part in scope.split('/').skip(1) {
         key = sum_with(key.as_slice(), part.as_bytes());
     }
@@ -155,7 +156,7 @@ pub(crate) fn sign_request(
     let header = |name: &str| {
         headers
             .iter()
-            .find(|(known, _)| *known == name)
+            .find(|(header_name, _)| *header_name == name)
             .map(|(_, value)| value.as_str())
     };
     let request = SignedRequest {
@@ -256,7 +257,7 @@ mod tests {
         let header = |name: &str| {
             headers
                 .iter()
-                .find(|(known, _)| known == name)
+                .find(|(header_name, _)| header_name == name)
                 .map(|(_, value)| value.as_str())
         };
         let authorization = header("authorization").expect("a header");
@@ -287,7 +288,10 @@ mod tests {
         assert!(!accepts(&headers, BODY, "secret", NOW - 301));
         for name in ["x-amz-target", "host"] {
             let mut changed = headers.clone();
-            for (_, value) in changed.iter_mut().filter(|(known, _)| known == name) {
+            for (_, value) in changed
+                .iter_mut()
+                .filter(|(header_name, _)| header_name == name)
+            {
                 value.push('x');
             }
             assert!(!accepts(&changed, BODY, "secret", NOW), "{name}");

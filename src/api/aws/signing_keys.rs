@@ -110,14 +110,14 @@ async fn sign_or_verify(
     Ok(json!({ "SignatureValid": true, "SigningAlgorithm": algorithm }))
 }
 
-fn public_key(known: KeyDescription) -> Result<Value, KeyError> {
-    let key_type = SigningKeyType::parse(&known.algorithm)
+fn public_key(description: KeyDescription) -> Result<Value, KeyError> {
+    let key_type = SigningKeyType::parse(&description.algorithm)
         .ok_or_else(|| unsupported("a symmetric key has no public key"))?;
-    if known.state == KeyState::Disabled {
+    if description.state == KeyState::Disabled {
         return Err(KeyError::Disabled);
     }
 
-    let first = known
+    let first = description
         .public_keys
         .iter()
         .find(|key| key.version == FIRST_VERSION)
@@ -159,15 +159,15 @@ pub(super) fn requested_type(body: &AwsRequest) -> Result<Option<SigningKeyType>
         body.key_spec.as_deref(),
         body.customer_master_key_spec.as_deref(),
     ) {
-        (Some(one), Some(other)) if one != other => {
+        (Some(key_spec), Some(legacy_spec)) if key_spec != legacy_spec => {
             return Err(invalid("KeySpec and CustomerMasterKeySpec differ").into());
         }
-        (one, other) => one.or(other).unwrap_or(SYMMETRIC),
+        (key_spec, legacy_spec) => key_spec.or(legacy_spec).unwrap_or(SYMMETRIC),
     };
 
     let signing_type = SigningKeyType::ALL
         .into_iter()
-        .find(|known| known.aws_key_spec() == spec);
+        .find(|key_type| key_type.aws_key_spec() == spec);
     match body.key_usage.as_deref() {
         None | Some("ENCRYPT_DECRYPT") if spec == SYMMETRIC => Ok(None),
         Some("SIGN_VERIFY") if signing_type.is_some() => Ok(signing_type),

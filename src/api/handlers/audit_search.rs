@@ -72,7 +72,7 @@ pub(crate) async fn search_log(
 
     let work = move || {
         let _permit = permit;
-        run(log.as_ref(), &query, server, gaps, send);
+        run_search(log.as_ref(), &query, server, gaps, send);
     };
     background::spawn("audit-search", work).map_err(|_| ApiError::Overloaded)?;
 
@@ -88,7 +88,7 @@ pub(crate) async fn search_log(
 }
 
 /// Sends a part with `server` and `gaps`, followed by the result of the search. Blocks.
-fn run(
+fn run_search(
     log: Option<&AuditLog>,
     query: &AuditQuery,
     mut server: SearchedServer,
@@ -120,11 +120,12 @@ fn run(
         .map(|log| log.display().to_string())
         .collect();
 
-    if send(SearchPart {
+    let first_part = SearchPart {
         server: Some(server),
         gaps,
         ..SearchPart::default()
-    }) {
+    };
+    if send(first_part) {
         search(&location.path, query, send);
     }
 }

@@ -18,7 +18,7 @@ use crate::message::reply::Reply;
 use crate::request::audited::run_audited_with;
 use crate::request::routed_request::RoutedRequest;
 
-/// Replaces the secrets, or changes when the old ones end. Responds when all servers know the
+/// Replaces the secrets, or changes when the old ones expire. Responds when all servers know the
 /// change.
 pub(crate) async fn change(
     api: &Api,
@@ -50,12 +50,15 @@ pub(crate) async fn change(
         keep_old_seconds: body.keep_old_seconds,
     };
 
-    let what = if change.replaces {
+    let summary = if change.replaces {
         "AWS secrets replaced"
     } else {
         "end of the old AWS secrets changed"
     };
-    let detail = format!("{what}; the old ones work for {} s", body.keep_old_seconds);
+    let detail = format!(
+        "{summary}; the old ones work for {} s",
+        body.keep_old_seconds
+    );
     request.common.add_detail("change", Detail::Text(detail));
 
     let work = async move {
@@ -63,8 +66,9 @@ pub(crate) async fn change(
             .change_aws_secrets(clients_key.borrowed(), change)
             .await?)
     };
-    let message =
-        move |until: &Timestamp| format!("{what}; the old ones work until {}", until.to_rfc3339());
+    let message = move |until: &Timestamp| {
+        format!("{summary}; the old ones work until {}", until.to_rfc3339())
+    };
     let until = run_audited_with(api, request, message, work).await?;
 
     tokio::time::sleep(KNOWLEDGE_AGE_MAX).await;
@@ -95,7 +99,7 @@ async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
 }
 
 /// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old
-/// secret that has ended gets the current secret.
+/// secret that has expired gets the current secret.
 pub(crate) async fn hmac_input(
     api: &Api,
     request: &RoutedRequest<'_>,

@@ -51,14 +51,15 @@ pub(crate) async fn fetch(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     };
 
     // Read the first chunk now, while a failure can still get its own status.
-    let first = read(0);
-    let first = Box::pin(async move { first.await.map_err(ApiError::SnapshotNotRead) });
-    let first = run_audited_with(api, request, |_: &Bytes| message, first).await?;
+    let first_read = read(0);
+    let work = Box::pin(async move { first_read.await.map_err(ApiError::SnapshotNotRead) });
+    let first = run_audited_with(api, request, |_: &Bytes| message, work).await?;
 
+    // An empty chunk marks the end of the file.
     let rest = stream::try_unfold((first.len() as u64, permit), move |(offset, permit)| {
-        let reading = read(offset);
+        let chunk_read = read(offset);
         async move {
-            let chunk = reading.await.map_err(|_| StreamAborted)?;
+            let chunk = chunk_read.await.map_err(|_| StreamAborted)?;
             let next = offset + chunk.len() as u64;
             Ok((next > offset).then_some((chunk, (next, permit))))
         }

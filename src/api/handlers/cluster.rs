@@ -54,8 +54,8 @@ pub(crate) async fn rotate_root_key(
         request.common.add_detail("forced", Detail::text("true"));
     }
 
-    let rotating = async move { Ok(cluster.rotate_root_key(allow_former).await?) };
-    let rotation = run_recorded(api, request, rotating).await?;
+    let work = async move { Ok(cluster.rotate_root_key(allow_former).await?) };
+    let rotation = run_recorded(api, request, work).await?;
     tracing::info!(
         epoch = rotation.epoch,
         key_id = %rotation.key_id,
@@ -72,8 +72,8 @@ pub(crate) async fn rotate_root_key(
 
 pub(crate) async fn raise_level(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
-    let raising = async move { Ok(cluster.raise_level().await?) };
-    let level = run_recorded(api, request, raising).await?;
+    let work = async move { Ok(cluster.raise_level().await?) };
+    let level = run_recorded(api, request, work).await?;
     Ok(Reply::json(to_go_json(&UpgradeSummary {
         level: level.into(),
     })))
@@ -246,8 +246,8 @@ fn key_name(request: &RoutedRequest<'_>) -> Result<String, KeyError> {
     }
 }
 
-fn essential_key_reply(changed: Result<(), StoreError>) -> Result<Reply, ApiError> {
-    changed.map_err(|error| KeyError::store(StoreCall::Change, error))?;
+fn essential_key_reply(result: Result<(), StoreError>) -> Result<Reply, ApiError> {
+    result.map_err(|error| KeyError::store(StoreCall::Change, error))?;
     Ok(Reply::empty())
 }
 
@@ -292,18 +292,18 @@ type Change<'a> = Pin<Box<dyn Future<Output = Result<(), MembershipError>> + Sen
 async fn run_membership_change(
     api: &Api,
     request: &RoutedRequest<'_>,
-    what: &'static str,
+    action: &'static str,
     name: String,
     change: impl for<'a> FnOnce(&'a ClusterAdmin, &'a str) -> Change<'a> + Send + 'static,
 ) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     run_recorded(api, request, async move {
-        tracing::info!("received request to {what} {name}");
-        let changed = change(&cluster, &name).await;
-        if let Err(error) = &changed {
-            tracing::warn!(%error, "failed to {what} {name}");
+        tracing::info!("received request to {action} {name}");
+        let result = change(&cluster, &name).await;
+        if let Err(error) = &result {
+            tracing::warn!(%error, "failed to {action} {name}");
         }
-        Ok(changed.map(|()| Reply::empty())?)
+        Ok(result.map(|()| Reply::empty())?)
     })
     .await
 }
@@ -321,7 +321,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
         overview
             .essential_keys
             .iter()
-            .filter(|key| key.1 == has_ended)
+            .filter(|(_, key_has_ended)| *key_has_ended == has_ended)
             .map(|(name, _)| name.clone())
             .collect()
     };
@@ -357,11 +357,11 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
         migration: migration_status(overview),
         pending: count(overview.counts.claims),
         root_key: overview.root.map_or_else(RootKeyStatus::default, |root| {
-            let (epoch, key_id, rotating) = root;
+            let (epoch, key_id, is_rotating) = root;
             RootKeyStatus {
                 epoch,
                 key_id: key_id.to_string(),
-                rotating,
+                rotating: is_rotating,
                 problem: overview.root_problem.clone().unwrap_or_default(),
                 old_records: overview.old_records.clone(),
             }
@@ -391,7 +391,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
 }
 
 fn next_level(levels: &FeatureLevelStatus) -> PendingFeatureLevel {
-    let Some((level, waiting)) = &levels.next else {
+    let Some((level, wait_reason)) = &levels.next else {
         return PendingFeatureLevel::default();
     };
 
@@ -402,7 +402,7 @@ fn next_level(levels: &FeatureLevelStatus) -> PendingFeatureLevel {
         ..PendingFeatureLevel::default()
     };
 
-    match waiting {
+    match wait_reason {
         LevelWaitReason::Members(members) => PendingFeatureLevel {
             members: members.clone(),
             ..next
@@ -444,28 +444,36 @@ fn migration_status(overview: &ClusterStatusView) -> MigrationStatus {
     }
 }
 
-fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStatus {
+/// Describes one member. The facts about another member come from its `report`, which is missing if
+/// it is unreachable.
+fn member_status(overview: &ClusterStatusView, member_view: &MemberView) -> MemberStatus {
     let view = &overview.view;
-    let is_own = known.id == view.node_id;
-    let is_leader = view.leader.as_ref().is_some_and(|(id, _)| *id == known.id);
+    let is_own = member_view.id == view.node_id;
+    let is_leader = view
+        .leader
+        .as_ref()
+        .is_some_and(|(id, _)| *id == member_view.id);
 
-    let asked = overview
+    let report = overview
         .reachable
         .iter()
-        .find(|member| member.id == known.id);
-    let reachable = is_own || asked.is_some();
-    let failure = overview.unreachable.iter().find(|(id, _)| *id == known.id);
+        .find(|member| member.id == member_view.id);
+    let reachable = is_own || report.is_some();
+    let failure = overview
+        .unreachable
+        .iter()
+        .find(|(id, _)| *id == member_view.id);
 
     let disk_full = if is_own {
         overview.is_disk_full
     } else {
-        asked.is_some_and(|member| member.is_disk_full)
+        report.is_some_and(|member| member.is_disk_full)
     };
 
     let copies = if is_own {
         Some(&overview.other_copies)
     } else {
-        asked.map(|member| &member.other_copies)
+        report.map(|member| &member.other_copies)
     };
 
     // Prefer the index that the member reports. Fall back to the index that the leader has
@@ -473,27 +481,29 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
     let applied = if is_own {
         Some(view.applied_index)
     } else {
-        asked.and_then(|member| member.applied).or(known.matched)
+        report
+            .and_then(|member| member.applied)
+            .or(member_view.matched)
     };
 
     MemberStatus {
-        name: known.member.name.clone(),
-        id: format!("{:016x}", known.id),
-        address: known.member.cluster_address.clone(),
-        api: known.member.api_address.clone(),
+        name: member_view.member.name.clone(),
+        id: format!("{:016x}", member_view.id),
+        address: member_view.member.cluster_address.clone(),
+        api: member_view.member.api_address.clone(),
         role: match view.role {
             _ if is_leader => MemberRole::Leader,
             Role::Follower if is_own => MemberRole::Follower,
             Role::Candidate if is_own => MemberRole::Candidate,
-            _ if !known.is_voter => MemberRole::Learner,
+            _ if !member_view.is_voter => MemberRole::Learner,
             _ if reachable => MemberRole::Follower,
             _ => MemberRole::Unknown,
         },
-        voter: known.is_voter,
+        voter: member_view.is_voter,
         site: overview
             .sites
             .labels
-            .get(&known.id)
+            .get(&member_view.id)
             .cloned()
             .unwrap_or_default(),
         applied,
@@ -510,7 +520,7 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         rejects_leader: if is_own {
             overview.rejects_leader
         } else {
-            asked.is_some_and(|member| member.rejects_leader)
+            report.is_some_and(|member| member.rejects_leader)
         },
         other_copies: copies.map_or_else(Vec::new, |copies| copies.paths.clone()),
         copies_in_data_directory: copies
@@ -519,19 +529,21 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         version: if is_own {
             VERSION.to_owned()
         } else {
-            asked
+            report
                 .map(|member| member.version.clone())
                 .unwrap_or_default()
         },
         level: if is_own {
             Some(supported().into())
         } else {
-            asked.map(|member| member.level.into())
+            report.map(|member| member.level.into())
         },
         phase: if is_own {
             overview.phase.map_or("", Phase::as_str).to_owned()
         } else {
-            asked.map(|member| member.phase.clone()).unwrap_or_default()
+            report
+                .map(|member| member.phase.clone())
+                .unwrap_or_default()
         },
     }
 }

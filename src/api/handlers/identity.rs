@@ -21,26 +21,27 @@ use crate::request::audited::run_audited;
 use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
-    let written = named_identity(request)?;
-    let meant = Identity::from_user_input(written.as_str());
+    // Prefer the identity as it was typed, because older versions stored it that way.
+    let literal = named_identity(request)?;
+    let normalized = Identity::from_user_input(literal.as_str());
 
     let find =
-        |policies: &PolicySet| source(policies, &written).or_else(|| source(policies, &meant));
+        |policies: &PolicySet| source(policies, &literal).or_else(|| source(policies, &normalized));
     let policies = policies_for_lookup(api, find).await?;
-    let identity = match source(&policies, &written) {
-        Some(_) => written,
-        None => meant,
+    let identity = match source(&policies, &literal) {
+        Some(_) => literal,
+        None => normalized,
     };
 
     if policies.is_admin(&identity) {
         let created_at = policies.created_at().to_rfc3339_local();
-        let described = IdentityDescription {
+        let description = IdentityDescription {
             admin: true,
             policy: String::new(),
             created_at,
             created_by: String::new(),
         };
-        return Ok(Reply::json(to_go_json(&described)));
+        return Ok(Reply::json(to_go_json(&description)));
     }
 
     let assigned = policies
@@ -67,13 +68,13 @@ pub(crate) async fn add_admin(
     }
 
     let policies = policy_admin(api)?.clone();
-    let by = request.common.identity().clone();
+    let caller = request.common.identity().clone();
     let message = format!("identity '{identity}' added as admin '{name}'");
     request
         .common
         .add_detail("assignee", Detail::text(identity.as_str()));
 
-    let add = async move { Ok(policies.add_admin(&name, &identity, &by).await?) };
+    let add = async move { Ok(policies.add_admin(&name, &identity, &caller).await?) };
     run_audited(api, request, message, add).await
 }
 
@@ -81,8 +82,8 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     let identity = named_identity(request)?;
     let policies = policy_admin(api)?.clone();
     let message = format!("identity '{identity}' deleted");
-    let by = request.common.identity().clone();
-    let delete = async move { Ok(policies.delete_identity(&identity, &by).await?) };
+    let caller = request.common.identity().clone();
+    let delete = async move { Ok(policies.delete_identity(&identity, &caller).await?) };
     run_audited(api, request, message, delete).await
 }
 
@@ -104,13 +105,13 @@ pub(crate) async fn describe_self(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
-    let who = request.common.identity();
-    let policies = policies_for_lookup(api, |policies| source(policies, who)).await?;
+    let caller = request.common.identity();
+    let policies = policies_for_lookup(api, |policies| source(policies, caller)).await?;
     let identity = request.common.identity().to_string();
 
     if policies.is_admin(request.common.identity()) {
         let created_at = policies.created_at().to_rfc3339_local();
-        let described = SelfDescription {
+        let description = SelfDescription {
             identity,
             admin: true,
             created_at,
@@ -119,7 +120,7 @@ pub(crate) async fn describe_self(
             allow: Patterns::default(),
             deny: Patterns::default(),
         };
-        return Ok(Reply::json(to_go_json(&described)));
+        return Ok(Reply::json(to_go_json(&description)));
     }
 
     let assigned = policies
@@ -132,10 +133,11 @@ pub(crate) async fn describe_self(
         policy: assigned.name.to_string(),
         allow: rules(assigned.policy.allow()),
         deny: rules(assigned.policy.deny()),
-        admin: policies.is_any_admin(who),
+        admin: policies.is_any_admin(caller),
     })))
 }
 
+/// Returns where `identity` gets its rights, or `None` if it has none.
 fn source(policies: &PolicySet, identity: &Identity) -> Option<Source> {
     if policies.is_admin(identity) {
         return Some(Source::Configuration);

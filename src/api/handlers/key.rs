@@ -113,19 +113,20 @@ pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
     let permission = Permission::<Describe>::of(&request.common)?;
 
     if let Some(query @ (ALIAS_QUERY | CONFIRMED_ALIAS_QUERY)) = request.head.query {
-        let resolved = api
+        let resolution = api
             .keys()
             .resolve_alias(permission.name().as_str(), |_| query == ALIAS_QUERY);
-        let alias_of = Some(match Box::pin(resolved).await {
+        let key_name = match Box::pin(resolution).await {
             Err(error) if error.is_not_found() => String::new(),
             name => name?.into_owned(),
-        });
+        };
+        let alias_of = Some(key_name);
         return Ok(Reply::json(to_go_json(&AliasResolution { alias_of })));
     }
 
     let with_versions = request.head.has_flag(WITH_VERSIONS.trim_start_matches('?'));
-    let known = api.keys().describe(permission, with_versions).await?;
-    Ok(Reply::json(to_go_json(&known)))
+    let description = api.keys().describe(permission, with_versions).await?;
+    Ok(Reply::json(to_go_json(&description)))
 }
 
 pub(crate) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {

@@ -57,19 +57,19 @@ pub(crate) async fn handle_operation(
         }
         keswick_keys::Operation::Restore => {
             let permission = Permission::of(request)?;
-            let request: RestoreOrPurgeRequest = parse_body(body)?;
-            record_version(request.version);
-            let restore = parse_restore(request)?;
+            let body: RestoreOrPurgeRequest = parse_body(body)?;
+            record_version(body.version);
+            let restore = parse_restore(body)?;
             keys.change(permission, restore).await?;
         }
         keswick_keys::Operation::Purge => {
             let permission = Permission::of(request)?;
-            let request: RestoreOrPurgeRequest = parse_body(body)?;
-            record_version(request.version);
+            let body: RestoreOrPurgeRequest = parse_body(body)?;
+            record_version(body.version);
 
             let purge = Purge {
-                deleted: parse_deleted_target(request.version, request.id.as_deref())?,
-                check: if request.skip_member_check {
+                deleted: parse_deleted_target(body.version, body.id.as_deref())?,
+                check: if body.skip_member_check {
                     PurgePrecondition::Skipped
                 } else {
                     PurgePrecondition::Required
@@ -132,6 +132,8 @@ pub(super) fn parse_body<T: serde::de::DeserializeOwned>(body: Body) -> Result<T
     serde_json::from_slice(body).map_err(|_| ApiError::InvalidBody)
 }
 
+/// Returns the removed key or version that a request names. `id` is the hexadecimal ID of a removed
+/// key.
 pub(super) fn parse_deleted_target(
     version: Option<u32>,
     id: Option<&str>,

@@ -70,18 +70,23 @@ fn stream_reply<T: Clone + Send + 'static>(
     let guard = api.guard().clone();
     let path = request.route.path;
     // A route that `skip_auth` opens needs no right.
-    let client = Some(request.common.identity().clone()).filter(|_| request.common.is_authorized());
+    let client = request
+        .common
+        .is_authorized()
+        .then(|| request.common.identity().clone());
 
-    let denied = client
+    // End an idle stream when the client loses its right.
+    let denial = client
         .clone()
         .map(|client| guard.clone().until_denied(client, path));
     let chunks = chunks.take_until(async move {
-        match denied {
-            Some(denied) => denied.await,
+        match denial {
+            Some(denial) => denial.await,
             None => std::future::pending().await,
         }
     });
 
+    // Check the right again before each event.
     let chunks = chunks.take_while(move |_| {
         let guard = guard.clone();
         let client = client.clone();
@@ -100,6 +105,8 @@ fn stream_reply<T: Clone + Send + 'static>(
     }
 }
 
+/// Converts `events` to lines until the node shuts down. `to_line` also gets the number of events
+/// that were lost just before.
 fn until_drained<T: Clone + Send + 'static>(
     events: Receiver<T>,
     draining: Draining,
@@ -133,8 +140,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_event_after_a_gap_has_the_number_of_lost_events() {
-        let ((sender, events), (_signal, draining)) =
-            (tokio::sync::broadcast::channel(2), drain_signal());
+        let (sender, events) = tokio::sync::broadcast::channel(2);
+        let (_signal, draining) = drain_signal();
         for number in 0..5 {
             sender.send(number).expect("a subscriber");
         }

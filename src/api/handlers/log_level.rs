@@ -32,18 +32,18 @@ pub(crate) fn change(api: &Api, request: &Request<'_>, body: &Body) -> Result<Re
             .ok_or_else(|| ApiError::UnknownLogModule(change.module.clone()))?;
         let severity = Severity::parse(&change.level)
             .ok_or_else(|| ApiError::InvalidLogLevel(change.level))?;
-        let time = match change.seconds {
+        let duration = match change.seconds {
             0 => LOG_LEVEL_DURATION_DEFAULT,
             seconds => Duration::from_secs(seconds).min(LOG_LEVEL_DURATION_MAX),
         };
 
-        let seconds = time.as_secs();
+        let seconds = duration.as_secs();
         let detail = format!("level {severity} of {} for {seconds} s", module.name());
         request.add_detail("change", Detail::Text(detail));
         api.error_log.change_level(TemporaryLevel {
             module,
             severity,
-            until: Instant::now() + time,
+            until: Instant::now() + duration,
         });
         tracing::info!(to = %severity, seconds, "log level of {} changed", module.name());
     }

@@ -28,27 +28,27 @@ use crate::request::routed_request::RoutedRequest;
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?;
     let policies = policies_for_lookup(api, |policies| source(policies, name)).await?;
-    let defined = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
+    let definition = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
 
     Ok(Reply::json(to_go_json(&PolicyDescription {
         name: name.to_owned(),
-        created_at: defined.origin.created_at.to_rfc3339_local(),
-        created_by: defined.origin.created_by.to_string(),
+        created_at: definition.origin.created_at.to_rfc3339_local(),
+        created_by: definition.origin.created_by.to_string(),
     })))
 }
 
 pub(crate) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?;
     let policies = policies_for_lookup(api, |policies| source(policies, name)).await?;
-    let defined = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
+    let definition = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
 
     Ok(Reply::json(to_go_json(&PolicyResponse {
         name: name.to_owned(),
-        allow: rules(defined.policy.allow()),
-        deny: rules(defined.policy.deny()),
-        kv_rules_inactive: defined.policy.has_inactive_secret_rules(),
-        created_at: defined.origin.created_at.to_rfc3339_local(),
-        created_by: defined.origin.created_by.to_string(),
+        allow: rules(definition.policy.allow()),
+        deny: rules(definition.policy.deny()),
+        kv_rules_inactive: definition.policy.has_inactive_secret_rules(),
+        created_at: definition.origin.created_at.to_rfc3339_local(),
+        created_by: definition.origin.created_by.to_string(),
     })))
 }
 
@@ -104,7 +104,7 @@ pub(crate) async fn write(
     }
 
     let policies = policy_admin(api)?.clone();
-    let by = request.common.identity().clone();
+    let caller = request.common.identity().clone();
     let message = format!("policy '{name}' written");
 
     let allow: Vec<String> = rules.allow.0.into_iter().collect();
@@ -117,10 +117,10 @@ pub(crate) async fn write(
 
     let write = async move {
         let policy = Policy::new(allow.clone(), deny.clone());
-        policies.write(&name, allow, deny, &by).await?;
+        policies.write(&name, allow, deny, &caller).await?;
 
-        for right in implied_permissions(&policy) {
-            tracing::warn!("policy '{name}': {right}");
+        for grant in implied_permissions(&policy) {
+            tracing::warn!("policy '{name}': {grant}");
         }
         for rule in ineffective_rules(&policy) {
             tracing::warn!("policy '{name}': {rule}");
@@ -145,13 +145,13 @@ pub(crate) async fn assign(
 
     let identity = Identity::from_user_input(&parsed.identity);
     let policies = policy_admin(api)?.clone();
-    let by = request.common.identity().clone();
+    let caller = request.common.identity().clone();
     let message = format!("policy '{name}' assigned to identity '{identity}'");
     request
         .common
         .add_detail("assignee", Detail::text(identity.as_str()));
 
-    let assign = async move { Ok(policies.assign(&name, &identity, &by).await?) };
+    let assign = async move { Ok(policies.assign(&name, &identity, &caller).await?) };
     run_audited(api, request, message, assign).await
 }
 
@@ -160,8 +160,8 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     let policies = policy_admin(api)?.clone();
     let only_unused = request.head.has_flag(ONLY_UNUSED);
 
-    let deleted = format!("policy '{name}' deleted");
-    let message = |assignees: &AssignedIdentities| deleted + &assignees.effect_of_deletion();
+    let summary = format!("policy '{name}' deleted");
+    let message = |assignees: &AssignedIdentities| summary + &assignees.effect_of_deletion();
     let delete = async move { Ok(policies.delete(&name, only_unused).await?) };
     run_audited_with(api, request, message, delete).await?;
     Ok(Reply::empty())
@@ -193,24 +193,24 @@ pub(crate) async fn policies_for_lookup(
     api: &Api,
     find: impl Fn(&PolicySet) -> Option<Source>,
 ) -> Result<Arc<PolicySet>, ApiError> {
-    let known = api.authorizer.policies();
-    let found = find(&known);
+    let local_policies = api.authorizer.policies();
+    let found = find(&local_policies);
     if found == Some(Source::Configuration) {
-        return Ok(known);
+        return Ok(local_policies);
     }
     let Some(cluster) = &api.policies else {
-        return Ok(known);
+        return Ok(local_policies);
     };
 
     match cluster.catch_up().await {
-        Err(_) if found.is_some() && !cluster.is_stale() => Ok(known),
-        caught_up => Ok(caught_up.map(|()| api.authorizer.policies())?),
+        Err(_) if found.is_some() && !cluster.is_stale() => Ok(local_policies),
+        result => Ok(result.map(|()| api.authorizer.policies())?),
     }
 }
 
 fn source(policies: &PolicySet, name: &str) -> Option<Source> {
-    let defined = policies.policy(name)?;
-    Some((&defined.origin).into())
+    let definition = policies.policy(name)?;
+    Some((&definition.origin).into())
 }
 
 /// Returns the handle for changing policies. On a standalone server, the dispatcher has already

@@ -84,7 +84,7 @@ pub(super) fn node_and_members(view: &ClusterView) -> (String, BTreeMap<String, 
         hex(view.node_id),
         view.members
             .iter()
-            .map(|known| (hex(known.id), known.member.name.clone()))
+            .map(|member_view| (hex(member_view.id), member_view.member.name.clone()))
             .collect(),
     )
 }

@@ -1,4 +1,5 @@
-//! Handlers of `/v1/cluster/kv/`, with which the admin manages KV secrets. None returns a value.
+//! Handlers of `/v1/cluster/kv/`, with which the admin manages KV secrets. No handler returns
+//! the value of a secret.
 
 use keswick_access::audit::Detail;
 use keswick_base::secret_path::SecretPath;

@@ -21,9 +21,9 @@ use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();
-    let begun = async move { Ok(backups.begin().await?) };
+    let work = async move { Ok(backups.begin().await?) };
     let message = |_: &SnapshotStream| "cluster snapshot taken".to_owned();
-    let backup = run_audited_with(api, request, message, begun).await?;
+    let backup = run_audited_with(api, request, message, work).await?;
     Ok(snapshot_reply(backup))
 }
 
@@ -31,10 +31,10 @@ pub(crate) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
 /// changes up to the time in the `Last-Modified` header.
 pub(crate) async fn save_local(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();
-    let begun = async move { Ok(backups.begin_from_local_state()?) };
+    let work = async move { Ok(backups.begin_from_local_state()?) };
     let message =
         |_: &(SnapshotStream, Option<Timestamp>)| "snapshot of this node alone taken".to_owned();
-    let (backup, complete_until) = run_audited_with(api, request, message, begun).await?;
+    let (backup, complete_until) = run_audited_with(api, request, message, work).await?;
 
     let mut reply = snapshot_reply(backup);
     if let Some(time) = complete_until {
@@ -44,14 +44,14 @@ pub(crate) async fn save_local(api: &Api, request: &RoutedRequest<'_>) -> Result
 }
 
 fn snapshot_reply(backup: SnapshotStream) -> Reply {
-    let pieces = stream::unfold(backup, |mut backup| async move {
-        let piece = backup.next().await?;
-        Some((piece.map_err(|_broken_off| StreamAborted), backup))
+    let chunks = stream::unfold(backup, |mut backup| async move {
+        let chunk = backup.next().await?;
+        Some((chunk.map_err(|_| StreamAborted), backup))
     });
 
     Reply {
         content_type: Some(SNAPSHOT_CONTENT_TYPE),
-        body: ReplyBody::Stream(StreamBody::new(pieces)),
+        body: ReplyBody::Stream(StreamBody::new(chunks)),
         ..Reply::empty()
     }
 }
@@ -63,18 +63,18 @@ pub(crate) fn inspect(api: &Api, body: &Body) -> Result<Reply, ApiError> {
     };
 
     let backups = cluster(api)?.backups();
-    let found = backups.inspect(head).map_err(RestoreError::Open)?;
+    let header = backups.inspect(head).map_err(RestoreError::Open)?;
 
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     Ok(Reply::json(to_go_json(&SnapshotSummary {
-        cluster_id: found.cluster_id.to_string(),
-        root_key_id: found.root_key_id.to_string(),
-        keys: count(found.counts.keys),
-        policies: count(found.counts.policies),
-        identities: count(found.counts.identities),
-        keys_elsewhere: backups.uses_external_keystore(found.cluster_id),
+        cluster_id: header.cluster_id.to_string(),
+        root_key_id: header.root_key_id.to_string(),
+        keys: count(header.counts.keys),
+        policies: count(header.counts.policies),
+        identities: count(header.counts.identities),
+        keys_elsewhere: backups.uses_external_keystore(header.cluster_id),
         problem: backups
-            .root_key_problem(found.root_key_id)
+            .root_key_problem(header.root_key_id)
             .unwrap_or_default(),
     })))
 }
@@ -84,12 +84,12 @@ pub(crate) async fn begin_restore(
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
     let restores = cluster(api)?.restores().clone();
-    let begun = async move { Ok(restores.begin().await?) };
-    let message = |id: &RestoreId| format!("snapshot upload '{}' started", to_text(*id));
-    let id = run_audited_with(api, request, message, begun).await?;
+    let work = async move { Ok(restores.begin().await?) };
+    let message = |id: &RestoreId| format!("snapshot upload '{}' started", format_id(*id));
+    let id = run_audited_with(api, request, message, work).await?;
 
     Ok(Reply::json(to_go_json(&RestoreBeginResponse {
-        id: to_text(id),
+        id: format_id(id),
     })))
 }
 
@@ -98,7 +98,7 @@ pub(crate) async fn upload_chunk(
     request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let Body::Complete(piece) = body else {
+    let Body::Complete(chunk) = body else {
         return Err(ApiError::InvalidBody);
     };
 
@@ -106,12 +106,12 @@ pub(crate) async fn upload_chunk(
         .resource()
         .split_once('/')
         .ok_or(ApiError::UnknownRestore)?;
-    let id = parse(id).ok_or(ApiError::UnknownRestore)?;
+    let id = parse_id(id).ok_or(ApiError::UnknownRestore)?;
     let offset = parse_offset(offset).ok_or(ApiError::InvalidOffset)?;
 
     cluster(api)?
         .restores()
-        .write_chunk(id, offset, piece)
+        .write_chunk(id, offset, chunk)
         .await?;
     Ok(Reply::empty())
 }
@@ -120,10 +120,10 @@ pub(crate) async fn commit_restore(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
-    let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
+    let id = parse_id(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
 
-    let restored = async move {
+    let work = async move {
         let counts = restores.commit(id).await.inspect_err(|error| {
             tracing::warn!(%error, "failed to restore the snapshot");
         })?;
@@ -136,23 +136,23 @@ pub(crate) async fn commit_restore(
         })
     };
 
-    let message = |restored: &RestoreSummary| {
+    let message = |summary: &RestoreSummary| {
         format!(
             "snapshot restored: {} keys, {} policies, {} identities",
-            restored.keys, restored.policies, restored.identities
+            summary.keys, summary.policies, summary.identities
         )
     };
 
-    let restored = run_audited_with(api, request, message, restored).await?;
-    Ok(Reply::json(to_go_json(&restored)))
+    let summary = run_audited_with(api, request, message, work).await?;
+    Ok(Reply::json(to_go_json(&summary)))
 }
 
 pub(crate) async fn begin_merge(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let restores = cluster(api)?.restores().clone();
-    let begun = async move { Ok(restores.begin_merge().await?) };
-    let id = run_recorded(api, request, begun).await?;
+    let work = async move { Ok(restores.begin_merge().await?) };
+    let id = run_recorded(api, request, work).await?;
     Ok(Reply::json(to_go_json(&RestoreBeginResponse {
-        id: to_text(id),
+        id: format_id(id),
     })))
 }
 
@@ -160,61 +160,61 @@ pub(crate) async fn compare_merge(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
-    let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
+    let id = parse_id(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
-    let compared = async move { Ok(restores.compare(id).await?) };
-    let merged = run_recorded(api, request, compared).await?;
-    Ok(Reply::json(to_go_json(&summary_of(&merged))))
+    let work = async move { Ok(restores.compare(id).await?) };
+    let report = run_recorded(api, request, work).await?;
+    Ok(Reply::json(to_go_json(&summary_of(&report))))
 }
 
 pub(crate) async fn commit_merge(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
-    let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
+    let id = parse_id(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
     let recorder = api.audit.own_changes().clone();
 
-    let merged = async move {
-        let summary = restores
+    let work = async move {
+        let report = restores
             .merge(id, &recorder)
             .await
             .inspect_err(|error| tracing::warn!(%error, "failed to merge the snapshot"))?;
-        Ok(summary)
+        Ok(report)
     };
 
     let message =
-        |merged: &MergeReport| format!("snapshot merged: {} keys added", merged.missing.len());
-    let merged = run_audited_with(api, request, message, merged).await?;
-    Ok(Reply::json(to_go_json(&summary_of(&merged))))
+        |report: &MergeReport| format!("snapshot merged: {} keys added", report.missing.len());
+    let report = run_audited_with(api, request, message, work).await?;
+    Ok(Reply::json(to_go_json(&summary_of(&report))))
 }
 
-fn summary_of(merged: &MergeReport) -> MergeSummary {
+fn summary_of(report: &MergeReport) -> MergeSummary {
     MergeSummary {
-        missing: TruncatedKeyList::of(&merged.missing),
-        deleted: TruncatedKeyList::of(&merged.deleted),
-        conflicts: TruncatedKeyList::of(&merged.conflicts),
-        same: merged.same as u64,
-        lost: merged.has_lost_keys,
-        needed: merged.may_be_needed,
-        removed: TruncatedKeyList::of(&merged.removed),
-        reasons: merged.reasons.iter().map(ToString::to_string).collect(),
+        missing: TruncatedKeyList::of(&report.missing),
+        deleted: TruncatedKeyList::of(&report.deleted),
+        conflicts: TruncatedKeyList::of(&report.conflicts),
+        same: report.same as u64,
+        lost: report.has_lost_keys,
+        needed: report.may_be_needed,
+        removed: TruncatedKeyList::of(&report.removed),
+        reasons: report.reasons.iter().map(ToString::to_string).collect(),
     }
 }
 
-fn to_text(id: RestoreId) -> String {
+fn format_id(id: RestoreId) -> String {
     format!("{id:032x}")
 }
 
-/// Parses a restore ID. Accepts only the exact format that [`to_text`] writes.
-fn parse(text: &str) -> Option<RestoreId> {
+/// Parses a restore ID. Accepts only the exact format that [`format_id`] writes.
+fn parse_id(text: &str) -> Option<RestoreId> {
     let id = RestoreId::from_str_radix(text, 16).ok()?;
-    (to_text(id) == text).then_some(id)
+    (format_id(id) == text).then_some(id)
 }
 
 fn parse_offset(text: &str) -> Option<u64> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| text.parse().ok())?
+    if is_number { text.parse().ok() } else { None }
 }
 
 #[cfg(test)]
@@ -223,14 +223,14 @@ mod tests {
 
     #[test]
     fn ids_and_offsets_must_be_in_canonical_form() {
-        let id = to_text(7);
+        let id = format_id(7);
         assert_eq!(id.len(), 32);
-        assert_eq!(parse(&id), Some(7));
-        assert_eq!(parse(&to_text(u128::MAX)), Some(u128::MAX));
+        assert_eq!(parse_id(&id), Some(7));
+        assert_eq!(parse_id(&format_id(u128::MAX)), Some(u128::MAX));
         for text in ["", "7", "+0000000000000000000000000000007", "x"] {
-            assert_eq!(parse(text), None, "{text}");
+            assert_eq!(parse_id(text), None, "{text}");
         }
-        assert_eq!(parse(&id.replace('7', "A")), None);
+        assert_eq!(parse_id(&id.replace('7', "A")), None);
         assert_eq!(parse_offset("0"), Some(0));
         assert_eq!(parse_offset("524288"), Some(524_288));
         for text in ["", "+1", "-1", "1/2", "0x1", "18446744073709551616"] {

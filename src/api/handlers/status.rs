@@ -41,9 +41,9 @@ pub(crate) fn version() -> Reply {
 /// Liveness check for orchestrators: responds with 503 if a monitored thread hangs, and reveals
 /// nothing else. The thread that serves this request proves its own liveness by responding.
 pub(crate) fn live(api: &Api) -> Reply {
-    let hangs = api.pulses.iter().any(|pulse| pulse.age() > PULSE_AGE_MAX);
+    let is_hung = api.pulses.iter().any(|pulse| pulse.age() > PULSE_AGE_MAX);
     Reply {
-        status: if hangs { 503 } else { 200 },
+        status: if is_hung { 503 } else { 200 },
         ..Reply::empty()
     }
 }
@@ -69,25 +69,25 @@ pub(crate) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
 
     match phase::current(api).await {
         (phase, _) if phase == Phase::Ready || is_enough(phase) => Ok(Reply::empty()),
-        (_, Some(Err(error))) => Err(not_ready(api, error)),
+        (_, Some(Err(error))) => Err(not_ready_error(api, error)),
         (phase, _) => Err(ApiError::NotReady(phase)),
     }
 }
 
 /// Maps a failed keystore probe to the readiness error that MinIO KES returns.
-fn not_ready(api: &Api, error: StoreError) -> ApiError {
-    let is_bound = matches!(
+fn not_ready_error(api: &Api, error: StoreError) -> ApiError {
+    let is_capacity_limit = matches!(
         error,
         StoreError::Overloaded { .. } | StoreError::Full { .. }
     );
-    if !is_bound && api.gateway.record_failure(&error) {
+    if !is_capacity_limit && api.gateway.record_failure(&error) {
         tracing::warn!("{error}");
     }
 
     match error {
         StoreError::Unreachable { .. } => ApiError::NotReachable,
         error @ StoreError::Unavailable { .. } => KeyError::store(StoreCall::Get, error).into(),
-        error if is_bound => KeyError::store(StoreCall::Get, error).into(),
+        error if is_capacity_limit => KeyError::store(StoreCall::Get, error).into(),
         _ => ApiError::NotAvailable,
     }
 }
@@ -96,7 +96,7 @@ fn not_ready(api: &Api, error: StoreError) -> ApiError {
 /// reveal where keys are stored.
 pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     // The response always has the memory fields. Zero means that the usage is unknown.
-    let figures = system::process_stats().unwrap_or_default();
+    let process = system::process_stats().unwrap_or_default();
     let mut status = StatusResponse {
         version: VERSION.to_owned(),
         os: system::NAME.to_owned(),
@@ -104,13 +104,13 @@ pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         uptime: whole_seconds(api.uptime.seconds()),
         num_cpu: processors() as u64,
         num_cpu_used: usable_processors() as u64,
-        mem_heap_used: figures.heap_bytes,
-        mem_stack_used: figures.stack_bytes,
+        mem_heap_used: process.heap_bytes,
+        mem_stack_used: process.stack_bytes,
         ..StatusResponse::default()
     };
 
-    let (phase, probed) = phase::current(api).await;
-    match (phase, &probed) {
+    let (phase, probe_result) = phase::current(api).await;
+    match (phase, &probe_result) {
         (Phase::Ready, Some(Ok(latency))) => {
             status.keystore_latency = rounded_millis(*latency).max(1);
         }

@@ -16,7 +16,7 @@ pub(crate) async fn enter_share(
     request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let holders = api.key_holders.clone().ok_or(ApiError::NotAvailable)?;
+    let collector = api.key_holders.clone().ok_or(ApiError::NotAvailable)?;
     let body = body.complete()?;
     let text = str::from_utf8(&body).map_err(|_| ApiError::InvalidBody)?;
     let share = KeyShare::parse(text).map_err(ApiError::InvalidShare)?;
@@ -24,19 +24,19 @@ pub(crate) async fn enter_share(
     let root_key = share.root_key();
     let number = share.number();
     let message = move |_: &_| format!("share {number} of root key {root_key} entered");
-    let entering = async move { holders.add_share(share).map_err(ApiError::UselessShare) };
-    let entered = run_audited_with(api, request, message, entering).await?;
+    let work = async move { collector.add_share(share).map_err(ApiError::UselessShare) };
+    let progress = run_audited_with(api, request, message, work).await?;
 
     tracing::info!(
         "share {number} of root key {root_key} entered: {} of {}",
-        entered.shares,
-        entered.required
+        progress.shares,
+        progress.required
     );
 
     Ok(Reply::json(to_go_json(&KeyShareStatus {
         root_key: root_key.to_string(),
-        shares: entered.shares as u64,
-        required: entered.required as u64,
-        repeated: entered.is_repeated,
+        shares: progress.shares as u64,
+        required: progress.required as u64,
+        repeated: progress.is_repeated,
     })))
 }

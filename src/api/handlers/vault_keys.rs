@@ -56,15 +56,15 @@ pub(crate) async fn compare(
     )?;
 
     let key = parse_backup(body).await?;
-    let compared = api
+    let comparison = api
         .keys()
         .compare_with_vault(permission, key.as_ref())
         .await;
 
-    if let (Some(cluster), true) = (
-        &api.cluster,
-        compared.as_ref().is_err_and(KeyError::is_not_found),
-    ) {
+    // Before a 404, check that the cluster could accept the import.
+    if let Some(cluster) = &api.cluster
+        && comparison.as_ref().is_err_and(KeyError::is_not_found)
+    {
         cluster
             .require_level(match request.head.query {
                 Some(COMPARE_SIGNING_BACKUP_QUERY) => SIGNING_KEYS_LEVEL,
@@ -82,7 +82,7 @@ pub(crate) async fn compare(
         }
     }
 
-    Ok(compared.map(|()| Reply::empty())?)
+    Ok(comparison.map(|()| Reply::empty())?)
 }
 
 /// Returns the key in the backup of a request, or `None` if the request has no backup.

@@ -44,7 +44,7 @@ pub struct IngressActor {
     expiry: ExpiryWarningTracker,
     metrics: Arc<Metrics>,
     is_draining: bool,
-    watch: ActorExitGuard,
+    exit_guard: ActorExitGuard,
 }
 
 impl IngressActor {
@@ -58,7 +58,7 @@ impl IngressActor {
         threads: ThreadCounts,
         api: Api,
         tls: Published<TlsState>,
-        watch: ActorExitGuard,
+        exit_guard: ActorExitGuard,
     ) -> io::Result<Addr<Self>> {
         let metrics = Arc::clone(&api.metrics);
         let mut expiry = ExpiryWarningTracker::default();
@@ -78,7 +78,7 @@ impl IngressActor {
             expiry,
             metrics,
             is_draining: false,
-            watch,
+            exit_guard,
         }
         .start())
     }
@@ -90,8 +90,8 @@ impl IngressActor {
         };
 
         let limits = Arc::clone(&self.limits);
-        let updated = task::spawn_blocking(move || limits.update(&api));
-        context.spawn(updated.into_actor(self).map(|_, _, context| {
+        let update_task = task::spawn_blocking(move || limits.update(&api));
+        context.spawn(update_task.into_actor(self).map(|_, _, context| {
             context.run_later(LIMITS_INTERVAL, |actor, context| {
                 actor.watch_limits(context);
             });
@@ -104,36 +104,31 @@ impl IngressActor {
         let current = self.tls.load_full();
         let is_forced = read_at.elapsed() >= TLS_RELOAD_INTERVAL;
         let generation = current.generation;
-        let checked = task::spawn_blocking(move || current.reload_if_changed(is_forced));
+        let check = task::spawn_blocking(move || current.reload_if_changed(is_forced));
 
-        context.spawn(
-            checked
-                .into_actor(self)
-                .map(move |checked, actor, context| {
-                    let read = checked.ok().flatten();
-                    let read_at = if read.is_some() {
-                        Instant::now()
-                    } else {
-                        read_at
-                    };
+        context.spawn(check.into_actor(self).map(move |result, actor, context| {
+            let mut read_at = read_at;
+            if let Ok(Some(reload)) = result {
+                read_at = Instant::now();
 
-                    // Discard the result if a reload of the configuration has replaced the settings
-                    // in the meantime.
-                    match read.filter(|_| actor.tls.load().generation == generation) {
-                        Some(Ok(tls)) => actor.replace_tls(tls),
-                        Some(Err(error)) => {
+                // Discard the result if a reload of the configuration has replaced the settings in
+                // the meantime.
+                if actor.tls.load().generation == generation {
+                    match reload {
+                        Ok(tls) => actor.replace_tls(tls),
+                        Err(error) => {
                             tracing::error!("Failed to reload TLS configuration: {error}");
                         }
-                        None => {}
                     }
+                }
+            }
 
-                    context.run_later(TLS_CHECK_INTERVAL, move |actor, context| {
-                        if !actor.is_draining {
-                            actor.watch_tls_files(read_at, context);
-                        }
-                    });
-                }),
-        );
+            context.run_later(TLS_CHECK_INTERVAL, move |actor, context| {
+                if !actor.is_draining {
+                    actor.watch_tls_files(read_at, context);
+                }
+            });
+        }));
     }
 
     fn replace_tls(&mut self, tls: TlsState) {
@@ -189,20 +184,20 @@ impl Handler<Drain> for IngressActor {
 
     fn handle(&mut self, message: Drain, context: &mut Self::Context) {
         self.is_draining = true;
-        self.watch.disarm();
+        self.exit_guard.disarm();
 
-        let stopped = self.handle.stop(true);
+        let server_stop = self.handle.stop(true);
         let metrics = Arc::clone(&self.metrics);
-        let drained = async move {
+        let drain = async move {
             tokio::select! {
-                () = stopped => {}
+                () = server_stop => {}
                 // Finish early, because actix-server only checks for open connections once per
                 // second.
                 () = wait_for_no_connections(&metrics) => {}
             }
         };
 
-        context.spawn(drained.into_actor(self).map(|(), _, _| {
+        context.spawn(drain.into_actor(self).map(|(), _, _| {
             let _ = message.reply.send(());
         }));
     }

@@ -60,8 +60,8 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
         };
 
         let body = {
-            let all = pin!(receive_all(self.source, keep, self.has_length, reservation));
-            with_lazy_timeout(timeout, all)
+            let reception = pin!(receive_all(self.source, keep, self.has_length, reservation));
+            with_lazy_timeout(timeout, reception)
                 .await
                 .unwrap_or(Body::TimedOut)
         };
@@ -107,6 +107,7 @@ async fn discard(source: &mut impl BodySource, limit: usize) -> Body {
     Body::Complete(Bytes::new())
 }
 
+/// Reads a body of at most `keep` bytes, and reserves memory for it as it arrives.
 async fn receive_all(
     source: &mut impl BodySource,
     keep: usize,
@@ -117,7 +118,7 @@ async fn receive_all(
         return discard(source, IGNORED_BODY_BYTES_MAX).await;
     }
 
-    let mut kept = BufferedChunks::Nothing;
+    let mut chunks = BufferedChunks::Nothing;
     let mut total = 0_usize;
     let mut values = 0;
     while let Some(chunk) = source.next_chunk().await {
@@ -138,6 +139,7 @@ async fn receive_all(
             total
         };
         if total > TINY_BODY_BYTES_MAX {
+            // The number of commas bounds the number of JSON values.
             values += memchr::memchr_iter(b',', &chunk).count();
             let is_covered = memory.cover_body(expected, values)
                 || (expected > total
@@ -147,10 +149,10 @@ async fn receive_all(
             }
         }
 
-        kept.push(chunk, expected);
+        chunks.push(chunk, expected);
     }
 
-    Body::Complete(kept.into_bytes())
+    Body::Complete(chunks.into_bytes())
 }
 
 /// The chunks received so far. A body with a single chunk is not copied.
@@ -210,7 +212,7 @@ mod tests {
     struct Received {
         body: Body,
         is_finished: bool,
-        _reserved: Option<Reservation>,
+        _reservation: Option<Reservation>,
     }
 
     async fn receive(
@@ -223,7 +225,7 @@ mod tests {
         Received {
             body: unread.receive(keep, timeout).await,
             is_finished: unread.is_finished.expect("an attempt"),
-            _reserved: unread.reservation,
+            _reservation: unread.reservation,
         }
     }
 
@@ -257,9 +259,9 @@ mod tests {
         static LARGE: [u8; SMALL_BODY_BYTES_MAX + 1] = [0; SMALL_BODY_BYTES_MAX + 1];
         static VALUES: [u8; 8000] = [b','; 8000];
         for start in [&LARGE[..], &VALUES] {
-            let (memory, mut held) = (MemoryBudget::new(), Vec::new());
+            let (memory, mut requests) = (MemoryBudget::new(), Vec::new());
             for _ in 0..60 {
-                held.push(
+                requests.push(
                     receive(
                         &mut Chunks(vec![start, b"rest"]),
                         1_000_000,
@@ -270,10 +272,10 @@ mod tests {
                 );
             }
             assert!(matches!(
-                (&held[40].body, &held[59].body),
+                (&requests[40].body, &requests[59].body),
                 (Body::Complete(_), Body::Overloaded)
             ));
-            assert!(held[59].is_finished);
+            assert!(requests[59].is_finished);
         }
     }
 

@@ -17,13 +17,13 @@ const NOT_YET_VALID: i64 = i64::MAX;
 #[derive(Default)]
 pub(super) struct ExpiryWarningTracker {
     /// Number of whole days that remained at the last warning.
-    told: Option<i64>,
+    last_warning_days: Option<i64>,
 }
 
 /// A log message about the certificate's validity.
 #[derive(PartialEq, Eq, Debug)]
 enum Notice {
-    EndsSoon(String),
+    ExpiresSoon(String),
     /// The certificate has expired or is not valid yet, so clients reject the server.
     NotValid(String),
 }
@@ -35,8 +35,8 @@ impl ExpiryWarningTracker {
         metrics.set_certificate_expiry(valid.map(|valid| *valid.end()));
 
         let now = Timestamp::now().seconds;
-        match valid.and_then(|valid| notice(valid, now, &mut self.told)) {
-            Some(Notice::EndsSoon(text)) => tracing::warn!("{text}"),
+        match valid.and_then(|valid| notice(valid, now, &mut self.last_warning_days)) {
+            Some(Notice::ExpiresSoon(text)) => tracing::warn!("{text}"),
             Some(Notice::NotValid(text)) => tracing::error!("{text}"),
             None => {}
         }
@@ -46,21 +46,28 @@ impl ExpiryWarningTracker {
 /// Returns the warning for a certificate that is about to expire or is not currently valid. Returns
 /// `None` if no warning is needed.
 pub fn warning(valid: &RangeInclusive<i64>) -> Option<String> {
-    let (Notice::EndsSoon(text) | Notice::NotValid(text)) =
+    let (Notice::ExpiresSoon(text) | Notice::NotValid(text)) =
         notice(valid, Timestamp::now().seconds, &mut None)?;
     Some(text)
 }
 
-fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Option<Notice> {
+/// Returns the message that is due at the Unix time `now`, or `None` if none is needed or it was
+/// logged with the same number of days left.
+fn notice(
+    valid: &RangeInclusive<i64>,
+    now: i64,
+    last_warning_days: &mut Option<i64>,
+) -> Option<Notice> {
     let days = if now < *valid.start() {
         NOT_YET_VALID
     } else {
         valid.end().saturating_sub(now).div_euclid(DAY)
     };
 
-    let is_to_be_told = days < WARNING_DAYS || days == NOT_YET_VALID;
-    let last = std::mem::replace(told, is_to_be_told.then_some(days));
-    if told.is_none() || *told == last {
+    let needs_warning = days < WARNING_DAYS || days == NOT_YET_VALID;
+    let is_repetition = *last_warning_days == Some(days);
+    *last_warning_days = needs_warning.then_some(days);
+    if !needs_warning || is_repetition {
         return None;
     }
 
@@ -91,7 +98,7 @@ fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Opti
 
     let text =
         format!("the certificate in 'tls.cert' expires at {time}, {when}; replace the certificate");
-    Some(Notice::EndsSoon(text))
+    Some(Notice::ExpiresSoon(text))
 }
 
 #[cfg(test)]
@@ -101,43 +108,43 @@ mod tests {
     #[test]
     fn expiry_is_logged_daily_during_the_last_week() {
         const END: i64 = 1_798_009_059;
-        let mut told = None;
+        let mut last_warning_days = None;
         let valid = END - 400 * DAY..=END;
-        let mut tell = |left: i64| notice(&valid, END - left, &mut told);
+        let mut check_at = |left: i64| notice(&valid, END - left, &mut last_warning_days);
         let soon = |when: &str| {
             let text = format!(
                 "the certificate in 'tls.cert' expires at 2026-12-23T06:57:39Z, {when}; replace \
                  the certificate"
             );
-            Some(Notice::EndsSoon(text))
+            Some(Notice::ExpiresSoon(text))
         };
 
-        assert_eq!(tell(400 * DAY), None);
-        assert_eq!(tell(7 * DAY), None);
-        assert_eq!(tell(7 * DAY - 1), soon("in 6 days"));
-        assert_eq!(tell(7 * DAY - 900), None);
-        assert_eq!(tell(DAY + 1), soon("in one day"));
-        assert_eq!(tell(DAY - 1), soon("within a day"));
+        assert_eq!(check_at(400 * DAY), None);
+        assert_eq!(check_at(7 * DAY), None);
+        assert_eq!(check_at(7 * DAY - 1), soon("in 6 days"));
+        assert_eq!(check_at(7 * DAY - 900), None);
+        assert_eq!(check_at(DAY + 1), soon("in one day"));
+        assert_eq!(check_at(DAY - 1), soon("within a day"));
         assert!(
-            matches!(tell(-1), Some(Notice::NotValid(text)) if text.contains("expired at 2026"))
+            matches!(check_at(-1), Some(Notice::NotValid(text)) if text.contains("expired at 2026"))
         );
-        assert_eq!(tell(-900), None);
+        assert_eq!(check_at(-900), None);
 
         // The certificate was replaced, and the new one also approaches its expiry.
-        assert_eq!(tell(30 * DAY), None);
-        assert_eq!(tell(DAY - 1), soon("within a day"));
+        assert_eq!(check_at(30 * DAY), None);
+        assert_eq!(check_at(DAY - 1), soon("within a day"));
     }
 
     #[test]
     fn a_certificate_that_is_not_valid_yet_is_logged_once() {
         const START: i64 = 1_798_009_059;
-        let mut told = None;
+        let mut last_warning_days = None;
         let valid = START..=START + 30 * DAY;
         let text = "the certificate in 'tls.cert' is not valid before 2026-12-23T06:57:39Z; \
                     clients reject this server until then (local clock: 2026-12-23T06:57:38Z)";
         let expected = Some(Notice::NotValid(text.to_owned()));
-        assert_eq!(notice(&valid, START - 1, &mut told), expected);
-        assert_eq!(notice(&valid, START - 1, &mut told), None);
-        assert_eq!(notice(&valid, START, &mut told), None);
+        assert_eq!(notice(&valid, START - 1, &mut last_warning_days), expected);
+        assert_eq!(notice(&valid, START - 1, &mut last_warning_days), None);
+        assert_eq!(notice(&valid, START, &mut last_warning_days), None);
     }
 }

@@ -41,7 +41,7 @@ thread_local! {
 #[derive(Default)]
 pub(super) struct ConnectionMemory {
     /// Size of the client's certificates.
-    certificates: usize,
+    certificate_bytes: usize,
     /// Bytes that were read since the last request ended.
     input: Cell<usize>,
     /// Highest estimate for input so far. Buffers keep their capacity.
@@ -60,10 +60,10 @@ fn record_growth(bytes: usize) {
 }
 
 impl ConnectionMemory {
-    pub(super) fn new(certificates: usize) -> Self {
-        record_growth(BASE_BYTES + certificates);
+    pub(super) fn new(certificate_bytes: usize) -> Self {
+        record_growth(BASE_BYTES + certificate_bytes);
         Self {
-            certificates,
+            certificate_bytes,
             ..Self::default()
         }
     }
@@ -79,7 +79,7 @@ impl ConnectionMemory {
         let output = usize::from(is_blocked) * WRITE_BUFFER_BYTES
             + self.unflushed.get()
             + self.unreserved.get();
-        BASE_BYTES + self.certificates + self.input_peak.get() + output
+        BASE_BYTES + self.certificate_bytes + self.input_peak.get() + output
     }
 
     /// Records that `bytes` were read. `is_head` says whether they are certainly part of a request

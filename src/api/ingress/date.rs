@@ -14,7 +14,9 @@ thread_local! {
 /// Returns the current time in the format of RFC 9110, 5.6.7. The value is at most one second old.
 pub(super) fn header_value() -> HeaderValue {
     CACHED.with_borrow_mut(|cached| match cached {
-        Some((made, value)) if made.elapsed() < Duration::from_secs(1) => value.clone(),
+        Some((formatted_at, value)) if formatted_at.elapsed() < Duration::from_secs(1) => {
+            value.clone()
+        }
         _ => {
             let value = format_now();
             *cached = Some((Instant::now(), value.clone()));

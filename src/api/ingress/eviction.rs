@@ -63,9 +63,9 @@ struct Registration(u64);
 impl Drop for Registration {
     fn drop(&mut self) {
         // Ignore the error: the thread is ending.
-        let _ = CONNECTIONS.try_with(|all| {
-            all.open.borrow_mut().remove(&self.0);
-            all.wake_worker();
+        let _ = CONNECTIONS.try_with(|connections| {
+            connections.open.borrow_mut().remove(&self.0);
+            connections.wake_worker();
         });
     }
 }
@@ -77,13 +77,15 @@ pub(super) fn poll_capacity(
     limits: &Arc<ServerLimits>,
     context: &Context<'_>,
 ) -> Poll<()> {
-    CONNECTIONS.with(|all| {
-        if all.open.borrow().len() < limits.connections_per_worker() {
+    CONNECTIONS.with(|connections| {
+        if connections.open.borrow().len() < limits.connections_per_worker() {
             return Poll::Ready(());
         }
 
-        all.waiting_worker.set(Some(context.waker().clone()));
-        if !all.is_searching.replace(true) {
+        connections
+            .waiting_worker
+            .set(Some(context.waker().clone()));
+        if !connections.is_searching.replace(true) {
             let search = free_connections(Rc::clone(handler), Arc::clone(limits));
             tokio::task::spawn_local(supervise_future(search));
         }
@@ -100,11 +102,11 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
 ) -> impl Future<Output = ()> + use<F, S> {
     let (task, abort) = AbortHandle::new_pair();
     let state = ConnectionSlot::default();
-    let served = Abortable::new(serve(Rc::clone(&state)), abort);
+    let future = Abortable::new(serve(Rc::clone(&state)), abort);
 
-    let registration = CONNECTIONS.with(|all| {
-        let id = all.next_id.replace(all.next_id.get() + 1);
-        let mut open = all.open.borrow_mut();
+    let registration = CONNECTIONS.with(|connections| {
+        let id = connections.next_id.replace(connections.next_id.get() + 1);
+        let mut open = connections.open.borrow_mut();
         open.insert(id, OpenConnection { state, task });
         Registration(id)
     });
@@ -112,32 +114,35 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
     let handler = Rc::clone(handler);
     let limits = Arc::clone(limits);
     async move {
-        let mut served = pin!(served);
-        let served = poll_fn(|context| {
+        let mut future = pin!(future);
+        let future = poll_fn(|context| {
             // Check the memory here, because a separate task would only run after all other
             // connections have grown too.
             let limit = limits.buffer_bytes_per_worker();
+            // Add up the estimates whenever they have grown by an eighth of the limit.
             if GROWTH.get() > limit / 8 {
-                CONNECTIONS.with(|all| all.limit_memory(&handler, limit));
+                CONNECTIONS.with(|connections| connections.limit_memory(&handler, limit));
             }
-            served.as_mut().poll(context)
+            future.as_mut().poll(context)
         });
 
         // Ignore the error: the connection was evicted.
-        let _ = served.await;
+        let _ = future.await;
         drop(registration);
     }
 }
 
 /// Closes idle connections until the worker thread is below its limit.
 async fn free_connections(handler: Rc<RequestHandler>, limits: Arc<ServerLimits>) {
-    while !CONNECTIONS.with(|all| all.try_to_free(&handler, limits.connections_per_worker())) {
+    while !CONNECTIONS
+        .with(|connections| connections.try_to_free(&handler, limits.connections_per_worker()))
+    {
         tokio::time::sleep(SEARCH_PAUSE).await;
     }
 
-    CONNECTIONS.with(|all| {
-        all.is_searching.set(false);
-        all.wake_worker();
+    CONNECTIONS.with(|connections| {
+        connections.is_searching.set(false);
+        connections.wake_worker();
     });
 }
 
@@ -211,7 +216,7 @@ impl WorkerConnections {
         let handshakes = open
             .values()
             .filter(|connection| connection.state.get().is_none());
-        let spares_known = handshakes.count() > limit.div_ceil(10);
+        let spares_known_clients = handshakes.count() > limit.div_ceil(10);
 
         let now = Instant::now();
         let mut idle: Vec<_> = open
@@ -222,7 +227,7 @@ impl WorkerConnections {
                     .idle_since()
                     .filter(|since| now - *since >= IDLE_TIME_MIN)?;
                 let is_known = handler.keep_alive(state) == KEEP_ALIVE;
-                (!is_known || !spares_known).then_some((is_known, since, *id))
+                (!is_known || !spares_known_clients).then_some((is_known, since, *id))
             })
             .collect();
         idle.sort_unstable();

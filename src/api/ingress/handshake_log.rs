@@ -1,5 +1,5 @@
 //! Reports failed TLS handshakes and expired client certificates, within each client's limit of log
-//! lines.
+//! lines. Also selects the client certificates whose expiry is watched.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -47,17 +47,17 @@ pub(super) fn report_failure(
         has_rights: false,
         ip: address.map(|address| address.ip().to_canonical()),
         // The reason for rejecting a certificate may contain the current time.
-        topic: rejected.map_or(reason, |_| ""),
+        topic: if rejected.is_some() { "" } else { reason },
         key: None,
         part: KeyPart::Unknown,
         message,
     };
 
-    let from = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
+    let source = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
     if api.client_problems().record(&problem, Instant::now()) {
-        tracing::info!("http: TLS handshake error from {from}: {message}");
+        tracing::info!("http: TLS handshake error from {source}: {message}");
     } else {
-        tracing::debug!("http: TLS handshake error from {from}: {message}");
+        tracing::debug!("http: TLS handshake error from {source}: {message}");
     }
 }
 
@@ -107,10 +107,16 @@ pub(super) fn certificate_to_watch<'a>(
     peer: &'a Peer,
     chain: &[CertificateDer<'_>],
 ) -> Option<(&'a Identity, Presented)> {
-    let identity = tls.verifier.as_ref().and(peer.identity.as_ref().ok())?;
+    if !tls.verifies_clients() {
+        return None;
+    }
+
+    let identity = peer.identity.as_ref().ok()?;
     let is_proxy = tls.proxy.identities.contains(identity);
-    let expiry = (is_proxy || api.authorizer.is_known_identity(identity))
-        .then(|| Expiry::of_chain(chain))??;
+    if !is_proxy && !api.authorizer.is_known_identity(identity) {
+        return None;
+    }
+    let expiry = Expiry::of_chain(chain)?;
 
     Some((
         identity,

@@ -76,9 +76,9 @@ mod tests {
     use super::*;
     use crate::ingress::connection::{ClientChain, peer};
 
-    async fn until_overdue(watch: &mut RequestHeadTimer, connection: &Connection) {
+    async fn until_overdue(timer: &mut RequestHeadTimer, connection: &Connection) {
         let overdue = poll_fn(|context| {
-            if watch.is_overdue(connection, context) {
+            if timer.is_overdue(connection, context) {
                 Poll::Ready(())
             } else {
                 Poll::Pending
@@ -92,20 +92,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_head_times_out_even_without_a_check_since_the_previous_head() {
-        for is_asked_between in [false, true] {
+        for is_checked_between in [false, true] {
             let connection = Connection::new(peer(None, &[]), ClientChain::default());
-            let mut watch = RequestHeadTimer::default();
-            watch.record_read(&connection);
+            let mut timer = RequestHeadTimer::default();
+            timer.record_read(&connection);
             drop(connection.begin_request(Instant::now()));
-            if is_asked_between {
+            if is_checked_between {
                 poll_fn(|context| {
-                    assert!(!watch.is_overdue(&connection, context));
+                    assert!(!timer.is_overdue(&connection, context));
                     Poll::Ready(())
                 })
                 .await;
             }
-            watch.record_read(&connection);
-            until_overdue(&mut watch, &connection).await;
+            timer.record_read(&connection);
+            until_overdue(&mut timer, &connection).await;
         }
     }
 }

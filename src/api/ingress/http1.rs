@@ -48,14 +48,14 @@ type ServeConnection = dyn Fn(Stream, Option<SocketAddr>) -> LocalFuture<()>;
 impl Connections {
     /// Creates the HTTP/1.1 service of a worker thread. The actix-web application has a single
     /// handler for all paths, because the API does its own routing.
-    pub(super) fn new(exchange: RequestHandler) -> LocalFuture<Result<Self, ()>> {
-        let draining = exchange.api.draining.clone();
-        let exchange = Rc::new(exchange);
+    pub(super) fn new(handler: RequestHandler) -> LocalFuture<Result<Self, ()>> {
+        let draining = handler.api.draining.clone();
+        let handler = Rc::new(handler);
         let app = App::new().default_service(fn_service(move |request: ServiceRequest| {
-            let exchange = Rc::clone(&exchange);
+            let handler = Rc::clone(&handler);
             async move {
                 let (request, payload) = request.into_parts();
-                let response = serve_request(&exchange, &request, payload).await;
+                let response = serve_request(&handler, &request, payload).await;
                 Ok(ServiceResponse::new(request, response))
             }
         }));
@@ -79,10 +79,10 @@ impl Connections {
         Box::pin(async move {
             let service = service.await?;
             Ok(Self(Box::new(move |stream, address| {
-                let served = service.call((stream, Protocol::Http1, address));
+                let connection_future = service.call((stream, Protocol::Http1, address));
                 Box::pin(async move {
                     // Ignore the error: a broken connection only concerns its client.
-                    let _ = served.await;
+                    let _ = connection_future.await;
                 })
             })))
         })
@@ -91,7 +91,7 @@ impl Connections {
     /// Serves one connection until it is closed.
     pub(super) async fn serve(
         &self,
-        exchange: &RequestHandler,
+        handler: &RequestHandler,
         stream: Stream,
         address: Option<SocketAddr>,
     ) {
@@ -104,19 +104,19 @@ impl Connections {
             () = after_final_response(&connection) => {}
             // Enforce the shorter idle timeout for unknown clients, because actix-web has only one
             // for all connections.
-            () = unknown_client_idle_timeout(exchange, &connection) => {}
+            () = unknown_client_idle_timeout(handler, &connection) => {}
         }
     }
 }
 
 /// Completes when an unknown client has been idle for its idle timeout. Detection can take up to
 /// twice that timeout.
-async fn unknown_client_idle_timeout(exchange: &RequestHandler, connection: &Connection) {
+async fn unknown_client_idle_timeout(handler: &RequestHandler, connection: &Connection) {
     loop {
-        let pause = tokio::time::sleep(exchange.keep_alive(connection));
+        let pause = tokio::time::sleep(handler.keep_alive(connection));
         poll_only_when_due(pause, Sleep::is_elapsed).await;
 
-        let is_unknown_client = exchange.keep_alive(connection) < KEEP_ALIVE;
+        let is_unknown_client = handler.keep_alive(connection) < KEEP_ALIVE;
         if connection.was_idle_since_last_check() && is_unknown_client {
             return;
         }
@@ -129,17 +129,17 @@ async fn unknown_client_idle_timeout(exchange: &RequestHandler, connection: &Con
 /// changed.
 async fn poll_only_when_due<F: Future<Output = ()>>(future: F, is_due: impl Fn(&F) -> bool) {
     let mut future = pin!(future);
-    let mut asked: Option<Waker> = None;
+    let mut registered_waker: Option<Waker> = None;
 
     poll_fn(|context| {
-        let is_asked = asked
+        let is_registered = registered_waker
             .as_ref()
             .is_some_and(|waker| waker.will_wake(context.waker()));
-        if is_asked && !is_due(future.as_ref().get_ref()) {
+        if is_registered && !is_due(future.as_ref().get_ref()) {
             return Poll::Pending;
         }
 
-        asked = Some(context.waker().clone());
+        registered_waker = Some(context.waker().clone());
         future.as_mut().poll(context)
     })
     .await;
@@ -164,7 +164,7 @@ async fn after_final_response(connection: &Connection) {
 }
 
 async fn serve_request(
-    exchange: &RequestHandler,
+    handler: &RequestHandler,
     request: &HttpRequest,
     payload: Payload,
 ) -> HttpResponse {
@@ -188,7 +188,7 @@ async fn serve_request(
         received: Instant::now(),
     };
 
-    let headers = request
+    let header_memory = request
         .headers()
         .iter()
         .map(|(name, value)| header_bytes(name.as_str(), value.as_bytes()))
@@ -199,15 +199,15 @@ async fn serve_request(
         remaining: usize::try_from(head.body_bytes.unwrap_or(0)).unwrap_or(usize::MAX),
     };
 
-    let answer = exchange
-        .handle_request(connection, &head, headers, &mut body)
+    let handled = handler
+        .handle_request(connection, &head, header_memory, &mut body)
         .await;
-    if !answer.body_is_finished {
+    if !handled.body_is_finished {
         connection.awaited_body.set(None);
         connection.ending.notify_one();
     }
 
-    to_response(answer, connection, exchange.api.draining.has_begun())
+    to_response(handled, connection, handler.api.draining.has_begun())
 }
 
 /// Returns the body length that the headers declare, or `None` if the body is chunked.
@@ -223,15 +223,15 @@ fn declared_length(request: &HttpRequest) -> Option<u64> {
 }
 
 fn to_response(
-    answer: HandledRequest,
+    handled: HandledRequest,
     connection: &Rc<Connection>,
     is_draining: bool,
 ) -> HttpResponse {
-    let reply = answer.reply;
+    let reply = handled.reply;
     let status = actix_web::http::StatusCode::from_u16(reply.status)
         .unwrap_or(actix_web::http::StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = HttpResponse::build(status);
-    if reply.close || is_draining || !answer.body_is_finished {
+    if reply.close || is_draining || !handled.body_is_finished {
         response.force_close();
     }
 
@@ -257,6 +257,7 @@ fn to_response(
         ReplyBody::Stream(stream) => {
             let guard = StreamGuard(Rc::clone(connection));
             response.streaming(stream.inspect(move |_| {
+                // The closure owns the guard, so that it is dropped with the stream.
                 let _owned = &guard;
             }))
         }
@@ -321,20 +322,20 @@ mod tests {
     use crate::{Reply, StreamAborted, StreamBody};
 
     /// Returns the raw response that a client receives for a body made of `pieces`.
-    async fn received(pieces: Vec<Result<Bytes, StreamAborted>>) -> String {
+    async fn raw_response(pieces: Vec<Result<Bytes, StreamAborted>>) -> String {
         let service = HttpService::build().finish(fn_service(move |_request| {
             let body = StreamBody::new(stream::iter(pieces.clone()));
             let reply = Reply {
                 body: ReplyBody::Stream(body),
                 ..Reply::empty()
             };
-            let answer = HandledRequest {
+            let handled = HandledRequest {
                 reply,
                 body_is_finished: true,
                 reservation: None,
             };
             let connection = Rc::new(Connection::new(peer(None, &[]), ClientChain::default()));
-            let response = to_response(answer, &connection, true);
+            let response = to_response(handled, &connection, true);
             std::future::ready(Ok::<_, actix_web::Error>(response))
         }));
         let service = service.new_service(()).await.expect("a service");
@@ -342,8 +343,8 @@ mod tests {
         let request = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n";
         client.write_all(request).await.expect("written");
         let mut text = String::new();
-        let served = service.call((server, Protocol::Http1, None));
-        let (_, read) = tokio::join!(served, client.read_to_string(&mut text));
+        let connection_future = service.call((server, Protocol::Http1, None));
+        let (_, read) = tokio::join!(connection_future, client.read_to_string(&mut text));
         read.expect("an answer");
         text
     }
@@ -351,7 +352,7 @@ mod tests {
     #[tokio::test]
     async fn header_names_are_capitalized() {
         let text = tokio::task::LocalSet::new()
-            .run_until(received(Vec::new()))
+            .run_until(raw_response(Vec::new()))
             .await;
         for name in ["\r\nDate: ", "\r\nTransfer-Encoding: "] {
             assert!(text.contains(name), "{text}");
@@ -362,10 +363,10 @@ mod tests {
     async fn an_aborted_stream_has_no_terminating_chunk() {
         let part = || Ok(Bytes::from_static(b"part"));
         let local = tokio::task::LocalSet::new();
-        let whole = local.run_until(received(vec![part(), part()])).await;
+        let whole = local.run_until(raw_response(vec![part(), part()])).await;
         assert!(whole.ends_with("4\r\npart\r\n0\r\n\r\n"), "{whole}");
         let pieces = vec![part(), part(), Err(StreamAborted)];
-        let cut = local.run_until(received(pieces)).await;
+        let cut = local.run_until(raw_response(pieces)).await;
         // If the stream fails before anything was sent, even the response head is missing.
         assert!(!cut.contains("\r\n0\r\n"), "{cut}");
     }

@@ -65,7 +65,7 @@ const RESET_STREAMS_MAX: usize = 32;
 
 /// Serves a connection until the client closes it, it times out or the node shuts down.
 pub(super) async fn serve(
-    exchange: Rc<RequestHandler>,
+    handler: Rc<RequestHandler>,
     connection: Rc<Connection>,
     stream: IdentifiedStream,
 ) {
@@ -85,31 +85,31 @@ pub(super) async fn serve(
     };
 
     let activity = Rc::new(Activity::new());
-    accept_requests(h2, &exchange, &connection, &activity).await;
+    accept_requests(h2, &handler, &connection, &activity).await;
 }
 
 async fn accept_requests(
     mut h2: H2Connection<IdentifiedStream, Bytes>,
-    exchange: &Rc<RequestHandler>,
+    handler: &Rc<RequestHandler>,
     connection: &Rc<Connection>,
     activity: &Rc<Activity>,
 ) {
     // Create these futures once per connection, so that the loop doesn't set a timer or take a lock
     // for each request.
-    let mut draining = pin!(exchange.api.draining.clone().wait_until_begun());
-    let mut idle = pin!(activity.wait_until_idle_for(|| exchange.keep_alive(connection)));
+    let mut draining = pin!(handler.api.draining.clone().wait_until_begun());
+    let mut idle = pin!(activity.wait_until_idle_for(|| handler.keep_alive(connection)));
 
     loop {
         tokio::select! {
             accepted = h2.accept() => match accepted {
                 Some(Ok((request, mut respond))) => {
-                    if !connection.chain.is_trusted_by(&exchange.tls.load()) {
+                    if !connection.chain.is_trusted_by(&handler.tls.load()) {
                         // The client repeats a refused request on a new connection, possibly with a
                         // newer certificate.
                         respond.send_reset(Reason::REFUSED_STREAM);
                         break;
                     }
-                    start(exchange, connection, activity, request, respond);
+                    spawn_request(handler, connection, activity, request, respond);
                 }
                 Some(Err(_)) | None => return,
             },
@@ -126,7 +126,7 @@ async fn accept_requests(
             accepted = h2.accept() => match accepted {
                 // The client sent this request before it received the GOAWAY.
                 Some(Ok((request, respond))) => {
-                    start(exchange, connection, activity, request, respond);
+                    spawn_request(handler, connection, activity, request, respond);
                 }
                 Some(Err(_)) | None => return,
             },
@@ -138,8 +138,8 @@ async fn accept_requests(
 /// Spawns a task for a request, or refuses the stream if the connection has too many requests in
 /// progress. h2's own limit isn't enough, because it doesn't count a reset stream whose request is
 /// still being processed.
-fn start(
-    exchange: &Rc<RequestHandler>,
+fn spawn_request(
+    handler: &Rc<RequestHandler>,
     connection: &Rc<Connection>,
     activity: &Rc<Activity>,
     request: Request<RecvStream>,
@@ -150,7 +150,7 @@ fn start(
         return;
     }
 
-    let exchange = Rc::clone(exchange);
+    let handler = Rc::clone(handler);
     let connection = Rc::clone(connection);
     let active = ActiveStream::start(activity);
 
@@ -164,15 +164,16 @@ fn start(
     UNSTARTED_BYTES.set(UNSTARTED_BYTES.get() + bytes);
 
     // Box the future, because the runtime moves it several times.
-    let mut answered = Box::pin(async move {
+    let mut task_future = Box::pin(async move {
         UNSTARTED_BYTES.set(UNSTARTED_BYTES.get() - bytes);
-        serve_request(&exchange, &connection, request, headers, respond).await;
+        serve_request(&handler, &connection, request, headers, respond).await;
         drop(active);
     });
 
     // Above the limit, run the request right away until it has reserved its memory or was rejected.
-    if UNSTARTED_BYTES.get() <= UNSTARTED_BYTES_MAX || answered.as_mut().now_or_never().is_none() {
-        tokio::task::spawn_local(answered);
+    if UNSTARTED_BYTES.get() <= UNSTARTED_BYTES_MAX || task_future.as_mut().now_or_never().is_none()
+    {
+        tokio::task::spawn_local(task_future);
     }
 }
 
@@ -214,6 +215,7 @@ impl Activity {
     }
 }
 
+/// Guard that counts a stream as active.
 struct ActiveStream(Rc<Activity>);
 
 impl ActiveStream {
@@ -231,7 +233,7 @@ impl Drop for ActiveStream {
 }
 
 async fn serve_request(
-    exchange: &RequestHandler,
+    handler: &RequestHandler,
     connection: &Connection,
     request: Request<RecvStream>,
     header_bytes: usize,
@@ -260,11 +262,11 @@ async fn serve_request(
         empty_frames: 0,
     };
 
-    let answer = {
-        let answering = pin!(exchange.handle_request(connection, &head, header_bytes, &mut body));
+    let handled = {
+        let handling = pin!(handler.handle_request(connection, &head, header_bytes, &mut body));
         tokio::select! {
             biased;
-            answer = answering => answer,
+            handled = handling => handled,
             // The client has reset the stream, so drop the request. A key change that has already
             // started continues in its own task.
             _ = poll_fn(|context| respond.poll_reset(context)) => return,
@@ -275,7 +277,7 @@ async fn serve_request(
     // If the client is still sending, h2 resets the stream once the response is sent and all stream
     // handles are dropped. An explicit reset would overtake the response.
     drop(body);
-    send(answer, is_head, &connection.memory, &mut respond).await;
+    send(handled, is_head, &connection.memory, &mut respond).await;
 }
 
 /// Returns the body length that the request declares, or `None` if it is unknown.
@@ -294,12 +296,12 @@ fn declared_length(headers: &HeaderMap, body: &RecvStream) -> Option<u64> {
 }
 
 async fn send(
-    answer: HandledRequest,
+    handled: HandledRequest,
     is_head: bool,
     memory: &ConnectionMemory,
     respond: &mut SendResponse<Bytes>,
 ) {
-    let reply = answer.reply;
+    let reply = handled.reply;
     memory.record_response(reply.headers.iter().map(|(_, value)| value.len()).sum());
 
     let mut response = Response::new(());
@@ -331,7 +333,7 @@ async fn send(
                 return;
             };
 
-            match &answer.reservation {
+            match &handled.reservation {
                 _ if is_end => {}
                 Some(_) => drop(
                     send_with_flow_control(&mut stream, bytes, true, WRITE_STALL_TIMEOUT).await,
@@ -464,7 +466,7 @@ mod tests {
     /// The client waits for `pause` after each frame.
     async fn received(body: ReplyBody, pause: Duration) -> (Vec<u8>, Option<Reason>) {
         let (client, server) = duplex(1 << 16);
-        let served = async move {
+        let server_task = async move {
             let mut connection = h2::server::handshake(server).await.expect("a handshake");
             let (_, mut respond) = connection
                 .accept()
@@ -475,24 +477,24 @@ mod tests {
                 body,
                 ..Reply::empty()
             };
-            let answer = HandledRequest {
+            let handled = HandledRequest {
                 reply,
                 body_is_finished: true,
                 reservation: MemoryBudget::new().admit(0, || true),
             };
             let memory = ConnectionMemory::default();
             tokio::join!(
-                send(answer, false, &memory, &mut respond),
+                send(handled, false, &memory, &mut respond),
                 connection.accept()
             );
         };
-        let received = async move {
+        let client_task = async move {
             let (mut send, connection) = h2::client::handshake(client).await.expect("HTTP/2");
             drop(task::spawn(connection));
-            let (answer, _) = send.send_request(Request::new(()), true).expect("a stream");
+            let (response, _) = send.send_request(Request::new(()), true).expect("a stream");
             let mut content = Vec::new();
-            let mut body = match answer.await {
-                Ok(answer) => answer.into_body(),
+            let mut body = match response.await {
+                Ok(response) => response.into_body(),
                 // The reset may overtake the data that was sent before it.
                 Err(error) => return (content, error.reason()),
             };
@@ -509,8 +511,8 @@ mod tests {
             (content, None)
         };
         tokio::select! {
-            received = received => received,
-            () = served => panic!("the connection ended"),
+            result = client_task => result,
+            () = server_task => panic!("the connection ended"),
         }
     }
 

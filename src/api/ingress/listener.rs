@@ -64,7 +64,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
                 address.ip()
             );
         }
-        bound => bound?,
+        result => result?,
     }
 
     Ok(socket.into())
@@ -123,7 +123,7 @@ pub(super) fn server(
         .chain(listeners.open)
     {
         listen(&listener)?;
-        let exchange = RequestHandler {
+        let handler = RequestHandler {
             api: api.clone(),
             tls: tls.clone(),
             memory: limits.requests,
@@ -131,7 +131,7 @@ pub(super) fn server(
         };
         let limits = Arc::clone(&limits);
         server = server.listen("kes", listener, move || WorkerFactory {
-            exchange: exchange.clone(),
+            handler: handler.clone(),
             limits: Arc::clone(&limits),
         })?;
     }
@@ -141,7 +141,7 @@ pub(super) fn server(
 
 /// Creates the service of one worker thread.
 struct WorkerFactory {
-    exchange: RequestHandler,
+    handler: RequestHandler,
     limits: Arc<ServerLimits>,
 }
 
@@ -151,7 +151,7 @@ struct Worker {
 }
 
 struct WorkerShared {
-    exchange: Rc<RequestHandler>,
+    handler: Rc<RequestHandler>,
     http1: http1::Connections,
     limits: Arc<ServerLimits>,
 }
@@ -167,15 +167,15 @@ impl ServiceFactory<TcpStream> for WorkerFactory {
     type Future = LocalFuture<Result<Worker, ()>>;
 
     fn new_service(&self, (): ()) -> Self::Future {
-        let http1 = http1::Connections::new(self.exchange.clone());
-        let exchange = Rc::new(self.exchange.clone());
+        let http1 = http1::Connections::new(self.handler.clone());
+        let handler = Rc::new(self.handler.clone());
         let limits = Arc::clone(&self.limits);
 
         Box::pin(async move {
             let http1 = http1.await?;
             Ok(Worker {
                 shared: Rc::new(WorkerShared {
-                    exchange,
+                    handler,
                     http1,
                     limits,
                 }),
@@ -190,19 +190,19 @@ impl Service<TcpStream> for Worker {
     type Future = LocalFuture<Result<(), ()>>;
 
     fn poll_ready(&self, context: &mut Context<'_>) -> Poll<Result<(), ()>> {
-        poll_capacity(&self.shared.exchange, &self.shared.limits, context).map(Ok)
+        poll_capacity(&self.shared.handler, &self.shared.limits, context).map(Ok)
     }
 
     fn call(&self, stream: TcpStream) -> Self::Future {
         let shared = Rc::clone(&self.shared);
         // Count the connection here, not in its task, because shutdown waits for all counted
         // connections.
-        let open = OpenConnectionGuard::count(&shared.exchange.api.metrics);
+        let open = OpenConnectionGuard::count(&shared.handler.api.metrics);
 
         let serve = |slot| Box::pin(serve_connection(shared, stream, slot));
-        let served = until_evicted(&self.shared.exchange, &self.shared.limits, serve);
+        let connection_future = until_evicted(&self.shared.handler, &self.shared.limits, serve);
         Box::pin(async move {
-            served.await;
+            connection_future.await;
             drop(open);
             Ok(())
         })
@@ -212,10 +212,11 @@ impl Service<TcpStream> for Worker {
 async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: ConnectionSlot) {
     configure(&stream);
 
-    let api = &shared.exchange.api;
+    let api = &shared.handler.api;
     let address = stream.peer_addr().ok();
-    let tls = shared.exchange.tls.load_full();
-    let config = tls.config(!shared.exchange.port.kes);
+    let tls = shared.handler.tls.load_full();
+    let is_open_port = !shared.handler.port.kes;
+    let config = tls.config(is_open_port);
     let Some(stream) = handshake(config, stream, address, api).await else {
         return;
     };
@@ -237,9 +238,9 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
 
     let stream = IdentifiedStream::new(stream, Rc::clone(&connection), !is_http2);
     if is_http2 {
-        http2::serve(Rc::clone(&shared.exchange), connection, stream).await;
+        http2::serve(Rc::clone(&shared.handler), connection, stream).await;
     } else {
-        shared.http1.serve(&shared.exchange, stream, address).await;
+        shared.http1.serve(&shared.handler, stream, address).await;
     }
 }
 
@@ -266,6 +267,8 @@ fn configure(stream: &TcpStream) {
     let _ = SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
 }
 
+/// Performs the TLS handshake, and counts it in the metrics. Returns `None` after it has reported a
+/// failure.
 async fn handshake(
     config: &Arc<ServerConfig>,
     stream: TcpStream,
@@ -286,7 +289,7 @@ async fn handshake(
 
     let accept = pin!(with_lazy_timeout(TLS_HANDSHAKE_TIMEOUT, accept));
     let (accepted, rejected) = with_rejected_certificate(accept).await;
-    let (how, reason) = match accepted {
+    let (outcome, reason) = match accepted {
         Some(Ok(stream)) => {
             metrics.record_handshake(HandshakeOutcome::Ok, started.elapsed());
             return Some(stream);
@@ -294,10 +297,10 @@ async fn handshake(
         Some(Err(error)) => (classify_handshake_error(&error), handshake_error(&error)),
         None => (HandshakeOutcome::TimedOut, "i/o timeout".to_owned()),
     };
-    metrics.record_handshake(how, started.elapsed());
+    metrics.record_handshake(outcome, started.elapsed());
 
     // A connection that ends before its first byte is the health check of a load balancer.
-    if how == HandshakeOutcome::Disconnected && !has_data.get() {
+    if outcome == HandshakeOutcome::Disconnected && !has_data.get() {
         return None;
     }
 

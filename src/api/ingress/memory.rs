@@ -68,8 +68,8 @@ struct BudgetState {
     waiting_bodies: Semaphore,
 }
 
-/// Decides how much of the budget a request may use. The value is its number of reserves for small
-/// requests.
+/// Decides how much of the budget a request may use: the limit for large requests, plus the reserve
+/// for small requests as many times as the discriminant says.
 #[derive(Clone, Copy)]
 enum RequestClass {
     Large = 0,
@@ -82,6 +82,7 @@ pub(super) struct Reservation {
     budget: MemoryBudget,
     /// Memory for the request without a large body or response.
     base: usize,
+    /// Reserved memory, including `base`.
     held: usize,
 }
 
@@ -160,7 +161,7 @@ impl Reservation {
         if self.held > WAITING_BODY_BYTES_MAX {
             return false;
         }
-        let Ok(_place) = self.budget.0.waiting_bodies.try_acquire() else {
+        let Ok(_permit) = self.budget.0.waiting_bodies.try_acquire() else {
             return false;
         };
 

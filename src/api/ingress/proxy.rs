@@ -96,10 +96,14 @@ fn parse_certificate(value: &[u8]) -> Result<CertificateDer<'static>, ApiError> 
             value.to_owned()
         };
 
-        let text = has_valid_escapes(value.as_bytes())
-            .then(|| percent_decode(value.as_bytes()).collect::<Vec<_>>())?;
+        if !has_valid_escapes(value.as_bytes()) {
+            return None;
+        }
+
+        let text = percent_decode(value.as_bytes()).collect::<Vec<_>>();
         let der = match pem::blocks(&text).into_iter().next() {
-            Some(block) => (block.label == "CERTIFICATE").then(|| block.der.to_vec())?,
+            Some(block) if block.label == "CERTIFICATE" => block.der.to_vec(),
+            Some(_) => return None,
             None => base64::decode(text.split(|byte| *byte == b',').next()?).ok()?,
         };
 

@@ -37,6 +37,7 @@ pub(super) struct ReadAhead {
     bytes_left: usize,
     /// Whether the bytes need no search for blank lines.
     is_data: bool,
+    /// Whether this turn may still pass on the blank line that ends a head.
     may_end_head: bool,
     /// Length of the current line so far.
     line_bytes: usize,

@@ -90,8 +90,12 @@ impl Connection {
     /// Returns whether the client is known, by applying `is_known` to its certificate identity and
     /// to the identity of its latest token or signature.
     fn has_known_identity(&self, is_known: impl Fn(&Identity) -> bool) -> bool {
-        let by_token = self.last_token.identity();
-        self.peer.identity.iter().chain(&by_token).any(is_known)
+        let token_identity = self.last_token.identity();
+        self.peer
+            .identity
+            .iter()
+            .chain(&token_identity)
+            .any(is_known)
     }
 
     /// Returns whether a request is in progress.
@@ -143,6 +147,7 @@ impl Connection {
     }
 }
 
+/// Guard that counts a request as in progress on its connection.
 pub(super) struct ActiveRequest<'a>(&'a Connection);
 
 impl Drop for ActiveRequest<'_> {
@@ -201,11 +206,12 @@ impl RequestHandler {
     ) -> Vec<CertificateChain> {
         let proxy = &self.tls.load().proxy;
         let is_proxy = |identity| proxy.identities.contains(identity);
-        let forwarded = (connection.peer.identity.as_ref().is_ok_and(is_proxy))
-            .then(|| forwarded_certificate(proxy, head.headers));
-
         let mut chains = vec![connection.chain.certificates().to_vec()];
-        chains.extend(forwarded.into_iter().flatten().map(|own| vec![own]));
+        if connection.peer.identity.as_ref().is_ok_and(is_proxy)
+            && let Ok(certificate) = forwarded_certificate(proxy, head.headers)
+        {
+            chains.push(vec![certificate]);
+        }
         chains
     }
 

@@ -28,7 +28,7 @@ pub(super) struct IdentifiedStream {
     /// Timer that runs while writes are blocked because the peer isn't reading.
     write_stall: Option<Pin<Box<Sleep>>>,
     /// Timeout for incomplete request heads. Only set for HTTP/1.1.
-    head: Option<RequestHeadTimer>,
+    head_timer: Option<RequestHeadTimer>,
     read_ahead: ReadAhead,
 }
 
@@ -43,7 +43,7 @@ impl IdentifiedStream {
             connection,
             write_stall: None,
             read_ahead: ReadAhead::default(),
-            head: watches_heads.then(RequestHeadTimer::default),
+            head_timer: watches_heads.then(RequestHeadTimer::default),
         }
     }
 
@@ -56,26 +56,28 @@ impl IdentifiedStream {
         let Self {
             stream,
             connection,
-            head,
+            head_timer,
             read_ahead,
             ..
         } = self;
 
         let available = ready!(Pin::new(&mut *stream).poll_fill_buf(context))?;
         let available = &available[..available.len().min(buffer.remaining())];
-        let count = ready!(read_ahead.poll_take(context, available, || match head {
-            Some(_) => connection.expected_input(),
-            None => Expected::Data(usize::MAX),
-        }));
+        let count = ready!(
+            read_ahead.poll_take(context, available, || match head_timer {
+                Some(_) => connection.expected_input(),
+                None => Expected::Data(usize::MAX),
+            })
+        );
 
         if count > 0 {
             buffer.put_slice(&available[..count]);
             Pin::new(stream).consume(count);
             connection
                 .memory
-                .record_input(count, head.is_some() && !connection.is_active());
-            if let Some(head) = head {
-                head.record_read(connection);
+                .record_input(count, head_timer.is_some() && !connection.is_active());
+            if let Some(head_timer) = head_timer {
+                head_timer.record_read(connection);
             }
         }
 
@@ -86,15 +88,15 @@ impl IdentifiedStream {
     /// too long.
     fn watch_write<T>(
         &mut self,
-        written: Poll<io::Result<T>>,
+        result: Poll<io::Result<T>>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<T>> {
-        if written.is_ready() {
+        if result.is_ready() {
             if self.write_stall.take().is_some() {
                 // Resume reading: `poll_read` registers no waker while writes are blocked.
                 context.waker().wake_by_ref();
             }
-            return written;
+            return result;
         }
 
         self.connection.touch();
@@ -118,23 +120,23 @@ impl AsyncRead for IdentifiedStream {
     ) -> Poll<io::Result<()>> {
         // Read no HTTP/1.1 requests while the peer reads no responses. actix-web would buffer any
         // number of responses that have no body.
-        if self.write_stall.is_some() && self.head.is_some() {
+        if self.write_stall.is_some() && self.head_timer.is_some() {
             return Poll::Pending;
         }
 
         let read = self.read_allowed_bytes(context, buffer);
         let Self {
             connection,
-            head,
+            head_timer,
             read_ahead,
             ..
         } = &mut *self;
 
         if read.is_pending() {
             read_ahead.end_turn();
-            if head
+            if head_timer
                 .as_mut()
-                .is_some_and(|head| head.is_overdue(connection, context))
+                .is_some_and(|head_timer| head_timer.is_overdue(connection, context))
             {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
@@ -150,16 +152,16 @@ impl AsyncWrite for IdentifiedStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.watch_write(written, context)
+        let result = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.watch_write(result, context)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        let result = Pin::new(&mut self.stream).poll_flush(context);
 
         // actix-web flushes after it has polled the handler and the response, so the connection may
         // be ready for input now.
-        if flushed.is_ready() {
+        if result.is_ready() {
             let has_backlog = self.read_ahead.has_backlog;
             self.connection.memory.record_flushed(has_backlog);
             if has_backlog && self.connection.expected_input() != Expected::Nothing {
@@ -167,12 +169,12 @@ impl AsyncWrite for IdentifiedStream {
             }
         }
 
-        self.watch_write(flushed, context)
+        self.watch_write(result, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let shut = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.watch_write(shut, context)
+        let result = Pin::new(&mut self.stream).poll_shutdown(context);
+        self.watch_write(result, context)
     }
 
     fn poll_write_vectored(
@@ -180,8 +182,8 @@ impl AsyncWrite for IdentifiedStream {
         context: &mut Context<'_>,
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, buffers);
-        self.watch_write(written, context)
+        let result = Pin::new(&mut self.stream).poll_write_vectored(context, buffers);
+        self.watch_write(result, context)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -63,9 +63,9 @@ impl RunningServer {
         let console = Console::start("test", std::io::sink()).expect("a thread");
         let admin = identity_of(&certificate).expect("an identity");
         let policies = PolicySet::new(admin, Timestamp::ZERO, std::iter::empty());
-        let watch = |name| ActorExitGuard::new(name, |_| {});
+        let exit_guard = |name| ActorExitGuard::new(name, |_| {});
         let (_actor, authorizer) =
-            AuthzActor::start_with(policies.expect("policies"), watch("authorization"));
+            AuthzActor::start_with(policies.expect("policies"), exit_guard("authorization"));
         let (drain, draining) = drain_signal();
         let api = Api::new(Context {
             pulses: Vec::new(),
@@ -86,7 +86,7 @@ impl RunningServer {
                 console.clone(),
                 AuditConsoleSettings::default(),
                 Arc::clone(&metrics),
-                watch("audit"),
+                exit_guard("audit"),
             ),
             error_log: ErrorLog::new(console),
             metrics: Arc::clone(&metrics),
@@ -100,7 +100,7 @@ impl RunningServer {
         let server_key = PrivateKeyDer::try_from(key.clone()).expect("a key");
         let tls = TlsState::development(vec![certificate.clone()], server_key).expect("settings");
         let limits = Arc::new(ServerLimits::new(&api, ThreadCounts::SMALLEST.workers));
-        let running = server(
+        let server_future = server(
             listener.into(),
             ThreadCounts::SMALLEST,
             api,
@@ -108,7 +108,7 @@ impl RunningServer {
             limits,
         )
         .expect("a server");
-        drop(tokio::task::spawn_local(running));
+        drop(tokio::task::spawn_local(server_future));
         Self {
             address,
             store,
@@ -155,10 +155,13 @@ impl RunningServer {
             .expect("a gauge")
     }
 
-    async fn wait_until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
+    async fn wait_until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + polling::WAIT_TIMEOUT;
-        while !is_so(self) {
-            assert!(Instant::now() < deadline, "in vain waited for: {what}");
+        while !condition(self) {
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting until {description}"
+            );
             polling::pause().await;
         }
     }
@@ -181,9 +184,9 @@ fn resetting_a_stream_cancels_its_request() {
             .expect("a runtime")
     })
     .block_on(async {
-        let served = RunningServer::start();
-        served.store.hold(true);
-        let mut client = served.connect().await;
+        let server = RunningServer::start();
+        server.store.hold(true);
+        let mut client = server.connect().await;
 
         for round in 0..4 {
             let streams: Vec<_> = (0..H2_STREAMS_MAX as usize)
@@ -194,29 +197,29 @@ fn resetting_a_stream_cancels_its_request() {
                 })
                 .collect();
             let all = i64::from(H2_STREAMS_MAX);
-            served
-                .wait_until("all are active", |served| served.active() == all)
+            server
+                .wait_until("all are active", |server| server.active() == all)
                 .await;
 
             // Keys are loaded in separate tasks, shortly after their requests start.
-            let asked = (round + 1) * H2_STREAMS_MAX as usize;
-            served
-                .wait_until("the store was asked for each", |served| {
-                    served.store.calls(Operation::Get) == asked
+            let expected_calls = (round + 1) * H2_STREAMS_MAX as usize;
+            server
+                .wait_until("the store was asked for each", |server| {
+                    server.store.calls(Operation::Get) == expected_calls
                 })
                 .await;
 
             drop(streams);
-            served
-                .wait_until("none is active", |served| served.active() == 0)
+            server
+                .wait_until("none is active", |server| server.active() == 0)
                 .await;
             client = client.ready().await.expect("an open connection");
         }
 
         // Unblock the key loads. The requests that started them have been cancelled.
-        served.store.hold(false);
-        let (answer, _) = client.send_request(describe(0), true).expect("a stream");
-        assert_eq!(answer.await.expect("an answer").status(), 404);
+        server.store.hold(false);
+        let (response, _) = client.send_request(describe(0), true).expect("a stream");
+        assert_eq!(response.await.expect("an answer").status(), 404);
     });
 }
 

@@ -69,14 +69,14 @@ pub struct ProxySettings {
 /// ahead, and rejecting the certificate would fail the whole reload.
 const CLOCK_SKEW_MAX: i64 = 5 * 60;
 
-/// Validity period of the server certificate.
+/// Validity period of the server certificate in Unix time, or `None` if it can't be parsed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Validity(Option<RangeInclusive<i64>>);
 
 impl Validity {
     /// Checks that a new certificate with this validity period may replace the current certificate.
     fn check_can_replace(&self, current: &Self, now: Timestamp) -> Result<(), TlsError> {
-        let is_refused = |validity: &Self| {
+        let is_invalid_now = |validity: &Self| {
             let times = validity.0.as_ref();
             times.is_some_and(|times| {
                 now.seconds > *times.end()
@@ -84,10 +84,10 @@ impl Validity {
             })
         };
 
-        let Some(times) = self.0.as_ref().filter(|_| is_refused(self)) else {
+        let Some(times) = &self.0 else {
             return Ok(());
         };
-        if is_refused(current) {
+        if !is_invalid_now(self) || is_invalid_now(current) {
             return Ok(());
         }
 
@@ -280,11 +280,11 @@ impl TlsState {
         let key = Arc::new(SingleCertResolver(Arc::new(key)));
 
         let open = if clients.has_open_ports {
-            let anybody = ClientAuth {
+            let optional_auth = ClientAuth {
                 required: false,
                 ..clients
             };
-            let verifier = client_verifier(provider, roots.clone(), anybody)?;
+            let verifier = client_verifier(provider, roots.clone(), optional_auth)?;
             let key = Arc::clone(&key);
             Some(Arc::new(server_config(provider, key, verifier)?))
         } else {
@@ -307,10 +307,10 @@ impl TlsState {
     /// Returns the rustls configuration for a port. If `is_open_port` is set, a client certificate
     /// is not required.
     pub(super) fn config(&self, is_open_port: bool) -> &Arc<ServerConfig> {
-        self.open
-            .as_ref()
-            .filter(|_| is_open_port)
-            .unwrap_or(&self.config)
+        match &self.open {
+            Some(config) if is_open_port => config,
+            _ => &self.config,
+        }
     }
 
     /// Returns whether client certificates must come from a trusted authority (`tls.auth: on`).
@@ -322,8 +322,8 @@ impl TlsState {
     /// no identity, so there is nothing to reject.
     pub fn accepts(&self, chain: &[CertificateDer<'_>]) -> bool {
         match (&self.verifier, chain.split_first()) {
-            (Some(verifier), Some((own, issuers))) => verifier
-                .verify_client_cert(own, issuers, UnixTime::now())
+            (Some(verifier), Some((leaf, issuers))) => verifier
+                .verify_client_cert(leaf, issuers, UnixTime::now())
                 .is_ok(),
             _ => true,
         }
@@ -352,7 +352,7 @@ impl TlsState {
     pub fn is_only_for_clients(&self) -> bool {
         self.chain
             .first()
-            .is_some_and(|own| forbids_server_use(own))
+            .is_some_and(|leaf| forbids_server_use(leaf))
     }
 
     /// Logs a warning if the `former` chain has an intermediate certificate, and this one has none.
@@ -524,13 +524,13 @@ mod tests {
         };
         let valid = |from, until| Validity(Some(now.seconds + from..=now.seconds + until));
         let (good, expired, early) = (valid(-9, 0), valid(-9, -1), valid(301, 309));
-        for refused in [&expired, &early] {
-            let error = refused.check_can_replace(&good, now);
-            assert!(error.is_err(), "{refused:?}");
+        for invalid in [&expired, &early] {
+            let error = invalid.check_can_replace(&good, now);
+            assert!(error.is_err(), "{invalid:?}");
             for bad in [&expired, &early] {
-                assert!(refused.check_can_replace(bad, now).is_ok(), "{refused:?}");
+                assert!(invalid.check_can_replace(bad, now).is_ok(), "{invalid:?}");
             }
-            assert!(good.check_can_replace(refused, now).is_ok());
+            assert!(good.check_can_replace(invalid, now).is_ok());
         }
         let error = expired.check_can_replace(&good, now).expect_err("refused");
         assert_eq!(

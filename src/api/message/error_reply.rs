@@ -206,8 +206,8 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         },
         ApiError::NotRestored(error) => restore_error(error),
         ApiError::UnknownLogModule(name) => {
-            let known = Module::names();
-            let text = format!("unknown module '{name}'; available modules: {known}");
+            let modules = Module::names();
+            let text = format!("unknown module '{name}'; available modules: {modules}");
             (400, text.into())
         }
         ApiError::InvalidLogLevel(text) => (400, format!("invalid log level '{text}'").into()),
@@ -418,7 +418,7 @@ mod tests {
         let text = keswick_wire::error::error_body("server is overloaded");
         assert_eq!(body, Bytes::from(text), "{error:?}");
         assert!(!reply.close, "other requests may find room");
-        assert!(error.cause().is_some(), "the operator is told: {error:?}");
+        assert!(error.cause().is_some(), "no cause for the log: {error:?}");
     }
 
     #[test]
@@ -472,21 +472,21 @@ mod tests {
             ),
         ] {
             let error = ApiError::from(error);
-            let told = status_and_message(&error);
-            assert_eq!(told, (status, Cow::Borrowed(text)), "{error:?}");
+            let response = status_and_message(&error);
+            assert_eq!(response, (status, Cow::Borrowed(text)), "{error:?}");
         }
     }
 
     #[test]
     fn every_exceeded_capacity_limit_maps_to_503() {
         let full = || StoreError::Overloaded { store: "fs" };
-        for verb in [
+        for call in [
             StoreCall::Create,
             StoreCall::Get,
             StoreCall::Delete,
             StoreCall::List,
         ] {
-            assert_overloaded(&KeyError::store(verb, full()).into());
+            assert_overloaded(&KeyError::store(call, full()).into());
         }
         assert_overloaded(&KeyError::from(LoadError::from(full())).into());
         assert_overloaded(&ApiError::Overloaded);

@@ -174,12 +174,12 @@ impl TokenIdentityCache {
     /// Returns the identity of the last valid token or signature, or `None` if the connection has
     /// sent none.
     pub fn identity(&self) -> Option<Identity> {
-        let by_token = self
+        let token_identity = self
             .token
             .borrow()
             .as_ref()
             .and_then(|token| token.identity().ok());
-        by_token.or_else(|| self.signer.borrow().clone())
+        token_identity.or_else(|| self.signer.borrow().clone())
     }
 
     /// Records the identity that has signed a request.
@@ -194,15 +194,15 @@ impl TokenIdentityCache {
         logins: &Logins,
     ) -> Result<Identity, AuthenticationError> {
         let mut last = self.token.borrow_mut();
-        match last
-            .as_ref()
-            .filter(|known| known.logins_digest == logins.digest())
+        if let Some(cached) = last.as_ref()
+            && cached.logins_digest == logins.digest()
+            && bool::from(cached.text.expose().ct_eq(token.as_bytes()))
         {
-            Some(known) if known.text.expose().ct_eq(token.as_bytes()).into() => known.identity(),
-            _ => last
-                .insert(VerifiedToken::verify(token, logins)?)
-                .identity(),
+            return cached.identity();
         }
+
+        last.insert(VerifiedToken::verify(token, logins)?)
+            .identity()
     }
 }
 

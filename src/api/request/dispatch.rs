@@ -77,8 +77,8 @@ pub(crate) async fn dispatch(
     // Read the body.
     let timeout = request.settings.timeout;
     let bytes_max = call.body_bytes_max(request.route);
-    let keep = declared_body_bytes(request.head).min(bytes_max);
-    let body = receiver.receive(keep, body_timeout(timeout)).await;
+    let body_limit = declared_body_bytes(request.head).min(bytes_max);
+    let body = receiver.receive(body_limit, body_timeout(timeout)).await;
     let body_facts = BodyFacts::of(request.head, &body, bytes_max);
 
     // Queue a costly request behind the others of its client.
@@ -314,8 +314,7 @@ pub(crate) fn refuse(
     reply
 }
 
-/// Says in the `reply` to a request that has failed at the server whether a change may have been
-/// made.
+/// Adds to the 5xx `reply` whether the request may have changed something.
 fn report_effect(
     call: impl FrontEndOperation,
     request: &Request<'_>,

@@ -37,7 +37,7 @@ pub(crate) fn explain(
 
     Some(match error {
         KeyError::Store(_, error) => match **error {
-            StoreError::NotFound => missing_key(api, name),
+            StoreError::NotFound => explain_missing_key(api, name),
             StoreError::Deleted { .. } => (
                 ClientProblemKind::RemovedKey,
                 redact_urls(&error.to_string()),
@@ -45,11 +45,13 @@ pub(crate) fn explain(
             _ => return None,
         },
         // The KES API rejects a name with dots as invalid if no current key has it.
-        KeyError::InvalidName(_) if removal(api, name).is_some() => missing_key(api, name),
+        KeyError::InvalidName(_) if latest_removal(api, name).is_some() => {
+            explain_missing_key(api, name)
+        }
         KeyError::Disabled => (ClientProblemKind::DisabledKey, disabled_key_message(name)),
         KeyError::VersionDisabled(number) => (
             ClientProblemKind::DisabledKey,
-            unusable_version(api, name, *number),
+            unusable_version_message(api, name, *number),
         ),
         KeyError::Signature(SignatureError::DisabledVersion) => (
             ClientProblemKind::DisabledKey,
@@ -67,7 +69,7 @@ pub(crate) fn explain(
         ),
         KeyError::NotAuthentic => (
             ClientProblemKind::BadCiphertext,
-            bad_ciphertext(
+            bad_ciphertext_message(
                 api,
                 name,
                 "it belongs to another key or context, or is damaged",
@@ -77,7 +79,7 @@ pub(crate) fn explain(
             let cause = format!("it needs version {number}, which the key does not have");
             (
                 ClientProblemKind::BadCiphertext,
-                bad_ciphertext(api, name, &cause),
+                bad_ciphertext_message(api, name, &cause),
             )
         }
         _ => return None,
@@ -146,7 +148,8 @@ fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
 /// Marks a problem with one disabled key as resolved if that key is enabled now.
 fn update_disabled_key(api: &Api, summary: &mut ClientProblemSummary) {
     if let Some(cluster) = &api.cluster
-        && let Some(name) = summary.keys.first().filter(|_| summary.keys.len() == 1)
+        && summary.keys.len() == 1
+        && let Some(name) = summary.keys.first()
         && summary.kind == ClientProblemKind::DisabledKey
         && summary.whole_key.as_ref() == Some(name)
         && cluster.has_enabled_key(name)
@@ -161,7 +164,8 @@ fn update_disabled_key(api: &Api, summary: &mut ClientProblemSummary) {
 fn update_version(api: &Api, summary: &mut ClientProblemSummary) {
     if let Some(cluster) = &api.cluster
         && let Some(number) = summary.version
-        && let Some(name) = summary.keys.first().filter(|_| summary.keys.len() == 1)
+        && summary.keys.len() == 1
+        && let Some(name) = summary.keys.first()
         && cluster.has_usable_version(name, number)
     {
         // A rotation reuses the number of a lost version, but generates another secret.
@@ -209,7 +213,7 @@ fn update_removed_key(api: &Api, summary: &mut ClientProblemSummary) {
 
 /// Returns when the key `name` was removed and for how many more hours it can be restored, or
 /// `None` if it can't be.
-fn removal(api: &Api, name: &str) -> Option<(Timestamp, u64)> {
+fn latest_removal(api: &Api, name: &str) -> Option<(Timestamp, u64)> {
     let (at, hours) = api.cluster.as_ref()?.latest_removal(name)?;
     Some((Timestamp::from_seconds(at.seconds), hours))
 }
@@ -222,8 +226,8 @@ fn missing_key_message(name: &str) -> String {
     format!("key '{name}' does not exist")
 }
 
-fn missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
-    let Some((at, hours)) = removal(api, name) else {
+fn explain_missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
+    let Some((at, hours)) = latest_removal(api, name) else {
         return (ClientProblemKind::MissingKey, missing_key_message(name));
     };
 
@@ -234,8 +238,8 @@ fn missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
     (ClientProblemKind::RemovedKey, text)
 }
 
-fn bad_ciphertext(api: &Api, name: &str, usual_cause: &str) -> String {
-    let cause = match removal(api, name) {
+fn bad_ciphertext_message(api: &Api, name: &str, usual_cause: &str) -> String {
+    let cause = match latest_removal(api, name) {
         Some((at, _)) => &format!(
             "it may belong to the key of this name that was removed at {at}; see 'kes key restore \
              --add {name}'"
@@ -246,7 +250,7 @@ fn bad_ciphertext(api: &Api, name: &str, usual_cause: &str) -> String {
     format!("key '{name}' cannot decrypt a ciphertext: {cause}")
 }
 
-fn unusable_version(api: &Api, name: &str, number: u32) -> String {
+fn unusable_version_message(api: &Api, name: &str, number: u32) -> String {
     let cluster = api.cluster.as_ref();
     let state = match cluster.and_then(|cluster| cluster.version_stage(name, number)) {
         Some(VersionStage::Disabled) => {

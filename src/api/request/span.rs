@@ -36,7 +36,9 @@ pub(crate) fn begin(
 
         let route = format!("{pattern}{resource}");
         let method = match head.method {
-            known @ ("GET" | "POST" | "PUT" | "DELETE" | "HEAD" | "PATCH" | "OPTIONS") => known,
+            standard @ ("GET" | "POST" | "PUT" | "DELETE" | "HEAD" | "PATCH" | "OPTIONS") => {
+                standard
+            }
             _ => "_OTHER",
         };
         let name = format!("{method} {route}");

@@ -29,8 +29,8 @@ pub(crate) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
     }
 
     let with_slash = format!("{cleaned}/");
-    let mut existing = ROUTES.iter().filter(|route| route.exists(is_clustered));
-    if existing.any(|route| route.path == with_slash) {
+    let mut routes = ROUTES.iter().filter(|route| route.exists(is_clustered));
+    if routes.any(|route| route.path == with_slash) {
         return RouteMatch::Redirect(with_slash);
     }
 
@@ -75,11 +75,11 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
 fn fixed_part_matches(raw: &str, route: &str) -> bool {
     let mut segments = raw.split('/');
     let fixed = route.strip_suffix('/').unwrap_or(route);
-    fixed.split('/').all(|want| {
+    fixed.split('/').all(|expected| {
         segments
             .next()
             .and_then(path::decode)
-            .is_some_and(|have| have == want)
+            .is_some_and(|segment| segment == expected)
     })
 }
 
@@ -112,8 +112,12 @@ mod tests {
                 }
                 RouteMatch::Redirect(location) => {
                     assert_eq!(vector.router_status, Some(301), "{raw}");
-                    let want = vector.location.expect("a location");
-                    assert_eq!(location, want.split('?').next().expect("a path"), "{raw}");
+                    let expected = vector.location.expect("a location");
+                    assert_eq!(
+                        location,
+                        expected.split('?').next().expect("a path"),
+                        "{raw}"
+                    );
                 }
                 RouteMatch::NotFound => assert_eq!(vector.router_status, Some(404), "{raw}"),
                 RouteMatch::Malformed => panic!("{raw} is malformed"),

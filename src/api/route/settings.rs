@@ -1,4 +1,5 @@
-//! Applies the configured overrides to the routes.
+//! The settings that requests read: the routes with their configured overrides, and the settings of
+//! the Vault transit and AWS KMS APIs.
 
 use std::time::Duration;
 
@@ -59,21 +60,23 @@ impl RouteSettingsTable {
         let settings = ROUTES
             .iter()
             .map(|route| {
-                let of_path = overrides.iter().filter(|change| change.path == route.path);
+                let route_overrides = overrides
+                    .iter()
+                    .filter(|route_override| route_override.path == route.path);
                 let mut settings = RouteSettings {
                     access: route.access,
                     timeout: route.timeout,
                     is_opened: false,
                 };
 
-                for change in of_path {
-                    if change.skip_auth && route.may_skip_auth {
+                for route_override in route_overrides {
+                    if route_override.skip_auth && route.may_skip_auth {
                         settings.is_opened = true;
                         if settings.access != Access::Public {
                             settings.access = Access::Identified;
                         }
                     }
-                    settings.timeout = change.timeout.unwrap_or(settings.timeout);
+                    settings.timeout = route_override.timeout.unwrap_or(settings.timeout);
                 }
                 settings
             })
@@ -109,11 +112,11 @@ impl RouteSettingsTable {
 
     /// Returns the settings of the AWS KMS API, or `None` if it is disabled.
     pub(crate) fn aws(&self) -> Option<&AwsSettings> {
-        Some(&self.aws).filter(|aws| aws.is_enabled)
+        self.aws.is_enabled.then_some(&self.aws)
     }
 
-    /// Returns the settings of the AWS KMS API, even if a reload has disabled the API during a
-    /// request.
+    /// Returns the settings of the AWS KMS API, whether or not it is enabled. Handlers use this,
+    /// because a reload may disable the API during their request.
     pub(crate) fn aws_settings(&self) -> &AwsSettings {
         &self.aws
     }
@@ -127,10 +130,15 @@ impl RouteSettingsTable {
     /// Returns whether only the admin may use the named key. This is true for the key used to
     /// derive AWS client secrets, because it allows impersonating any client.
     pub(crate) fn is_admin_only_key(&self, name: &str, ignores_case: bool) -> bool {
-        let reserved = &self.aws.clients_key;
-        reserved == name || ignores_case && reserved.eq_ignore_ascii_case(name)
+        let clients_key = &self.aws.clients_key;
+        if ignores_case {
+            clients_key.eq_ignore_ascii_case(name)
+        } else {
+            clients_key == name
+        }
     }
 
+    /// Returns the effective settings of `ROUTES[index]`.
     pub(crate) fn settings(&self, index: usize) -> RouteSettings {
         // The fallback is unreachable: `index` refers to `ROUTES`, from which the settings were
         // built.

@@ -64,6 +64,7 @@ impl Route {
     }
 }
 
+/// Defines a route with the defaults: it needs a policy, and has a timeout of 15 seconds.
 const fn route(
     operation: Operation,
     method: &'static str,

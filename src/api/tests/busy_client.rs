@@ -25,12 +25,13 @@ async fn a_client_with_too_many_listings_gets_503_and_is_named() {
     let mut listings = (0..300)
         .map(|_| list(&client))
         .collect::<FuturesUnordered<_>>();
+    // A queue holds 256 requests, so the other 44 are rejected.
     for _ in 256..300 {
         assert_eq!(listings.next().await.expect("a response").0, 503);
     }
 
-    let mut of_admin = Box::pin(list(&admin));
-    assert!((&mut of_admin).now_or_never().is_none());
+    let mut admin_listing = Box::pin(list(&admin));
+    assert!((&mut admin_listing).now_or_never().is_none());
     assert_eq!(test.hmac(&client, "key").await, 200);
     assert_eq!(
         store.calls(Operation::List),
@@ -48,6 +49,6 @@ async fn a_client_with_too_many_listings_gets_503_and_is_named() {
     );
 
     store.hold_responses(None);
-    assert_eq!(of_admin.await.0, 200);
+    assert_eq!(admin_listing.await.0, 200);
     assert!(listings.all(async |(status, _)| status == 200).await);
 }

@@ -7,7 +7,7 @@ use keswick_keystore::testing::memory::MemoryStore;
 
 use super::*;
 
-const ANY: &[&str] = &[
+const KEY_RULES: &[&str] = &[
     "/v1/key/*",
     "/v1/key/rotate/*",
     "/v1/key/disable/*",
@@ -27,17 +27,17 @@ fn with_key(name: &str) -> AwsSettings {
 async fn a_clients_key_created_by_a_client_cannot_authenticate_the_admin() {
     let (admin, client) = (identity(1), identity(2));
     let store = Arc::new(MemoryStore::new());
-    let policy = (&client, ANY, &[][..]);
+    let policy = (&client, KEY_RULES, &[][..]);
     let before = TestApi::new(store.clone(), AwsSettings::default(), &admin, policy);
     for (creator, key) in [(&client, "planted"), (&admin, "proper")] {
         before.create(creator, key).await;
         let after = TestApi::new(store.clone(), with_key(key), &admin, policy);
-        let list = async |who: &Identity| {
+        let list = async |caller: &Identity| {
             let secret = before
-                .aws_secret(&client, key, who.as_str())
+                .aws_secret(&client, key, caller.as_str())
                 .await
                 .expect("a secret");
-            after.aws(who.as_str(), &secret, "ListKeys", "{}").await
+            after.aws(caller.as_str(), &secret, "ListKeys", "{}").await
         };
         // Clients with a secret from the existing key can still log in.
         assert_eq!(list(&client).await.0, 200, "{key}");
@@ -66,7 +66,12 @@ async fn every_server_protects_a_clients_key_created_by_another_server() {
         .expect("created");
 
     // This server's configuration has no `aws_kms` section.
-    let other = TestApi::new(store, AwsSettings::default(), &admin, (&client, ANY, &[]));
+    let other = TestApi::new(
+        store,
+        AwsSettings::default(),
+        &admin,
+        (&client, KEY_RULES, &[]),
+    );
     other.create(&client, "usual").await;
 
     for (operation, body) in [
@@ -80,19 +85,19 @@ async fn every_server_protects_a_clients_key_created_by_another_server() {
         ("restore", r#"{"version":1}"#),
         ("delete", ""),
     ] {
-        let ask = async |who, key| {
+        let send = async |caller, key| {
             let path = format!("/v1/key/{operation}/{key}");
-            other.kes_request(who, &path, body).await
+            other.kes_request(caller, &path, body).await
         };
 
         // Run twice: before and after the key is cached.
         for _ in 0..2 {
-            let (status, text) = ask(&client, "s3-clients").await;
+            let (status, text) = send(&client, "s3-clients").await;
             assert_eq!(status, 403, "{operation} {text}");
         }
-        assert_ne!(ask(&client, "usual").await.0, 403, "{operation}");
+        assert_ne!(send(&client, "usual").await.0, 403, "{operation}");
         if operation != "delete" {
-            assert_ne!(ask(&admin, "s3-clients").await.0, 403, "{operation}");
+            assert_ne!(send(&admin, "s3-clients").await.0, 403, "{operation}");
         }
     }
 }
@@ -101,13 +106,13 @@ async fn every_server_protects_a_clients_key_created_by_another_server() {
 async fn a_recreated_clients_key_is_protected() {
     let (admin, client) = (identity(1), identity(2));
     let store = Arc::new(MemoryStore::new());
-    let policy = (&client, ANY, &[][..]);
+    let policy = (&client, KEY_RULES, &[][..]);
     let server = TestApi::new(store.clone(), with_key("s3-clients"), &admin, policy);
     let other = TestApi::new(store, AwsSettings::default(), &admin, policy);
     other.create(&client, "s3-clients").await;
     assert_eq!(other.hmac(&client, "s3-clients").await, 200);
-    let deleted = server.kes_request(&admin, "/v1/key/delete/s3-clients", "");
-    assert_eq!(deleted.await.0, 200);
+    let deletion = server.kes_request(&admin, "/v1/key/delete/s3-clients", "");
+    assert_eq!(deletion.await.0, 200);
     server.create(&admin, "s3-clients").await;
     other.api.cache.clear();
     assert_eq!(other.hmac(&client, "s3-clients").await, 403);
@@ -117,7 +122,7 @@ async fn a_recreated_clients_key_is_protected() {
 async fn the_key_is_protected_also_if_it_is_created_through_vault_transit() {
     let (admin, client) = (identity(1), identity(2));
     let store = Arc::new(MemoryStore::new());
-    let policy = (&client, ANY, &[][..]);
+    let policy = (&client, KEY_RULES, &[][..]);
     let server = TestApi::new(store.clone(), with_key("s3-clients"), &admin, policy);
     let path = "/v1/transit/keys/s3-clients";
     assert_eq!(server.kes_request(&client, path, "").await.0, 403);
@@ -130,7 +135,7 @@ async fn the_key_is_protected_also_if_it_is_created_through_vault_transit() {
 async fn an_aws_client_cannot_delete_the_key_of_another_server() {
     let (admin, client) = (identity(1), identity(2));
     let store = InMemoryKeyStore::new(KeyLifecycleSettings::default()).expect("random bytes");
-    let (store, policy) = (Arc::new(store), (&client, ANY, &[][..]));
+    let (store, policy) = (Arc::new(store), (&client, KEY_RULES, &[][..]));
     let first = TestApi::new(store.clone(), with_key("first"), &admin, policy);
     let second = TestApi::new(store, with_key("second"), &admin, policy);
     first.create(&admin, "first").await;
@@ -147,8 +152,8 @@ async fn an_aws_client_cannot_delete_the_key_of_another_server() {
             .await
             .1
     };
-    let refused = delete("first").await;
-    assert!(refused.contains("AccessDeniedException"), "{refused}");
-    let deleted = delete("usual").await;
-    assert!(deleted.contains("PendingDeletion"), "{deleted}");
+    let denial = delete("first").await;
+    assert!(denial.contains("AccessDeniedException"), "{denial}");
+    let confirmation = delete("usual").await;
+    assert!(confirmation.contains("PendingDeletion"), "{confirmation}");
 }

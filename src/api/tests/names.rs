@@ -5,7 +5,7 @@ use keswick_keystore::testing::memory::MemoryStore;
 
 use super::*;
 
-const ANY: &[&str] = &["/v1/key/*"];
+const KEY_RULES: &[&str] = &["/v1/key/*"];
 
 #[tokio::test]
 async fn reserved_names_and_deny_rules_ignore_case_if_the_keystore_does() {
@@ -22,14 +22,14 @@ async fn reserved_names_and_deny_rules_ignore_case_if_the_keystore_does() {
         } else {
             MemoryStore::new()
         };
-        let policy = (&client, ANY, &deny[..]);
-        let bench = TestApi::new(Arc::new(store), AwsSettings::default(), &admin, policy);
+        let policy = (&client, KEY_RULES, &deny[..]);
+        let api = TestApi::new(Arc::new(store), AwsSettings::default(), &admin, policy);
         for name in ["aws-kms-clients", "secret", "prod-1"] {
-            bench.create(&admin, name).await;
+            api.create(&admin, name).await;
         }
 
         // In a case-sensitive keystore, these keys don't exist.
-        let refused = if ignores_case { 403 } else { 404 };
+        let denied_status = if ignores_case { 403 } else { 404 };
         let message = r#"{"message":"aGk="}"#;
         for path in [
             "/v1/key/hmac/AWS-KMS-CLIENTS",
@@ -38,32 +38,29 @@ async fn reserved_names_and_deny_rules_ignore_case_if_the_keystore_does() {
             "/v1/key/hmac/SECRET",
             "/v1/key/delete/Prod-1",
         ] {
-            let (status, text) = bench.kes_request(&client, path, message).await;
-            assert_eq!(status, refused, "{path} {text}");
+            let (status, text) = api.kes_request(&client, path, message).await;
+            assert_eq!(status, denied_status, "{path} {text}");
         }
 
-        let listed = bench.kes_request(&client, "/v1/key/list/SECRET*", "").await;
-        assert_eq!(listed.0, if ignores_case { 403 } else { 200 });
+        let listing = api.kes_request(&client, "/v1/key/list/SECRET*", "").await;
+        assert_eq!(listing.0, if ignores_case { 403 } else { 200 });
 
         // Names without a `deny` rule work in any case, and the admin may use all keys.
-        let used = if ignores_case { 200 } else { 404 };
+        let usable_status = if ignores_case { 200 } else { 404 };
         assert_eq!(
-            bench
-                .kes_request(&client, "/v1/key/hmac/PROD-1", message)
+            api.kes_request(&client, "/v1/key/hmac/PROD-1", message)
                 .await
                 .0,
-            used
+            usable_status
         );
         assert_eq!(
-            bench
-                .kes_request(&admin, "/v1/key/hmac/SECRET", message)
+            api.kes_request(&admin, "/v1/key/hmac/SECRET", message)
                 .await
                 .0,
-            used
+            usable_status
         );
         assert_eq!(
-            bench
-                .kes_request(&client, "/v1/key/hmac/secret", message)
+            api.kes_request(&client, "/v1/key/hmac/secret", message)
                 .await
                 .0,
             403
@@ -76,18 +73,16 @@ async fn allow_rules_are_always_case_sensitive() {
     let (admin, client) = (identity(1), identity(2));
     let store = Arc::new(MemoryStore::ignoring_case());
     let policy = (&client, &["/v1/key/describe/my-key"][..], &[][..]);
-    let bench = TestApi::new(store, AwsSettings::default(), &admin, policy);
-    bench.create(&admin, "my-key").await;
+    let api = TestApi::new(store, AwsSettings::default(), &admin, policy);
+    api.create(&admin, "my-key").await;
     assert_eq!(
-        bench
-            .kes_request(&client, "/v1/key/describe/my-key", "")
+        api.kes_request(&client, "/v1/key/describe/my-key", "")
             .await
             .0,
         200
     );
     assert_eq!(
-        bench
-            .kes_request(&client, "/v1/key/describe/MY-KEY", "")
+        api.kes_request(&client, "/v1/key/describe/MY-KEY", "")
             .await
             .0,
         403
@@ -98,20 +93,19 @@ async fn allow_rules_are_always_case_sensitive() {
 async fn deleting_a_key_evicts_all_its_spellings_from_the_cache() {
     let (admin, client) = (identity(1), identity(2));
     let store = FaultStore::ignoring_case();
-    let policy = (&client, ANY, &[][..]);
-    let bench = TestApi::new(store, AwsSettings::default(), &admin, policy);
-    bench.create(&client, "my-key").await;
+    let policy = (&client, KEY_RULES, &[][..]);
+    let api = TestApi::new(store, AwsSettings::default(), &admin, policy);
+    api.create(&client, "my-key").await;
     for name in ["my-key", "MY-KEY"] {
-        assert_eq!(bench.hmac(&client, name).await, 200);
+        assert_eq!(api.hmac(&client, name).await, 200);
     }
     assert_eq!(
-        bench
-            .kes_request(&client, "/v1/key/delete/My-Key", "")
+        api.kes_request(&client, "/v1/key/delete/My-Key", "")
             .await
             .0,
         200
     );
     for name in ["my-key", "MY-KEY"] {
-        assert_eq!(bench.hmac(&client, name).await, 404, "{name}");
+        assert_eq!(api.hmac(&client, name).await, 404, "{name}");
     }
 }

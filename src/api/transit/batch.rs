@@ -76,12 +76,14 @@ pub(super) async fn respond(
 
     record_count("failed_items", failures);
 
-    let status = match failures {
-        0 => 200,
-        // Vault reports the failures of other operations only in the results.
-        _ if !matches!(call, TransitOperation::Encrypt | TransitOperation::Decrypt) => 200,
-        all if all == results.len() => 400,
-        _ => partial_status,
+    // Vault reports the failures of other operations only in the results.
+    let fails_with_items = matches!(call, TransitOperation::Encrypt | TransitOperation::Decrypt);
+    let status = if failures == 0 || !fails_with_items {
+        200
+    } else if failures == results.len() {
+        400
+    } else {
+        partial_status
     };
 
     let id = request.common.info.trace.request;

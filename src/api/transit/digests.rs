@@ -34,7 +34,7 @@ const RANDOM_BYTES_DEFAULT: u64 = 32;
 /// Maximum number of random bytes in one response, as in Vault.
 const RANDOM_BYTES_MAX: u64 = 128 << 10;
 
-/// Handles `hmac` and `verify`, which `call` tells apart.
+/// Handles `hmac` and `verify`, as `call` selects.
 pub(super) async fn hmac(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -85,12 +85,14 @@ pub(super) async fn hmac(
 
 /// Returns the `key_version` of `item`, or `default` if it has none.
 fn key_version(item: &TransitRequest, default: u32) -> Result<u32, ApiError> {
-    match item
-        .key_version
-        .map(|version| version.0.and_then(|number| u32::try_from(number).ok()))
-    {
-        None | Some(Some(0)) => Ok(default),
-        Some(number) => number.ok_or_else(|| invalid_request(OTHER_VERSION)),
+    let Some(requested) = item.key_version else {
+        return Ok(default);
+    };
+
+    match requested.0.and_then(|number| u32::try_from(number).ok()) {
+        Some(0) => Ok(default),
+        Some(version) => Ok(version),
+        None => Err(invalid_request(OTHER_VERSION)),
     }
 }
 
@@ -106,7 +108,7 @@ async fn compute(
         .plaintext
         .ok_or_else(|| invalid_request("missing input for HMAC"))?;
 
-    let (version, sum) = sum(api, request, input.expose(), version)
+    let (version, sum) = versioned_hmac(api, request, input.expose(), version)
         .await?
         .ok_or_else(|| invalid_request(OTHER_VERSION))?;
 
@@ -136,7 +138,7 @@ async fn verify(
         Some(hmac) => hmac,
     };
 
-    let (_, actual) = sum(
+    let (_, actual) = versioned_hmac(
         api,
         request,
         item.plaintext.unwrap_or_default().expose(),
@@ -149,7 +151,7 @@ async fn verify(
 
 /// Returns the key version and the HMAC of `input`, or `None` if `version` gives no HMACs. 0
 /// selects the default version.
-async fn sum(
+async fn versioned_hmac(
     api: &Api,
     request: &RoutedRequest<'_>,
     input: &[u8],

@@ -122,6 +122,7 @@ pub(super) async fn data_key(
     }
 
     let requested = requested_version(&body)?;
+    // `None` if the field is missing, and `Some(None)` if it is not a valid number.
     let bits = body.bits.map(|bits| bits.0);
     let (context, query) = context_of(body, 0);
 
@@ -141,11 +142,11 @@ pub(super) async fn data_key(
                 context,
             };
             let permission = permission.for_generated_key().for_transit();
-            let sealed = api
+            let encrypted = api
                 .keys()
                 .use_key(permission, Transit(encrypt, query))
                 .await?;
-            (plaintext, sealed.ciphertext)
+            (plaintext, encrypted.ciphertext)
         }
         Some(_) => return Err(invalid_request("invalid bit length")),
     };
@@ -200,15 +201,15 @@ fn rewrap_input(body: TransitRequest) -> Result<Transit<Rewrap>, ApiError> {
     ))
 }
 
-/// Runs the operation `R` for each item of the batch in `body`. `input` converts an item, and
-/// `result` its output.
+/// Runs the operation `R` for each item of the batch in `body`. `to_input` converts an item, and
+/// `to_result` the output for it.
 async fn respond_to_batch<'r, R>(
     api: &Api,
     request: &'r RoutedRequest<'r>,
     call: TransitOperation,
     body: TransitRequest,
-    input: fn(TransitRequest) -> Result<R, ApiError>,
-    result: fn(R::Output) -> BatchResult,
+    to_input: fn(TransitRequest) -> Result<R, ApiError>,
+    to_result: fn(R::Output) -> BatchResult,
 ) -> Result<Reply, ApiError>
 where
     R: UseRequest + KeyRequest<Target<'r> = KeyName<'r>>,
@@ -228,9 +229,9 @@ where
             None
         };
 
-        let input = input(validate_request(item)?)?;
+        let input = to_input(validate_request(item)?)?;
         let permission = Permission::<R>::of(&request.common)?;
-        let result = result(api.keys().use_key(permission, input).await?);
+        let result = to_result(api.keys().use_key(permission, input).await?);
         if let BatchResult::Ciphertext(_, ciphertext) = &result {
             check_version(api, request, version, ciphertext)?;
         }
@@ -271,13 +272,14 @@ pub(super) fn validate_request(request: TransitRequest) -> Result<TransitRequest
 /// Returns the key version with which `request` wants to encrypt or sign, or `None` if it names
 /// none.
 pub(super) fn requested_version(request: &TransitRequest) -> Result<Option<u32>, ApiError> {
-    match request
-        .key_version
-        .map(|version| version.0.map(u32::try_from))
-    {
-        None | Some(Some(Ok(0))) => Ok(None),
-        Some(Some(Ok(version))) => Ok(Some(version)),
-        Some(_) => Err(invalid_request("key_version is not a valid version number")),
+    let Some(requested) = request.key_version else {
+        return Ok(None);
+    };
+
+    match requested.0.and_then(|number| u32::try_from(number).ok()) {
+        Some(0) => Ok(None),
+        Some(version) => Ok(Some(version)),
+        None => Err(invalid_request("key_version is not a valid version number")),
     }
 }
 
@@ -325,8 +327,8 @@ fn ciphertext_of(request: &mut TransitRequest) -> Result<(u32, Vec<u8>), ApiErro
         .ok_or_else(|| invalid_request("missing ciphertext to decrypt"))
 }
 
-/// Returns the KES context for `request`, and the query with `version` that keeps its two parts
-/// apart.
+/// Returns the KES context for `request`, which combines its context and associated data. The query
+/// has `version`, and the length of the first part.
 fn context_of(request: TransitRequest, version: u32) -> (Vec<u8>, TransitQuery) {
     let context_bytes = request.context.len().try_into().unwrap_or(u32::MAX);
     (

@@ -114,7 +114,7 @@ pub(super) fn key_type_name(algorithm: &str) -> &'static str {
 }
 
 fn wrong_purpose_text(call: TransitOperation, key_type: &str) -> String {
-    let unsupported = |what| format!("key type {key_type} does not support {what}");
+    let unsupported = |feature| format!("key type {key_type} does not support {feature}");
     match call {
         TransitOperation::Sign(_) => unsupported("signing"),
         TransitOperation::VerifySignature(_) => unsupported("verification"),
@@ -170,16 +170,16 @@ mod tests {
     }
 
     #[test]
-    fn only_a_missing_secret_reads_as_absence_on_the_way_to_a_secret() {
-        const WORDS: &str = "file not found: the folder does not exist";
+    fn no_other_error_of_a_kv_client_looks_like_a_missing_secret() {
+        const ABSENCE_TEXT: &str = "file not found: the folder does not exist";
 
         let mut errors = Vec::from(Phase::ALL.map(ApiError::NotReady));
         errors.extend([
             ApiError::Refused(Refusal::NotAllowed),
             ApiError::Refused(Refusal::Undecided),
-            ApiError::Unusable(WORDS.into()),
-            ApiError::Secret(SecretError::Limit(WORDS.into())),
-            ApiError::Secret(SecretError::Conflict(WORDS.into())),
+            ApiError::Unusable(ABSENCE_TEXT.into()),
+            ApiError::Secret(SecretError::Limit(ABSENCE_TEXT.into())),
+            ApiError::Secret(SecretError::Conflict(ABSENCE_TEXT.into())),
             ApiError::Secret(SecretError::CasMismatch),
             ApiError::Secret(SecretError::unsupported()),
             ApiError::Secret(SecretError::Store(StoreError::NotFound)),
@@ -220,9 +220,10 @@ mod tests {
                     panic!("no text")
                 };
                 let text = String::from_utf8_lossy(body);
-                let has_words = text.contains("not found") || text.contains("does not exist");
+                let suggests_absence =
+                    text.contains("not found") || text.contains("does not exist");
                 assert!(
-                    reply.status != 404 && !has_words,
+                    reply.status != 404 && !suggests_absence,
                     "{call:?}: {error:?}: {text}"
                 );
             }

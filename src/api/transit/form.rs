@@ -58,7 +58,7 @@ fn encode(form: &[u8]) -> Option<Bytes> {
     let mut unused = json.as_mut_slice();
     serde_json::to_writer(&mut unused, &object).ok()?;
 
-    let unused = unused.len();
-    let length = json.len() - unused;
+    let unused_bytes = unused.len();
+    let length = json.len() - unused_bytes;
     Some(Bytes::from_owner(json).slice(..length))
 }

@@ -40,8 +40,8 @@ const VERSIONS_ONE_BY_ONE: &str = "versions are disabled one by one; use 'kes ke
 
 pub(super) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
-    let known = api.keys().describe(permission, true).await?;
-    Ok(data_reply(request, &key_data(&known)))
+    let key = api.keys().describe(permission, true).await?;
+    Ok(data_reply(request, &key_data(&key)))
 }
 
 /// Creates a key. As in Vault, the request also succeeds if the key exists.
@@ -61,7 +61,9 @@ pub(super) async fn create(
         ));
     }
 
-    let cipher = match kind.filter(|_| signing_type.is_none()) {
+    let cipher = match kind {
+        // A signing key doesn't use the cipher.
+        _ if signing_type.is_some() => Cipher::preferred(),
         None => Cipher::preferred(),
         Some("aes256-gcm96") => Cipher::Aes256,
         Some("chacha20-poly1305" | "xchacha20-poly1305") => Cipher::ChaCha20,
@@ -90,7 +92,7 @@ pub(super) async fn create(
 
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
-    let created = match signing_type {
+    let creation = match signing_type {
         Some(key_type) => {
             api.keys()
                 .change(
@@ -108,7 +110,7 @@ pub(super) async fn create(
 
     // An edge server can't create signing keys, but clients also send this for a key that exists.
     let is_unsupported = |error: &StoreError| matches!(error, StoreError::Unsupported { .. });
-    let exists = match &created {
+    let exists = match &creation {
         Err(KeyError::Store(_, error)) if is_unsupported(error) && signing_type.is_some() => {
             let permission = Permission::<CreateWith>::of(&request.common)?;
             let describe = permission.additional_if_allowed::<Describe>(api.guard());
@@ -124,7 +126,7 @@ pub(super) async fn create(
             .add_detail("unchanged", Detail::text("the key exists"));
         warnings.push("the key already existed, and its settings are unchanged".to_owned());
     } else {
-        created?;
+        creation?;
     }
 
     let data = describe_after_change(api, describe)
@@ -177,41 +179,43 @@ pub(super) async fn configure(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Configure>::of(&request.common)?;
     let settings: TransitKeySettings = settings(body)?;
-    let wanted = Configure {
+    let requested = Configure {
         every: check_settings(&settings)?,
         is_protected: settings.deletion_allowed.map(|is_allowed| !is_allowed),
     };
 
     // Ceph 18 and 19 delete a key only after an empty response, as older releases of Vault sent it.
     // Other clients read the key from the response, and unlike Ceph they send a user agent.
-    let is_ceph =
-        (wanted.every, wanted.is_protected) == (None, Some(false)) && !has_user_agent(request.head);
+    let is_ceph = (requested.every, requested.is_protected) == (None, Some(false))
+        && !has_user_agent(request.head);
 
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
     // A request that changes nothing must not report success for a missing key either.
     if settings.min_decryption_version.is_some()
-        || (wanted.every, wanted.is_protected) == (None, None)
+        || (requested.every, requested.is_protected) == (None, None)
     {
         let key = api.keys().describe_before_change(&permission).await?;
         check_min_decryption_version(settings.min_decryption_version, key.as_ref())?;
-        warnings.extend(key.is_none().then(|| UNCHECKED_WARNING.to_owned()));
+        if key.is_none() {
+            warnings.push(UNCHECKED_WARNING.to_owned());
+        }
     }
 
-    let needed = api.keys().needed_settings(&permission, wanted).await?;
-    let may_stay_protected = needed.is_none() && wanted.is_protected == Some(false);
-    let needed = needed.unwrap_or(Configure {
-        is_protected: wanted.is_protected.filter(|protects| *protects),
-        ..wanted
+    let change = api.keys().needed_settings(&permission, requested).await?;
+    let may_stay_protected = change.is_none() && requested.is_protected == Some(false);
+    let change = change.unwrap_or(Configure {
+        is_protected: requested.is_protected.filter(|protects| *protects),
+        ..requested
     });
 
-    if needed.every.is_some() || needed.is_protected.is_some() {
+    if change.every.is_some() || change.is_protected.is_some() {
         let edit = KeyEdit {
-            is_protected: needed.is_protected,
+            is_protected: change.is_protected,
             ..KeyEdit::default()
         };
         permission.check_deny_rules(api.guard(), &edit)?;
-        api.keys().change(permission, needed).await?;
+        api.keys().change(permission, change).await?;
     }
 
     if is_ceph {
@@ -219,7 +223,9 @@ pub(super) async fn configure(
     }
 
     let data = describe_after_change(api, describe).await;
-    warnings.extend(may_stay_protected.then(|| PROTECTION_WARNING.to_owned()));
+    if may_stay_protected {
+        warnings.push(PROTECTION_WARNING.to_owned());
+    }
     let id = &request.common.info.trace.request;
     Ok(Reply::json(data_response(
         id,
@@ -314,8 +320,8 @@ async fn describe_after_change(
     api: &Api,
     permission: Option<Permission<'_, Describe>>,
 ) -> Option<Value> {
-    let known = api.keys().describe(permission?, true).await;
-    known.ok().map(|known| key_data(&known))
+    let key = api.keys().describe(permission?, true).await.ok()?;
+    Some(key_data(&key))
 }
 
 /// Validates key settings and returns the rotation period in hours, if one is set. Rejects
@@ -343,9 +349,9 @@ fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError
 }
 
 /// Returns the number and the creation time of each version that can decrypt.
-fn usable_versions(known: &KeyDescription) -> Vec<(u32, i64)> {
+fn usable_versions(key: &KeyDescription) -> Vec<(u32, i64)> {
     let seconds = |text: &str| Timestamp::parse_rfc3339(text).map_or(0, |time| time.seconds);
-    let usable = known
+    let usable = key
         .versions
         .iter()
         .filter(|version| version.state.is_enabled());
@@ -353,34 +359,34 @@ fn usable_versions(known: &KeyDescription) -> Vec<(u32, i64)> {
         .map(|version| (version.version, seconds(&version.created_at)))
         .collect();
 
-    if known.versions.is_empty() {
-        versions.push((1, seconds(&known.created_at)));
+    if key.versions.is_empty() {
+        versions.push((1, seconds(&key.created_at)));
     }
     versions
 }
 
 /// Builds Vault's description of a key. Omits versions that can't decrypt.
-fn key_data(known: &KeyDescription) -> Value {
-    let versions = usable_versions(known);
+fn key_data(key: &KeyDescription) -> Value {
+    let versions = usable_versions(key);
     let numbers = || versions.iter().map(|(version, _)| *version);
     let times = versions
         .iter()
         .map(|(version, time)| (version.to_string(), Value::from(*time)));
 
-    let kind = key_type_name(&known.algorithm);
-    let signing_type = SigningKeyType::parse(&known.algorithm);
+    let kind = key_type_name(&key.algorithm);
+    let signing_type = SigningKeyType::parse(&key.algorithm);
     let keys = signing_type.map_or_else(
         || times.collect(),
-        |key_type| describe_versions(known, key_type),
+        |key_type| describe_versions(key, key_type),
     );
 
     let encrypts = signing_type.is_none();
-    let imported = known.imported.as_ref();
-    let every = known.rotate_every_hours.map_or(0, u64::from);
+    let imported = key.imported.as_ref();
+    let every = key.rotate_every_hours.map_or(0, u64::from);
     json!({
         "allow_plaintext_backup": false,
         "auto_rotate_period": every * SECONDS_PER_HOUR,
-        "deletion_allowed": !known.deletion_protected,
+        "deletion_allowed": !key.deletion_protected,
         "derived": imported.is_some_and(|origin| origin.derived),
         "exportable": false,
         "imported_key": false,
@@ -389,7 +395,7 @@ fn key_data(known: &KeyDescription) -> Value {
         "min_available_version": 0,
         "min_decryption_version": numbers().min().unwrap_or(1),
         "min_encryption_version": 0,
-        "name": known.name,
+        "name": key.name,
         "soft_deleted": false,
         "supports_decryption": encrypts,
         "supports_derivation": encrypts,

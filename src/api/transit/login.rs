@@ -24,8 +24,8 @@ use crate::request::routed_request::RoutedRequest;
 /// clients then log in again, although their tokens never expire.
 const TOKEN_LEASE_SECONDS: u64 = 32 * 24 * 3600;
 
-/// Remaining lifetime from which a login token is refused a renewal. RustFS renews at half of the
-/// lifetime, logs in again only after a refusal, and stops working when 30 s are left.
+/// Remaining lifetime at or below which the renewal of a login token is refused. RustFS renews at
+/// half of the lifetime, logs in again only after a refusal, and stops working when 30 s are left.
 const REFUSED_RENEWAL_SECONDS: u64 = 65;
 
 /// Shortest `ttl` of a role whose tokens are ever refused a renewal. OpenBao's agent renews a token
@@ -64,9 +64,11 @@ pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
     let [first, second] = headers.values("x-vault-token");
     let bearer = || {
         let value = headers.last("authorization")?;
-        value
-            .strip_prefix(b"Bearer ")
-            .or((value == b"Bearer").then_some(b""))
+        if value == b"Bearer" {
+            Some(&b""[..])
+        } else {
+            value.strip_prefix(b"Bearer ")
+        }
     };
 
     let token = first
@@ -129,12 +131,14 @@ pub(super) async fn renew(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
 
     let ttl = api.routes.load().logins.ttl_of(request.common.identity());
     let left = expiry(api, current_token(request)).map(seconds_until);
-    match ttl.zip(left) {
-        Some((REFUSED_RENEWAL_TTL_MIN.., ..=REFUSED_RENEWAL_SECONDS)) => Err(invalid_request(
+    if ttl.is_some_and(|ttl| ttl >= REFUSED_RENEWAL_TTL_MIN)
+        && left.is_some_and(|left| left <= REFUSED_RENEWAL_SECONDS)
+    {
+        return Err(invalid_request(
             "this token expires soon, and cannot be extended; log in again",
-        )),
-        _ => Ok(reply),
+        ));
     }
+    Ok(reply)
 }
 
 /// Returns the client's current token, or the placeholder for its certificate.
@@ -242,7 +246,7 @@ pub(super) fn seconds_until(expires_at: i64) -> u64 {
 pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = require_known_identity(api, request).await?;
     let token = current_token(request);
-    let expiry = expiry(api, token);
+    let expires_at = expiry(api, token);
 
     let data = serde_json::json!({
         "accessor": "",
@@ -250,7 +254,7 @@ pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Resul
         "creation_ttl": 0,
         "display_name": identity.as_str(),
         "entity_id": "",
-        "expire_time": expiry.map(|at| Timestamp::from_seconds(at).to_rfc3339()),
+        "expire_time": expires_at.map(|at| Timestamp::from_seconds(at).to_rfc3339()),
         "explicit_max_ttl": 0,
         "meta": null,
         "num_uses": 0,
@@ -258,7 +262,7 @@ pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Resul
         "path": "auth/token/create",
         "policies": ["default"],
         "renewable": is_renewable(token),
-        "ttl": expiry.map_or(0, seconds_until),
+        "ttl": expires_at.map_or(0, seconds_until),
         "type": "batch",
     });
 

@@ -79,11 +79,13 @@ pub(crate) async fn respond(
     let mut peer = client.peer_or_anonymous();
 
     // A client that logs in with its certificate has no token yet, and may send an empty one.
-    let logs_in =
+    let is_certificate_login =
         found.as_ref().map(|found| found.call) == Some(TransitOperation::LogInByCertificate);
     let lacks_certificate = !client.has_certificate() && requires_certificate(api);
-    let token = login::api_key_token(head.headers).filter(|_| !lacks_certificate);
-    if let Some(token) = token.filter(|token| !(logs_in && token.is_empty())) {
+    if !lacks_certificate
+        && let Some(token) = login::api_key_token(head.headers)
+        && !(is_certificate_login && token.is_empty())
+    {
         let ip = peer.ip;
         let identity = client.last_token.identify(token, &api.routes.load().logins);
         peer = Cow::Owned(Peer { ip, identity });

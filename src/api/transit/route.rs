@@ -156,11 +156,12 @@ const fn data_key(with_plaintext: bool) -> TransitOperation {
 
 /// Describes all routes of the Vault API, with the mounts `transit` and `secret`.
 pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
-    let of_server = SERVER_ROUTES.map(|(method, path, call)| (method, format!("/v1/{path}"), call));
-    let of_keys = KEY_ROUTES.map(|(method, before, after, call)| {
-        (method, format!("/v1/transit/{before}NAME{after}"), call)
+    let server_routes =
+        SERVER_ROUTES.map(|(method, path, call)| (method, format!("/v1/{path}"), call));
+    let key_routes = KEY_ROUTES.map(|(method, prefix, suffix, call)| {
+        (method, format!("/v1/transit/{prefix}NAME{suffix}"), call)
     });
-    let of_mount =
+    let mount_routes =
         MOUNT_ROUTES.map(|(method, path, call)| (method, format!("/v1/transit/{path}"), call));
     let login = (
         "PUT",
@@ -168,7 +169,7 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
         TransitOperation::LogInByJwt,
     );
 
-    let of_secrets = KV_ROUTES.map(|(method, segment, call)| {
+    let secret_routes = KV_ROUTES.map(|(method, segment, call)| {
         let path = format!("/v1/secret/{segment}/NAME");
         (method, path, TransitOperation::Kv(call))
     });
@@ -177,7 +178,7 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
         "/v1/secret/config".to_owned(),
         TransitOperation::ReadKvConfig,
     );
-    let of_engines = [
+    let engine_routes = [
         "mounts/secret",
         "mounts/secret/tune",
         "internal/ui/mounts/secret",
@@ -190,14 +191,14 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
         )
     });
 
-    let all = of_server
+    let all = server_routes
         .into_iter()
         .chain([login])
-        .chain(of_keys)
-        .chain(of_mount)
-        .chain(of_engines)
+        .chain(key_routes)
+        .chain(mount_routes)
+        .chain(engine_routes)
         .chain([kv_config])
-        .chain(of_secrets);
+        .chain(secret_routes);
     all.filter_map(|(method, target, call)| {
         let route = &ROUTES[index_of(call.operation())?];
         Some(ListedRoute {
@@ -321,7 +322,7 @@ impl TransitSettings {
             "POST" => "PUT",
             method => method,
         };
-        let only_if = |is_allowed: bool, call: TransitOperation| {
+        let if_method_allowed = |is_allowed: bool, call: TransitOperation| {
             if is_allowed {
                 call
             } else {
@@ -329,14 +330,16 @@ impl TransitSettings {
             }
         };
 
-        let Some(below) = self.strip_mount(path) else {
-            let route = SERVER_ROUTES.iter().find(|(_, known, _)| *known == path);
+        let Some(subpath) = self.strip_mount(path) else {
+            let route = SERVER_ROUTES
+                .iter()
+                .find(|(_, route_path, _)| *route_path == path);
             let Some(&(expected, _, call)) = route else {
                 return self.find_for_kv(head, method, &path::decode(path)?);
             };
 
             let is_allowed = method == expected || (method, expected) == ("HEAD", "GET");
-            let mut route = transit_route(only_if(is_allowed, call), "");
+            let mut route = transit_route(if_method_allowed(is_allowed, call), "");
             // No policy is checked for these routes, so logs and audit records can show their real
             // paths.
             if path.starts_with("auth/") {
@@ -345,19 +348,21 @@ impl TransitSettings {
             return Some(route);
         };
 
-        if matches!(below, "keys" | "keys/") {
-            let lists = method == "LIST" || (method == "GET" && wants_list(head));
-            let call = only_if(lists, TransitOperation::ListKeys);
+        if matches!(subpath, "keys" | "keys/") {
+            let is_listing = method == "LIST" || (method == "GET" && wants_list(head));
+            let call = if_method_allowed(is_listing, TransitOperation::ListKeys);
             return Some(transit_route(call, &pattern(head)));
         }
 
+        // Prefer the route with the request's method. If only the path matches, the method is
+        // unsupported.
         let mut found = None;
-        for (expected, before, after, call) in KEY_ROUTES {
-            let name = below
-                .strip_prefix(before)
-                .and_then(|rest| rest.strip_suffix(after));
+        for (expected, prefix, suffix, call) in KEY_ROUTES {
+            let name = subpath
+                .strip_prefix(prefix)
+                .and_then(|rest| rest.strip_suffix(suffix));
             if let Some(name) = name.filter(|name| !name.contains('/')) {
-                found = Some((only_if(method == expected, call), name));
+                found = Some((if_method_allowed(method == expected, call), name));
                 if method == expected {
                     break;
                 }
@@ -365,12 +370,12 @@ impl TransitSettings {
         }
 
         let (call, name) = found.or_else(|| {
-            let (call, name) = route_with_arguments(below)?;
+            let (call, name) = route_with_arguments(subpath)?;
             let expected = match call {
                 TransitOperation::ExportPublicKey(_) => "GET",
                 _ => "PUT",
             };
-            Some((only_if(method == expected, call), name))
+            Some((if_method_allowed(method == expected, call), name))
         })?;
         Some(transit_route(call, &path::decode(name)?))
     }
@@ -387,12 +392,12 @@ impl TransitSettings {
             return Some(transit_route(TransitOperation::ReadMount, ""));
         }
 
-        let (mount, below) = split_mount(&self.kv_mounts, path)?;
+        let (mount, subpath) = split_mount(&self.kv_mounts, path)?;
         let method = match method {
             "GET" if wants_list(head) => "LIST",
             method => method,
         };
-        match kv::find(method, mount, below) {
+        match kv::find(method, mount, subpath) {
             KvMatch::Route(call, path) => Some(transit_route(TransitOperation::Kv(call), &path)),
             KvMatch::Config => Some(transit_route(TransitOperation::ReadKvConfig, "")),
             KvMatch::Unsupported => Some(transit_route(TransitOperation::Unsupported, "")),
@@ -404,8 +409,8 @@ impl TransitSettings {
     /// other path.
     pub(super) fn described_mount<'a>(&'a self, path: &'a str) -> Option<&'a str> {
         let split = |path| split_mount(&self.kv_mounts, path).or(split_mount(&self.mounts, path));
-        if let Some(any_below) = path.strip_prefix("sys/internal/ui/mounts/") {
-            return Some(split(any_below)?.0);
+        if let Some(subpath) = path.strip_prefix("sys/internal/ui/mounts/") {
+            return Some(split(subpath)?.0);
         }
 
         let (mount, rest) = split(path.strip_prefix("sys/mounts/")?)?;
@@ -435,9 +440,10 @@ pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<
     })
 }
 
-/// Returns the operation and the key name for a path `below` the mount that may end with arguments.
-fn route_with_arguments(below: &str) -> Option<(TransitOperation, &str)> {
-    let segments = below.splitn(5, '/').collect::<Vec<_>>();
+/// Returns the operation and the key name for a `subpath` of the mount that may end with
+/// arguments.
+fn route_with_arguments(subpath: &str) -> Option<(TransitOperation, &str)> {
+    let segments = subpath.splitn(5, '/').collect::<Vec<_>>();
     let arguments = PathArguments(u8::try_from(segments.len() - 1).ok()?);
     Some(match segments[..] {
         ["hmac", name, _algorithm] => (TransitOperation::Hmac(PathArguments(1)), name),
@@ -452,6 +458,7 @@ fn route_with_arguments(below: &str) -> Option<(TransitOperation, &str)> {
     })
 }
 
+/// Translates `call` to the KES API. `name` is its key, list pattern or secret, if it has one.
 pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRoute<'a> {
     let operation = call.operation();
     let path = match operation {

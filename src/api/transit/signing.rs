@@ -25,7 +25,7 @@ use crate::request::routed_request::RoutedRequest;
 /// Maximum number of items in a batch. With RSA-4096, they take several seconds.
 const BATCH_ITEMS_MAX: usize = 1000;
 
-/// Handles `sign`, and `verify` with a signature, which `call` tells apart.
+/// Handles `sign`, and `verify` with a signature, as `call` selects.
 pub(super) async fn sign_or_verify(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -167,17 +167,21 @@ pub(super) async fn export_public_key(
         Some(_) => return Err(invalid_request("format must be pem or der")),
     };
 
-    let wanted = arguments.of(request.head).next();
-    let export = |known: KeyDescription| {
-        let key_type = SigningKeyType::parse(&known.algorithm)
-            .ok_or(KeyError::WrongPurpose(known.algorithm))?;
+    let requested_version_text = arguments.of(request.head).next();
+    let export = |description: KeyDescription| {
+        let key_type = SigningKeyType::parse(&description.algorithm)
+            .ok_or(KeyError::WrongPurpose(description.algorithm))?;
 
-        let latest = known.public_keys.last().map(|key| key.version);
-        let selected = known.public_keys.into_iter().filter(|key| match wanted {
-            None => true,
-            Some("latest") => Some(key.version) == latest,
-            Some(number) => number.trim_start_matches('v').parse() == Ok(key.version),
-        });
+        let latest = description.public_keys.last().map(|key| key.version);
+        let selected =
+            description
+                .public_keys
+                .into_iter()
+                .filter(|key| match requested_version_text {
+                    None => true,
+                    Some("latest") => Some(key.version) == latest,
+                    Some(number) => number.trim_start_matches('v').parse() == Ok(key.version),
+                });
 
         let keys = selected
             .map(|key| {
@@ -194,7 +198,7 @@ pub(super) async fn export_public_key(
                 "version does not exist or is disabled",
             )));
         }
-        Ok(json!({ "name": known.name, "type": key_type.as_str(), "keys": keys }))
+        Ok(json!({ "name": description.name, "type": key_type.as_str(), "keys": keys }))
     };
 
     Ok(data_reply(
@@ -205,7 +209,7 @@ pub(super) async fn export_public_key(
 
 /// Returns the field `keys` in Vault's description of a signing key.
 pub(super) fn describe_versions(
-    known: &KeyDescription,
+    description: &KeyDescription,
     key_type: SigningKeyType,
 ) -> Map<String, Value> {
     let name = match key_type {
@@ -215,8 +219,8 @@ pub(super) fn describe_versions(
         other => other.as_str(),
     };
 
-    let versions = known.public_keys.iter().map(|key| {
-        let index = known
+    let versions = description.public_keys.iter().map(|key| {
+        let index = description
             .versions
             .binary_search_by_key(&key.version, |version| version.version);
         let public_key = PublicKey {
@@ -227,7 +231,7 @@ pub(super) fn describe_versions(
             "name": name,
             "public_key": public_key.to_vault_text(),
             "creation_time": index
-                .map_or(&known.created_at, |index| &known.versions[index].created_at),
+                .map_or(&description.created_at, |index| &description.versions[index].created_at),
             "certificate_chain": "",
         });
         (key.version.to_string(), description)

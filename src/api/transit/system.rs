@@ -59,10 +59,13 @@ fn health_status(phase: Phase, query: Option<&str>) -> u16 {
     let is_standby_ok = weak::boolean(&parameter(query, "standbyok").into()) == Some(true)
         || query.is_some_and(|query| query.split('&').any(|pair| pair == "standbyok"));
 
-    match (phase, phase::still_decrypts(phase), is_standby_ok) {
-        (Phase::Ready, ..) | (_, true, true) => code("activecode").unwrap_or(200),
-        (_, true, false) => code("standbycode").unwrap_or(503),
-        _ => 503,
+    let is_standby = phase::still_decrypts(phase);
+    if phase == Phase::Ready || (is_standby && is_standby_ok) {
+        code("activecode").unwrap_or(200)
+    } else if is_standby {
+        code("standbycode").unwrap_or(503)
+    } else {
+        503
     }
 }
 
@@ -140,7 +143,7 @@ pub(super) async fn mount(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
 
 /// Describes the engine at `mount`.
 fn engine(settings: &TransitSettings, mount: &str) -> Value {
-    let is_kv = settings.kv_mounts.iter().any(|known| known == mount);
+    let is_kv = settings.kv_mounts.iter().any(|kv_mount| kv_mount == mount);
     json!({
         "type": if is_kv { "kv" } else { "transit" },
         "description": "Keswick",

@@ -61,8 +61,8 @@ pub(super) fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
     has_vault_header(head) && head.path.starts_with("/v1/") && has_no_kes_route(api, head)
 }
 
-/// Returns the path that a client means whose mount begins or ends with a slash. Returns `None` for
-/// other requests, and for those of the KES API.
+/// Returns the path without its double slashes, which result from a client's mount setting that
+/// begins or ends with a slash. Returns `None` for other requests, and for those of the KES API.
 fn without_double_slashes<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Cow<'a, str>> {
     let cleaned = head.path.contains("//").then(|| path::clean(head.path))?;
     let has_no_route = matches!(
@@ -75,8 +75,8 @@ fn without_double_slashes<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Cow<'
 /// Returns whether an unserved request may be that of a KV client, whatever this node's settings.
 fn is_for_kv(api: &Api, head: &RequestHead<'_>) -> bool {
     let path = path::decode(head.path).unwrap_or(head.path.into());
-    let below = path.strip_prefix("/v1/").unwrap_or_default();
-    if split_mount(api.routes.load().kv_mounts(), below).is_some() {
+    let subpath = path.strip_prefix("/v1/").unwrap_or_default();
+    if split_mount(api.routes.load().kv_mounts(), subpath).is_some() {
         return true;
     }
 
@@ -123,7 +123,8 @@ pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
         no_route(head.path)
     };
 
-    // Working clients probe for optional features there, and some of these paths contain tokens.
+    // Don't report paths below `sys/` and `auth/`: working clients probe them for optional
+    // features, and some of them contain tokens.
     let is_probe = matches!(head.path.split('/').nth(2), Some("sys" | "auth"));
     if !is_probe || has_namespace(head) {
         report(api, head, peer, &format!("{}: {cause}", reply.status));

@@ -46,10 +46,12 @@ pub(super) async fn respond(
             .is_ok_and(|client| api.authorizer.authorize(client, &route.path).is_ok())
     };
 
-    let declared = usize::try_from(head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+    let declared_bytes = usize::try_from(head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
     let keeps_body = match &peer.identity {
         Err(_) => false,
-        Ok(_) if declared <= SMALL_BODY_BYTES_MAX || allows(&hmac) || allows(&signature) => true,
+        Ok(_) if declared_bytes <= SMALL_BODY_BYTES_MAX || allows(&hmac) || allows(&signature) => {
+            true
+        }
         // This node may not have applied a new right yet.
         Ok(client) => api.guard().still_allows(client, &signature.path).await,
     };
@@ -59,7 +61,7 @@ pub(super) async fn respond(
     }
 
     let timeout = body_timeout(api.routes.load().settings(hmac_index).timeout);
-    let limit = declared.min(TRANSIT_DECRYPT_BODY_BYTES_MAX);
+    let limit = declared_bytes.min(TRANSIT_DECRYPT_BODY_BYTES_MAX);
     let mut body = receiver.receive(limit, timeout).await;
     if form::is_form(head, &body) {
         body = form::to_json(body).await;

@@ -69,7 +69,7 @@ impl ClientCertVerifier for ClientVerifier {
             return spki(end_entity).map(|_| ClientCertVerified::assertion());
         };
 
-        let verified = webpki
+        let result = webpki
             .verify_client_cert(end_entity, intermediates, now)
             .or_else(|refusal| {
                 fallback.verify_rejected(
@@ -82,13 +82,13 @@ impl ClientCertVerifier for ClientVerifier {
                 Ok(ClientCertVerified::assertion())
             });
 
-        if verified.is_err() {
+        if result.is_err() {
             // Ignore the error: it occurs if the certificate is verified outside of a handshake.
             let _ =
                 REJECTED.try_with(|rejected| rejected.set(Some(end_entity.clone().into_owned())));
         }
 
-        verified.map_err(|error| unsupported::explain(error, end_entity))
+        result.map_err(|error| unsupported::explain(error, end_entity))
     }
 
     fn verify_tls12_signature(

@@ -95,7 +95,7 @@ async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError>
     let json = json.as_ref().map(SecretString::expose);
     let id = &request.common.info.trace.request;
     Ok(Reply {
-        status: json.map_or(404, |_| 200),
+        status: if json.is_some() { 200 } else { 404 },
         ..secret_reply(read_response(id, &version, json))
     })
 }
@@ -164,7 +164,7 @@ async fn change_versions(
 
     let subject = format!("KV secret '{path}'");
     let message = move |changed: &Vec<u32>| format!("versions {changed:?} of {subject} {effect}");
-    let listed = |changed: &Vec<u32>| {
+    let version_list = |changed: &Vec<u32>| {
         let numbers = changed.iter().map(u32::to_string).collect::<Vec<_>>();
         (!numbers.is_empty()).then(|| numbers.join(","))
     };
@@ -172,7 +172,7 @@ async fn change_versions(
     let work =
         async move { Ok::<_, ApiError>(secrets.change_versions(&path, numbers, change).await?) };
     api.guard()
-        .run_audited_with_version(&request.common, message, listed, work)
+        .run_audited_with_version(&request.common, message, version_list, work)
         .await?;
     Ok(no_content())
 }

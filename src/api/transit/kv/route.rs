@@ -56,18 +56,20 @@ pub(in crate::transit) enum KvMatch {
     Unknown,
 }
 
-/// Finds the route for the decoded path `below` a `mount`.
-pub(in crate::transit) fn find(method: &str, mount: &str, below: &str) -> KvMatch {
-    if (method, below) == ("GET", "config") {
+/// Finds the route for the decoded `subpath` below a `mount`.
+pub(in crate::transit) fn find(method: &str, mount: &str, subpath: &str) -> KvMatch {
+    if (method, subpath) == ("GET", "config") {
         return KvMatch::Config;
     }
 
-    let (segment, path) = below.split_once('/').unwrap_or((below, ""));
+    let (segment, path) = subpath.split_once('/').unwrap_or((subpath, ""));
     let found = KV_ROUTES
         .into_iter()
-        .find(|route| (route.0, route.1) == (method, segment));
+        .find(|&(route_method, route_segment, _)| {
+            route_method == method && route_segment == segment
+        });
     let Some((.., operation)) = found else {
-        return if is_kv_segment(segment) || below == "config" {
+        return if is_kv_segment(segment) || subpath == "config" {
             KvMatch::Unsupported
         } else {
             KvMatch::Unknown
@@ -83,7 +85,9 @@ pub(in crate::transit) fn find(method: &str, mount: &str, below: &str) -> KvMatc
 
 /// Returns whether a route has this `segment` after its mount.
 pub(in crate::transit) fn is_kv_segment(segment: &str) -> bool {
-    KV_ROUTES.iter().any(|(_, known, _)| *known == segment)
+    KV_ROUTES
+        .iter()
+        .any(|(_, route_segment, _)| *route_segment == segment)
 }
 
 /// Returns the one of `mounts` that `path` is or starts with, and the rest after its slash.
