@@ -64,12 +64,15 @@ impl Client {
             return first;
         }
 
-        // That server is cut off, has lost its data, or runs an older release.
+        // The first server is cut off, has lost its data, or runs an older release. Query all.
         let requests = self.endpoints.iter().map(|endpoint| async {
             BackupSource::read(self.attempt(endpoint, &call).await?).await
         });
-        let others = join_all(requests).await.into_iter().flatten();
-        others.max_by_key(BackupSource::rank).map_or(first, Ok)
+        let sources = join_all(requests).await.into_iter().flatten();
+        match sources.max_by_key(BackupSource::rank) {
+            Some(best) => Ok(best),
+            None => first,
+        }
     }
 
     /// `GET /v1/cluster/backup/fetch`: passes the file `name` of `member` to `write` in chunks, and

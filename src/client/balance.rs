@@ -18,6 +18,7 @@ const FAILURE_COOLDOWN: Duration = Duration::from_secs(30);
 pub(crate) struct Balancer {
     /// Server indices, nearest server first.
     by_nearness: Vec<usize>,
+    /// Whether the nearest server is on this host.
     prefers_first: bool,
     states: Mutex<Vec<State>>,
     clock: Arc<dyn Clock>,
@@ -26,8 +27,8 @@ pub(crate) struct Balancer {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Healthy,
-    BenchedUntil(Duration),
-    Probed,
+    SkippedUntil(Duration),
+    BeingProbed,
 }
 
 /// Permit to send one request to a server. Dropping it without `finish` records neither success nor
@@ -56,12 +57,12 @@ impl Balancer {
     /// A server on this host is also tried first, so it appears twice.
     pub(crate) fn server_order(&self, start: usize) -> Vec<usize> {
         let count = self.by_nearness.len().max(1);
-        let around = (0..self.by_nearness.len()).map(|step| (start % count + step) % count);
+        let rotation = (0..self.by_nearness.len()).map(|step| (start % count + step) % count);
         let preferred = self.prefers_first.then_some(0);
         preferred
             .into_iter()
-            .chain(around)
-            .map(|place| self.by_nearness[place])
+            .chain(rotation)
+            .map(|position| self.by_nearness[position])
             .collect()
     }
 
@@ -72,11 +73,11 @@ impl Balancer {
         let mut states = self.lock();
         let is_probe = match states[index] {
             State::Healthy => false,
-            State::BenchedUntil(end) if end <= now => true,
-            State::BenchedUntil(_) | State::Probed => return None,
+            State::SkippedUntil(end) if end <= now => true,
+            State::SkippedUntil(_) | State::BeingProbed => return None,
         };
         if is_probe {
-            states[index] = State::Probed;
+            states[index] = State::BeingProbed;
         }
 
         Some(ServerPermit {
@@ -106,7 +107,7 @@ impl ServerPermit<'_> {
         let state = if succeeded {
             State::Healthy
         } else {
-            State::BenchedUntil(self.balancer.clock.elapsed() + FAILURE_COOLDOWN)
+            State::SkippedUntil(self.balancer.clock.elapsed() + FAILURE_COOLDOWN)
         };
         self.balancer.lock()[self.index] = state;
         self.is_probe = false;
@@ -117,7 +118,7 @@ impl Drop for ServerPermit<'_> {
     fn drop(&mut self) {
         if self.is_probe {
             let now = self.balancer.clock.elapsed();
-            self.balancer.lock()[self.index] = State::BenchedUntil(now);
+            self.balancer.lock()[self.index] = State::SkippedUntil(now);
         }
     }
 }
@@ -160,8 +161,8 @@ mod tests {
         assert!(balancer.try_acquire(0).is_none());
         clock.advance(FAILURE_COOLDOWN);
         balancer.try_acquire(0).expect("a probe").finish(true);
-        let turns = (balancer.try_acquire(0), balancer.try_acquire(0));
-        assert!(turns.0.is_some() && turns.1.is_some());
+        let permits = (balancer.try_acquire(0), balancer.try_acquire(0));
+        assert!(permits.0.is_some() && permits.1.is_some());
     }
 
     #[test]

@@ -51,6 +51,7 @@ impl Client {
             let status = read(response, RESPONSE_BYTES_MAX, cluster::parse_cluster_status).await?;
             Ok((server, status))
         };
+        // Rank the results by how informative they are.
         let rank = |result: &Result<(Self, ClusterStatus), ClientError>| match result {
             Ok((_, status)) if status.has_quorum() => 4,
             Ok((_, status)) if status.is_from_member() => 3,
@@ -87,8 +88,8 @@ impl Client {
     /// `POST /v1/cluster/erase`: makes the members erase deleted and expired keys from their disks.
     pub async fn erase_deleted_keys(&self) -> Result<cluster::ErasureSummary, ClientError> {
         let call = membership_call(routes::CLUSTER_ERASE);
-        let answer = self.send(&call).await?.into_success().await?;
-        read(answer, RESPONSE_BYTES_MAX, cluster::parse_erasure_summary).await
+        let response = self.send(&call).await?.into_success().await?;
+        read(response, RESPONSE_BYTES_MAX, cluster::parse_erasure_summary).await
     }
 
     /// `POST /v1/cluster/bootstrap`: founds an empty cluster on nodes that wait because of
@@ -101,7 +102,7 @@ impl Client {
     /// `POST /v1/cluster/join`: adds a node that doesn't belong to a cluster yet.
     pub async fn join_member(&self, request: &JoinRequest) -> Result<(), ClientError> {
         let mut call = membership_call(routes::CLUSTER_JOIN).with_body(cluster::join(request));
-        call.announces_json = true;
+        call.has_json_content_type = true;
         self.send_expecting_success(call).await
     }
 
@@ -170,8 +171,8 @@ impl Client {
         };
 
         let call = membership_call_with_force(routes::CLUSTER_LEAVE, force);
-        let answer = self.send_once_to(endpoint, &call).await?;
-        answer.into_success().await.map(drop)
+        let response = self.send_once_to(endpoint, &call).await?;
+        response.into_success().await.map(drop)
     }
 
     /// `POST /v1/cluster/root-key/rotate`: re-encrypts all stored data with the new root key.
@@ -190,8 +191,13 @@ impl Client {
         };
 
         let call = Call::new(Method::POST, path).with_timeout(REWRITE_TIMEOUT);
-        let answer = self.send_once_to(&endpoint, &call).await?;
-        read(answer, RESPONSE_BYTES_MAX, cluster::parse_rotation_summary).await
+        let response = self.send_once_to(&endpoint, &call).await?;
+        read(
+            response,
+            RESPONSE_BYTES_MAX,
+            cluster::parse_rotation_summary,
+        )
+        .await
     }
 
     /// `POST /v1/cluster/upgrade`: raises the feature level to the highest one that all members
@@ -199,8 +205,8 @@ impl Client {
     pub async fn upgrade(&self) -> Result<UpgradeSummary, ClientError> {
         let call =
             Call::new(Method::POST, routes::CLUSTER_UPGRADE).with_timeout(MEMBERSHIP_TIMEOUT);
-        let answer = self.send(&call).await?.into_success().await?;
-        read(answer, RESPONSE_BYTES_MAX, cluster::parse_upgrade_summary).await
+        let response = self.send(&call).await?.into_success().await?;
+        read(response, RESPONSE_BYTES_MAX, cluster::parse_upgrade_summary).await
     }
 
     /// `POST /v1/cluster/unseal`: submits a share of the root key to all servers concurrently,
@@ -223,13 +229,13 @@ impl Client {
     /// The request is not retried, because a retry would be rejected as already done.
     pub async fn migrate(&self, step: &str) -> Result<MigrationReport, ClientError> {
         let endpoint = self.responsive_endpoint().await?;
-        let answer = self
+        let response = self
             .send_once_to(
                 &endpoint,
                 &membership_call(&format!("{}{step}", routes::CLUSTER_MIGRATE)),
             )
             .await?;
-        read(answer, MIGRATION_REPORT_BYTES_MAX, MigrationReport::parse).await
+        read(response, MIGRATION_REPORT_BYTES_MAX, MigrationReport::parse).await
     }
 
     /// Picks a responsive server for a request that must not be retried. Servers are tested with a
@@ -238,10 +244,10 @@ impl Client {
         if let [endpoint] = self.endpoints.as_slice() {
             return Ok(endpoint.clone());
         }
-        let answer = self
+        let response = self
             .send(&Call::new(Method::GET, routes::CLUSTER_STATUS))
             .await?;
-        Ok(answer.into_success().await?.endpoint)
+        Ok(response.into_success().await?.endpoint)
     }
 }
 

@@ -28,7 +28,7 @@ struct Failures {
     refused: Vec<usize>,
     /// Indices of the servers to which connecting has timed out.
     slow: Vec<usize>,
-    doubts: Doubts,
+    possible_effect: PossibleEffect,
 }
 
 impl Failures {
@@ -50,9 +50,9 @@ impl Failures {
 
 /// Whether a failed attempt of a request may have taken effect all the same.
 #[derive(Default)]
-struct Doubts(bool);
+struct PossibleEffect(bool);
 
-impl Doubts {
+impl PossibleEffect {
     fn record(&mut self, result: &Result<ServerResponse, ClientError>) {
         self.0 |= match result {
             Ok(response) => response.may_have_failed_midway(),
@@ -63,7 +63,7 @@ impl Doubts {
     /// Returns the final `result` of `call`. If the change may have been made, the error says so.
     /// That includes an error such as "key already exists", which an earlier attempt may have
     /// caused.
-    async fn qualify(
+    async fn annotate(
         &self,
         call: &Call,
         result: Result<ServerResponse, ClientError>,
@@ -72,7 +72,10 @@ impl Doubts {
             return result;
         }
 
-        let result = async { result?.into_success().await }.await;
+        let result = match result {
+            Ok(response) => response.into_success().await,
+            Err(error) => Err(error),
+        };
         result.map_err(|error| {
             error.marked_as_unknown("an attempt of this command may have made the change")
         })
@@ -97,10 +100,10 @@ impl Client {
 
         let balancer = self.balancer().await;
         let start = usize::try_from(retry::random_number()).unwrap_or(0) % self.endpoints.len();
-        let round = balancer.server_order(start);
+        let order = balancer.server_order(start);
 
         let mut failures = Failures::default();
-        let healthy = round
+        let healthy = order
             .iter()
             .copied()
             .filter_map(|index| balancer.try_acquire(index));
@@ -110,12 +113,13 @@ impl Client {
         if response.is_none() && failures.most_informative.is_none() {
             // All servers have failed recently. Try each once, without the extra entry for the
             // preferred server.
-            let each = round[round.len() - self.endpoints.len()..].iter().copied();
+            let all_servers = order[order.len() - self.endpoints.len()..].iter().copied();
             response = self
-                .first_response(each.map(force), call, &mut failures)
+                .first_response(all_servers.map(force), call, &mut failures)
                 .await;
         }
 
+        // Retry the servers that have refused the connection or responded with 503.
         for _ in 1..retry::ATTEMPTS_MAX {
             if response.is_some() || failures.refused.is_empty() {
                 break;
@@ -127,6 +131,7 @@ impl Client {
                 .await;
         }
 
+        // If no server has responded, give those that were slow to connect the full timeout.
         let has_response = response.is_some() || matches!(failures.most_informative, Some(Ok(_)));
         if !has_response && !failures.slow.is_empty() && self.allow_slow_connections() {
             let slow = std::mem::take(&mut failures.slow).into_iter();
@@ -139,16 +144,16 @@ impl Client {
             .map(Ok)
             .or(failures.most_informative)
             .unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())));
-        failures.doubts.qualify(call, result).await
+        failures.possible_effect.annotate(call, result).await
     }
 
     /// Sends a change that must not take effect twice. Retries only while no connection can be
-    /// established. If the result is unknown, the error says so, followed by `check`.
+    /// established. If the result is unknown, the error says so, followed by `hint`.
     pub(crate) async fn send_once<T>(
         &self,
         call: &Call,
         parse: impl Fn(&[u8]) -> serde_json::Result<T>,
-        check: &str,
+        hint: &str,
     ) -> Result<T, ClientError> {
         let endpoint = match self.endpoints.as_slice() {
             [endpoint] => endpoint.clone(),
@@ -171,12 +176,15 @@ impl Client {
         }
 
         let has_no_effect = result.as_ref().is_ok_and(ServerResponse::has_no_effect);
-        let parsed = async { read(result?, RESPONSE_BYTES_MAX, parse).await };
-        parsed.await.map_err(|error| {
+        let result = match result {
+            Ok(response) => read(response, RESPONSE_BYTES_MAX, parse).await,
+            Err(error) => Err(error),
+        };
+        result.map_err(|error| {
             if has_no_effect {
                 error
             } else {
-                error.with_unknown_result(check)
+                error.with_unknown_result(hint)
             }
         })
     }
@@ -213,6 +221,7 @@ impl Client {
             });
             let results = join_all(requests).await;
 
+            // If no connection was established, try once more with the full connect timeout.
             let none_arrived = results
                 .iter()
                 .all(|result| result.as_ref().is_err_and(ClientError::is_unsent));
@@ -250,7 +259,7 @@ impl Client {
                     &self.endpoints[index],
                     call,
                     OnRefusal::Return,
-                    &mut failures.doubts,
+                    &mut failures.possible_effect,
                 )
                 .await;
 
@@ -265,11 +274,11 @@ impl Client {
     }
 
     async fn balancer(&self) -> &Balancer {
-        let new = || async {
+        let create = || async {
             let localities = endpoint::localities(&self.endpoints).await;
             Balancer::new(&localities, Arc::clone(&self.clock))
         };
-        self.balancer.get_or_init(new).await
+        self.balancer.get_or_init(create).await
     }
 
     /// Sends `call` to `endpoint` with retries, and to no other server.
@@ -278,30 +287,29 @@ impl Client {
         endpoint: &Endpoint,
         call: &Call,
     ) -> Result<ServerResponse, ClientError> {
-        let mut doubts = Doubts::default();
+        let mut possible_effect = PossibleEffect::default();
         let result = self
-            .send_with_notice(endpoint, call, OnRefusal::Retry, &mut doubts)
+            .send_with_notice(endpoint, call, OnRefusal::Retry, &mut possible_effect)
             .await;
-        doubts.qualify(call, result).await
+        possible_effect.annotate(call, result).await
     }
 
-    /// Sends `call` to `endpoint` with retries, and invokes the `waiting` callback if the response
-    /// is slow.
+    /// Sends `call` to `endpoint` with retries, and invokes the callback if the response is slow.
     async fn send_with_notice(
         &self,
         endpoint: &Endpoint,
         call: &Call,
         on_refusal: OnRefusal,
-        doubts: &mut Doubts,
+        possible_effect: &mut PossibleEffect,
     ) -> Result<ServerResponse, ClientError> {
-        let mut answer = pin!(self.send_with_retries(endpoint, call, on_refusal, doubts));
-        if let Some(tell) = &self.waiting {
-            match timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut answer).await {
-                Ok(answer) => return answer,
-                Err(_elapsed) => tell(&endpoint.text),
+        let mut request = pin!(self.send_with_retries(endpoint, call, on_refusal, possible_effect));
+        if let Some(callback) = &self.slow_response_callback {
+            match timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut request).await {
+                Ok(result) => return result,
+                Err(_elapsed) => callback(&endpoint.text),
             }
         }
-        answer.await
+        request.await
     }
 
     async fn send_with_retries(
@@ -309,15 +317,15 @@ impl Client {
         endpoint: &Endpoint,
         call: &Call,
         on_refusal: OnRefusal,
-        doubts: &mut Doubts,
+        possible_effect: &mut PossibleEffect,
     ) -> Result<ServerResponse, ClientError> {
-        let mut tries = 1;
+        let mut attempts = 1;
         loop {
             let mut result = self.attempt(endpoint, call).await;
-            doubts.record(&result);
-            if let Ok(answer) = &mut result {
-                answer.is_one_of_several = self.endpoints.len() > 1;
-                if matches!(answer.status(), 429 | 503) {
+            possible_effect.record(&result);
+            if let Ok(response) = &mut result {
+                response.is_one_of_several = self.endpoints.len() > 1;
+                if matches!(response.status(), 429 | 503) {
                     self.overload_responses.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -327,12 +335,12 @@ impl Client {
                 Err(error) => error.is_unsent() || error.is_timeout(),
             };
             let fails_over = on_refusal == OnRefusal::Return && is_unavailable;
-            if fails_over || tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
+            if fails_over || attempts == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }
 
             drop(result);
-            tries += 1;
+            attempts += 1;
             (self.pause)(retry::delay()).await;
         }
     }

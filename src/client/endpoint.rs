@@ -60,12 +60,12 @@ impl Endpoint {
     }
 
     fn parse(configured: &str) -> Result<Self, ClientError> {
-        let bare = without_scheme(configured);
-        if bare.is_empty() {
+        let address_only = without_scheme(configured);
+        if address_only.is_empty() {
             return Err(invalid(configured, "host is missing"));
         }
 
-        let text = format!("https://{bare}");
+        let text = format!("https://{address_only}");
         let url = Url::parse(&text).map_err(|error| invalid(configured, &error.to_string()))?;
         if !url.username().is_empty() || url.password().is_some() {
             return Err(invalid(configured, "must not contain credentials"));
@@ -144,7 +144,7 @@ pub(crate) async fn localities(endpoints: &[Endpoint]) -> Vec<Locality> {
         .collect();
     let interfaces = &interfaces;
 
-    let each = endpoints.iter().map(|endpoint| async move {
+    let lookups = endpoints.iter().map(|endpoint| async move {
         if endpoint.is_loopback {
             return Locality::Localhost;
         }
@@ -153,7 +153,7 @@ pub(crate) async fn localities(endpoints: &[Endpoint]) -> Vec<Locality> {
             None => Locality::Remote,
         }
     });
-    join_all(each).await
+    join_all(lookups).await
 }
 
 fn locality_of(ip: IpAddr, interfaces: &[IfAddr]) -> Locality {
@@ -223,9 +223,9 @@ mod tests {
             "a#b",
             "u:p@a",
         ] {
-            let refused = Endpoint::parse_all(&[configured.to_owned()]);
+            let result = Endpoint::parse_all(&[configured.to_owned()]);
             assert!(
-                matches!(refused, Err(ClientError::InvalidEndpoint { .. })),
+                matches!(result, Err(ClientError::InvalidEndpoint { .. })),
                 "{configured:?}"
             );
         }
@@ -257,9 +257,10 @@ mod tests {
             prefixlen: 24,
             broadcast: None,
         });
-        let of = |last: [u8; 4]| locality_of(IpAddr::from(last), std::slice::from_ref(&interface));
-        assert_eq!(of([192, 0, 2, 7]), Locality::Localhost);
-        assert_eq!(of([192, 0, 2, 8]), Locality::Local);
-        assert_eq!(of([198, 51, 100, 7]), Locality::Remote);
+        let locality =
+            |octets: [u8; 4]| locality_of(IpAddr::from(octets), std::slice::from_ref(&interface));
+        assert_eq!(locality([192, 0, 2, 7]), Locality::Localhost);
+        assert_eq!(locality([192, 0, 2, 8]), Locality::Local);
+        assert_eq!(locality([198, 51, 100, 7]), Locality::Remote);
     }
 }

@@ -186,7 +186,7 @@ impl ClientError {
         }
     }
 
-    /// Returns the cause of a failed connection, as far as it has its own advice.
+    /// Classifies a failed connection, so that the caller can give specific advice.
     pub fn absence_cause(&self) -> AbsenceCause {
         let has_lookup_error = |url: &str| {
             let host = Url::parse(url).map(|url| http_proxy::dialed_host(&url));
@@ -247,8 +247,8 @@ impl ClientError {
     }
 
     /// Adds to the message that a change may have taken effect, if this error leaves that open.
-    /// `check` says how to find out.
-    pub(crate) fn with_unknown_result(self, check: &str) -> Self {
+    /// `hint` says how to find out.
+    pub(crate) fn with_unknown_result(self, hint: &str) -> Self {
         match self {
             // At a limit, a server refuses the change before it begins.
             Self::Api { status: 507, .. } => self,
@@ -258,7 +258,7 @@ impl ClientError {
             }
             | Self::Connection {
                 is_unsent: false, ..
-            } => self.marked_as_unknown(check),
+            } => self.marked_as_unknown(hint),
             _ => self,
         }
     }
@@ -301,7 +301,7 @@ impl ClientError {
     pub fn is_api(&self, status: u16, text: &str) -> bool {
         matches!(
             self,
-            Self::Api { status: own, reason, .. } if *own == status && reason == text
+            Self::Api { status: actual, reason, .. } if *actual == status && reason == text
         )
     }
 

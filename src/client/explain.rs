@@ -27,7 +27,7 @@ pub(crate) async fn to_client_error(
         .filter(|_| error.is_connect())
         .map(http_proxy::error_prefix)
         .unwrap_or_default();
-    let connection = |cause: String| ClientError::Connection {
+    let connection_error = |cause: String| ClientError::Connection {
         method: method.clone(),
         url: url.clone(),
         cause: format!("{proxy}{cause}"),
@@ -40,7 +40,7 @@ pub(crate) async fn to_client_error(
     if let Some(tls) = tls_error(error) {
         return match tls {
             rustls::Error::AlertReceived(alert) => {
-                connection(format!("remote error: tls: {}", alert_text(*alert)))
+                connection_error(format!("remote error: tls: {}", alert_text(*alert)))
             }
             other => ClientError::Tls {
                 method,
@@ -53,20 +53,20 @@ pub(crate) async fn to_client_error(
         };
     }
     if let Some(alert) = chain(error).find_map(|error| alert_of(&error.to_string())) {
-        return connection(format!("remote error: tls: {}", alert_text(alert)));
+        return connection_error(format!("remote error: tls: {}", alert_text(alert)));
     }
 
     if error.is_connect() {
         let cause = dial_text(endpoint, error).await;
-        return connection(Resolver::system().explain(&endpoint.dialed_host, cause));
+        return connection_error(Resolver::system().explain(&endpoint.dialed_host, cause));
     }
 
     if error.is_timeout() {
         let awaiting = "(Client.Timeout exceeded while awaiting headers)";
-        return connection(format!("context deadline exceeded {awaiting}"));
+        return connection_error(format!("context deadline exceeded {awaiting}"));
     }
 
-    connection(match io_error(error) {
+    connection_error(match io_error(error) {
         Some(io) if is_eof(io) => "EOF".to_owned(),
         Some(io) => format!(
             "read tcp {}: read: {}",
@@ -171,7 +171,7 @@ fn alert_of(text: &str) -> Option<AlertDescription> {
 }
 
 fn alert_text(alert: AlertDescription) -> String {
-    let known = match alert {
+    let text = match alert {
         AlertDescription::CertificateRequired => "certificate required",
         AlertDescription::BadCertificate => "bad certificate",
         AlertDescription::UnsupportedCertificate => "unsupported certificate",
@@ -185,7 +185,7 @@ fn alert_text(alert: AlertDescription) -> String {
         AlertDescription::NoApplicationProtocol => "no application protocol",
         other => return format!("alert {other:?}"),
     };
-    known.to_owned()
+    text.to_owned()
 }
 
 fn is_outside_validity(error: &rustls::Error) -> bool {

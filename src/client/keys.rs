@@ -57,11 +57,11 @@ impl Client {
         let path = path(routes::KEY_DESCRIBE, NameKind::Key, alias)?;
         let path = format!("{path}?{}", key::CONFIRMED_ALIAS_QUERY);
         let parse = |body: &[u8]| serde_json::from_slice::<key::AliasResolution>(body);
-        let resolved = self.get(&path, RESPONSE_BYTES_MAX, parse).await?;
+        let resolution = self.get(&path, RESPONSE_BYTES_MAX, parse).await?;
 
         // A server without aliases has described the key of that name.
-        let name = resolved.alias_of.unwrap_or_else(|| alias.to_owned());
-        Ok(Some(name).filter(|name| !name.is_empty()))
+        let name = resolution.alias_of.unwrap_or_else(|| alias.to_owned());
+        Ok((!name.is_empty()).then_some(name))
     }
 
     /// Rotates a key and returns the new version number. New data is then encrypted with that
@@ -70,10 +70,8 @@ impl Client {
     /// A request that may have arrived is not repeated, because that could add another version.
     pub async fn rotate_key(&self, name: &str) -> Result<u32, ClientError> {
         let call = Call::new(Method::PUT, path(routes::KEY_ROTATE, NameKind::Key, name)?);
-        let check = "'kes key info' shows whether the key has a new version";
-        let rotation = self
-            .send_once(&call, key::parse_key_rotation, check)
-            .await?;
+        let hint = "'kes key info' shows whether the key has a new version";
+        let rotation = self.send_once(&call, key::parse_key_rotation, hint).await?;
         Ok(rotation.version)
     }
 
@@ -222,6 +220,6 @@ impl Client {
 
 fn put(route: &str, name: &str, body: Vec<u8>) -> Result<Call, ClientError> {
     let mut call = Call::new(Method::PUT, path(route, NameKind::Key, name)?).with_body(body);
-    call.announces_json = true;
+    call.has_json_content_type = true;
     Ok(call)
 }

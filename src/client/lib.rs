@@ -100,17 +100,17 @@ pub struct ClientConfig {
 /// other servers have failed too. A silent server is not retried.
 pub struct Client {
     endpoints: Vec<Endpoint>,
-    texts: Vec<String>,
+    endpoint_urls: Vec<String>,
     transport: Transport,
     /// Connections that time out sooner, so that the next server is tried.
     failover_transport: Transport,
-    /// Whether to use `failover_transport`. False with a single server, or once no server was that
-    /// fast.
+    /// Whether to use `failover_transport`. False with a single server, or once no server has
+    /// accepted a connection within its timeout.
     fails_over_quickly: AtomicBool,
     balancer: OnceCell<Balancer>,
     clock: Arc<dyn Clock>,
     pause: RetrySleep,
-    waiting: Option<SlowResponseCallback>,
+    slow_response_callback: Option<SlowResponseCallback>,
     snapshot_bytes: AtomicU64,
     overload_responses: AtomicU64,
 }
@@ -143,7 +143,7 @@ impl Client {
         let tls = TlsConfigs::new(config.credentials, config.trust)?;
 
         Ok(Self {
-            texts: endpoints
+            endpoint_urls: endpoints
                 .iter()
                 .map(|endpoint| endpoint.text.clone())
                 .collect(),
@@ -154,7 +154,7 @@ impl Client {
             balancer: OnceCell::new(),
             clock: Arc::new(SystemClock::start()),
             pause,
-            waiting: None,
+            slow_response_callback: None,
             snapshot_bytes: AtomicU64::new(0),
             overload_responses: AtomicU64::new(0),
         })
@@ -184,7 +184,7 @@ impl Client {
     /// Returns one client per server, in the configured order.
     pub fn servers(&self) -> Vec<Self> {
         let servers = self.endpoints.iter().map(|endpoint| Self {
-            texts: vec![endpoint.text.clone()],
+            endpoint_urls: vec![endpoint.text.clone()],
             endpoints: vec![endpoint.clone()],
             transport: self.transport.clone(),
             failover_transport: self.transport.clone(),
@@ -192,7 +192,7 @@ impl Client {
             balancer: OnceCell::new(),
             clock: Arc::clone(&self.clock),
             pause: Arc::clone(&self.pause),
-            waiting: None,
+            slow_response_callback: None,
             snapshot_bytes: AtomicU64::new(0),
             overload_responses: AtomicU64::new(0),
         });
@@ -201,8 +201,8 @@ impl Client {
 
     /// Registers a callback for slow servers. It receives the address of any server that doesn't
     /// respond within [`SLOW_RESPONSE_NOTICE_DELAY`](crate::limits::SLOW_RESPONSE_NOTICE_DELAY).
-    pub fn on_slow_response(mut self, tell: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        self.waiting = Some(Box::new(tell));
+    pub fn on_slow_response(mut self, callback: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.slow_response_callback = Some(Box::new(callback));
         self
     }
 
@@ -223,7 +223,7 @@ impl Client {
 
     /// Returns the servers as `https://host:port`, in the configured order.
     pub fn endpoints(&self) -> &[String] {
-        &self.texts
+        &self.endpoint_urls
     }
 
     /// `GET /version`: returns the version of the server. Needs no permission.
@@ -325,7 +325,7 @@ impl Client {
     }
 
     /// `POST /v1/identity/aws-secrets`: replaces the secrets of all AWS KMS clients, or changes
-    /// when the old ones end.
+    /// when the old ones expire.
     pub async fn change_aws_secrets(
         &self,
         change: &AwsSecretsRequest,
@@ -386,18 +386,19 @@ impl Client {
 
 /// Reads and parses the body of a successful response. Any other status becomes an error.
 async fn read<T>(
-    answer: ServerResponse,
+    response: ServerResponse,
     limit: usize,
     parse: impl Fn(&[u8]) -> Result<T, serde_json::Error>,
 ) -> Result<T, ClientError> {
-    let mut answer = answer.into_success().await?;
-    let body: Zeroizing<Vec<u8>> = answer.read(limit).await?;
+    let mut response = response.into_success().await?;
+    let body: Zeroizing<Vec<u8>> = response.read(limit).await?;
     parse(&body).map_err(|error| ClientError::from_json(&error, &body))
 }
 
+/// Builds a `POST` request with a JSON body for the key `name`.
 fn post(route: &str, name: &str, body: Vec<u8>) -> Result<Call, ClientError> {
     let mut call = Call::new(Method::POST, path(route, NameKind::Key, name)?).with_body(body);
-    call.announces_json = true;
+    call.has_json_content_type = true;
     Ok(call)
 }
 

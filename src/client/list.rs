@@ -42,7 +42,7 @@ impl Client {
         prefix: &str,
     ) -> Result<Vec<DeletedKeyDescription>, ClientError> {
         let mut keys = Vec::new();
-        let mut seen = HashSet::new();
+        let mut seen_tokens = HashSet::new();
         let mut pattern = prefix.to_owned();
 
         loop {
@@ -53,7 +53,7 @@ impl Client {
                 return Ok(keys);
             }
 
-            if keys.len() > NAMES_MAX || !seen.insert(page.continue_at.clone()) {
+            if keys.len() > NAMES_MAX || !seen_tokens.insert(page.continue_at.clone()) {
                 return Err(ClientError::EndlessListing(page.continue_at));
             }
             pattern = page.continue_at;
@@ -105,7 +105,7 @@ impl Client {
     ) -> Result<Vec<String>, ClientError> {
         let mut names = Vec::new();
         let mut pattern = prefix.to_owned();
-        let mut seen = HashSet::new();
+        let mut seen_tokens = HashSet::new();
 
         loop {
             let page = self.page(route, &pattern, parse).await?;
@@ -115,7 +115,7 @@ impl Client {
                 return Ok(names);
             }
 
-            if names.len() > NAMES_MAX || !seen.insert(page.continue_at.clone()) {
+            if names.len() > NAMES_MAX || !seen_tokens.insert(page.continue_at.clone()) {
                 return Err(ClientError::EndlessListing(page.continue_at));
             }
             pattern = page.continue_at;
@@ -134,13 +134,13 @@ impl Client {
             _ => path(route, NameKind::Pattern, pattern)?,
         };
         let call = Call::new(Method::GET, path);
-        let mut answer = self.send(&call).await?.into_success().await?;
+        let mut response = self.send(&call).await?.into_success().await?;
 
-        if answer.content_type() == "application/x-ndjson" {
-            return parse_ndjson_listing(&answer.read(NDJSON_BYTES_MAX).await?);
+        if response.content_type() == "application/x-ndjson" {
+            return parse_ndjson_listing(&response.read(NDJSON_BYTES_MAX).await?);
         }
 
-        let body = answer.read(RESPONSE_BYTES_MAX).await?;
+        let body = response.read(RESPONSE_BYTES_MAX).await?;
         parse(&body).map_err(|error| ClientError::from_json(&error, &body))
     }
 }
@@ -187,8 +187,8 @@ mod tests {
             parse_ndjson_listing(b"").expect("no lines"),
             KeyList::default()
         );
-        let failed = parse_ndjson_listing(b"{\"name\":\"b\"}\n{\"error\":\"broken\"}\n");
-        assert_eq!(failed.expect_err("an error").to_string(), "broken");
+        let result = parse_ndjson_listing(b"{\"name\":\"b\"}\n{\"error\":\"broken\"}\n");
+        assert_eq!(result.expect_err("an error").to_string(), "broken");
         assert!(parse_ndjson_listing(b"{\"name\":").is_err());
     }
 }

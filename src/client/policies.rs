@@ -63,7 +63,7 @@ impl Client {
 
     async fn post_json(&self, path: &str, body: Vec<u8>) -> Result<(), ClientError> {
         let mut call = Call::new(Method::POST, path).with_body(body);
-        call.announces_json = true;
+        call.has_json_content_type = true;
         self.send_expecting_success(call).await
     }
 }

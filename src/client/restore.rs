@@ -52,8 +52,8 @@ impl Client {
     ) -> Result<RestoreSummary, ClientError> {
         let begin = routes::CLUSTER_RESTORE_BEGIN;
         let commit = routes::CLUSTER_RESTORE_COMMIT;
-        let answer = self.upload(next_part, begin, commit).await?;
-        read(answer, RESPONSE_BYTES_MAX, cluster::parse_restore_summary).await
+        let response = self.upload(next_part, begin, commit).await?;
+        read(response, RESPONSE_BYTES_MAX, cluster::parse_restore_summary).await
     }
 
     /// Adds missing keys to the cluster from the snapshot file at `path`. With `is_trial`, only
@@ -90,10 +90,10 @@ impl Client {
         } else {
             routes::CLUSTER_MERGE_COMMIT
         };
-        let answer = self
+        let response = self
             .upload(next_part, routes::CLUSTER_MERGE_BEGIN, end)
             .await?;
-        read(answer, MERGE_BYTES_MAX, cluster::parse_merge_summary).await
+        read(response, MERGE_BYTES_MAX, cluster::parse_merge_summary).await
     }
 
     /// Uploads a snapshot file. `begin` and `end` are the API routes that start and complete the
@@ -104,10 +104,10 @@ impl Client {
         begin: &str,
         end: &str,
     ) -> Result<ServerResponse, ClientError> {
-        let answer = self.send(&Call::new(Method::POST, begin)).await?;
-        let endpoint = answer.endpoint.clone();
-        let begun = read(answer, RESPONSE_BYTES_MAX, cluster::parse_restore_begun).await?;
-        let id = utf8_percent_encode(&begun.id, PATH_SEGMENT).to_string();
+        let response = self.send(&Call::new(Method::POST, begin)).await?;
+        let endpoint = response.endpoint.clone();
+        let upload = read(response, RESPONSE_BYTES_MAX, cluster::parse_restore_begun).await?;
+        let id = utf8_percent_encode(&upload.id, PATH_SEGMENT).to_string();
 
         self.send_chunks(&endpoint, &id, next_part).await?;
         let call = Call::new(Method::POST, format!("{end}{id}")).with_timeout(REWRITE_TIMEOUT);
@@ -143,20 +143,21 @@ impl Client {
 /// Opens a snapshot file or standard input. Fails if a file is not a regular file, is empty or is
 /// too large.
 async fn open(path: &Path) -> Result<File, ClientError> {
-    let failed = |operation: &'static str| move |source| ClientError::file(operation, path, source);
-    let file = File::from_std(input_file::open(path).map_err(failed("open"))?);
+    let file_error =
+        |operation: &'static str| move |source| ClientError::file(operation, path, source);
+    let file = File::from_std(input_file::open(path).map_err(file_error("open"))?);
     if input_file::is_standard_input(path) {
         return Ok(file);
     }
 
-    let metadata = file.metadata().await.map_err(failed("stat"))?;
+    let metadata = file.metadata().await.map_err(file_error("stat"))?;
     let problem = match metadata.len() {
         _ if !metadata.is_file() => "not a regular file",
         0 => "file is empty",
         size if size > SNAPSHOT_BYTES_MAX => "file is too large",
         _ => return Ok(file),
     };
-    Err(failed("read")(io::Error::other(problem)))
+    Err(file_error("read")(io::Error::other(problem)))
 }
 
 /// Reads the next chunk of up to `RESTORE_CHUNK_BYTES_MAX` bytes. The chunk is empty at the end of

@@ -26,7 +26,7 @@ pub(crate) fn sleep() -> RetrySleep {
 /// with 503.
 pub(crate) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool {
     match result {
-        Ok(answer) => answer.status() == 503,
+        Ok(response) => response.status() == 503,
         Err(error) => error.is_connection(),
     }
 }
@@ -41,7 +41,7 @@ pub(crate) fn may_have_arrived(result: &Result<ServerResponse, ClientError>) -> 
 /// 501 is excluded, because the other servers won't implement the call either.
 pub(crate) fn needs_failover(result: &Result<ServerResponse, ClientError>) -> bool {
     match result {
-        Ok(answer) => answer.status() >= 500 && answer.status() != 501,
+        Ok(response) => response.status() >= 500 && response.status() != 501,
         Err(_) => true,
     }
 }

@@ -21,13 +21,15 @@ impl Client {
         kind: ListingKind,
         prefix: &str,
     ) -> Result<SecretList, ClientError> {
-        let mut all = self.secrets_page(kind, prefix, "").await?;
-        while !all.continue_at.is_empty() {
-            let page = self.secrets_page(kind, prefix, &all.continue_at).await?;
-            all.secrets.extend(page.secrets);
-            all.continue_at = page.continue_at;
+        let mut listing = self.secrets_page(kind, prefix, "").await?;
+        while !listing.continue_at.is_empty() {
+            let page = self
+                .secrets_page(kind, prefix, &listing.continue_at)
+                .await?;
+            listing.secrets.extend(page.secrets);
+            listing.continue_at = page.continue_at;
         }
-        Ok(all)
+        Ok(listing)
     }
 
     /// Returns the KV mounts of one node. Fails if the cluster can't store secrets.
@@ -59,7 +61,7 @@ impl Client {
         path: &SecretPath,
         target: &SecretTargetRequest,
     ) -> Result<(), ClientError> {
-        let call = call(routes::CLUSTER_KV_RESTORE, path, to_go_json(target));
+        let call = secret_call(routes::CLUSTER_KV_RESTORE, path, to_go_json(target));
         self.send_expecting_success(call).await
     }
 
@@ -70,7 +72,7 @@ impl Client {
         path: &SecretPath,
         target: &SecretTargetRequest,
     ) -> Result<Vec<String>, ClientError> {
-        let call = call(routes::CLUSTER_KV_PURGE, path, to_go_json(target));
+        let call = secret_call(routes::CLUSTER_KV_PURGE, path, to_go_json(target));
         let response = self
             .send_and_parse(&call, RESPONSE_BYTES_MAX, parse_key_purge)
             .await?;
@@ -86,7 +88,7 @@ impl Client {
         is_dry_run: bool,
     ) -> Result<bool, ClientError> {
         let body = SecretImportRequest::encode(versions);
-        let mut call = call(routes::CLUSTER_KV_IMPORT, path, body);
+        let mut call = secret_call(routes::CLUSTER_KV_IMPORT, path, body);
         if is_dry_run {
             call.path = format!("{}?{DRY_RUN}", call.path);
         }
@@ -99,6 +101,6 @@ impl Client {
     }
 }
 
-fn call(route: &str, path: &SecretPath, body: Vec<u8>) -> Call {
+fn secret_call(route: &str, path: &SecretPath, body: Vec<u8>) -> Call {
     Call::new(Method::POST, format!("{route}{path}")).with_body(body)
 }

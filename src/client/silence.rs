@@ -1,6 +1,6 @@
 //! Stops waiting for a server that has gone silent while another one works.
 //!
-//! A short timeout would end requests that are only slow, such as a purge. So the client tests the
+//! A short timeout would end requests that are only slow, such as a purge. So the client probes the
 //! servers with `GET /version`, which needs neither a permission nor a quorum.
 
 use std::time::Duration;
@@ -16,13 +16,14 @@ use crate::error::ClientError;
 use crate::explain::go_method;
 use crate::transport::{Call, ServerResponse, Transport};
 
-/// Pause before each test of a server that has not responded to a request.
-const TEST_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause before each probe of a server that has not responded to a request.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time without a response to a test after which a server counts as silent.
-const TEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time without a response to a probe after which a server counts as silent.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Size of the largest request that is watched. On a slow link, a test would wait behind the body.
+/// Largest request body during which the server is probed. On a slow link, a probe would wait
+/// behind a larger body.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 impl Client {
@@ -62,18 +63,16 @@ impl Client {
         }
     }
 
-    /// Waits until a test of `endpoint` times out, and another server responds.
+    /// Waits until a probe of `endpoint` times out, and another server responds.
     async fn until_silent(&self, transport: &Transport, endpoint: &Endpoint) {
-        let test = Call::new(Method::GET, routes::VERSION).with_timeout(TEST_TIMEOUT);
+        let probe = Call::new(Method::GET, routes::VERSION).with_timeout(PROBE_TIMEOUT);
         loop {
-            sleep(TEST_INTERVAL).await;
+            sleep(PROBE_INTERVAL).await;
 
-            // A server that refuses connections may be stopping, and still finish the request.
-            if !transport
-                .send(endpoint, &test)
-                .await
-                .is_err_and(|error| error.is_timeout())
-            {
+            // Only a timeout counts. A server that refuses connections may be stopping, and still
+            // finish the request.
+            let result = transport.send(endpoint, &probe).await;
+            if !result.is_err_and(|error| error.is_timeout()) {
                 continue;
             }
 
@@ -81,7 +80,7 @@ impl Client {
                 .endpoints
                 .iter()
                 .filter(|other| other.text != endpoint.text);
-            let results = join_all(others.map(|other| transport.send(other, &test))).await;
+            let results = join_all(others.map(|other| transport.send(other, &probe))).await;
             if results.iter().any(Result::is_ok) {
                 return;
             }

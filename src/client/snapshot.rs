@@ -66,15 +66,15 @@ pub(crate) struct SnapshotInfo {
     pub(crate) summary: Option<SnapshotSummary>,
 }
 
-/// Passes the body of `answer` to `write`. Returns the size of the snapshot and its first bytes.
+/// Passes the body of `response` to `write`. Returns the size of the snapshot and its first bytes.
 pub(crate) async fn download(
     client: &Client,
-    mut answer: ServerResponse,
+    mut response: ServerResponse,
     mut write: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>,
 ) -> Result<(u64, Vec<u8>), ClientError> {
     let mut bytes = 0;
     let mut head = Vec::new();
-    while let Some(chunk) = answer.chunk_with_timeout(STALL_TIMEOUT).await? {
+    while let Some(chunk) = response.chunk_with_timeout(STALL_TIMEOUT).await? {
         bytes += chunk.len() as u64;
         if bytes > SNAPSHOT_BYTES_MAX {
             let limit = usize::try_from(SNAPSHOT_BYTES_MAX).unwrap_or(usize::MAX);
@@ -112,18 +112,19 @@ impl Client {
         path: &Path,
         force: bool,
     ) -> Result<SavedSnapshot, ClientError> {
-        let failed = |operation| move |source| ClientError::file(operation, path, source);
-        let target = replaceable_target(path).map_err(failed("open"))?;
-        image_volume::check_mounted(target.parent().unwrap_or(&target)).map_err(failed("open"))?;
+        let file_error = |operation| move |source| ClientError::file(operation, path, source);
+        let target = replaceable_target(path).map_err(file_error("open"))?;
+        image_volume::check_mounted(target.parent().unwrap_or(&target))
+            .map_err(file_error("open"))?;
         if !force {
             existing_snapshot_head(&target)?;
         }
 
-        let (answer, old) = self.request_snapshot_with_fallback().await?;
+        let (response, old) = self.request_snapshot_with_fallback().await?;
         let mut file =
-            OutputFile::create(&target, PRIVATE, IfExists::Replace).map_err(failed("open"))?;
-        let write = async |chunk: &[u8]| file.write_all(chunk).map_err(failed("write"));
-        let (bytes, head) = download(self, answer, write).await?;
+            OutputFile::create(&target, PRIVATE, IfExists::Replace).map_err(file_error("open"))?;
+        let write = async |chunk: &[u8]| file.write_all(chunk).map_err(file_error("write"));
+        let (bytes, head) = download(self, response, write).await?;
 
         let info = self.inspect(head).await;
         let new = NewSnapshot {
@@ -131,7 +132,7 @@ impl Client {
             stale: old.as_ref(),
         };
         let kept = if force {
-            file.finish().map(|()| None).map_err(failed("write"))?
+            file.finish().map(|()| None).map_err(file_error("write"))?
         } else {
             self.place_snapshot(file, &new).await?
         };
@@ -172,9 +173,9 @@ impl Client {
         &self,
         write: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>,
     ) -> Result<SavedSnapshot, ClientError> {
-        let (answer, old) = self.request_snapshot_with_fallback().await?;
-        let (bytes, head) = download(self, answer, write).await?;
-        let summary = self.inspect(head).await.and_then(|new| new.summary);
+        let (response, old) = self.request_snapshot_with_fallback().await?;
+        let (bytes, head) = download(self, response, write).await?;
+        let summary = self.inspect(head).await.and_then(|info| info.summary);
         Ok(SavedSnapshot {
             bytes,
             summary,
@@ -193,17 +194,17 @@ impl Client {
                 message,
                 ..
             }) => message,
-            other => return other.map(|answer| (answer, None)),
+            other => return other.map(|response| (response, None)),
         };
 
         match self.request_snapshot(routes::CLUSTER_SNAPSHOT_ALONE).await {
-            Ok(answer) => {
-                let complete_until = answer.last_modified();
+            Ok(response) => {
+                let complete_until = response.last_modified();
                 let old = StaleSnapshot {
                     reason,
                     complete_until,
                 };
-                Ok((answer, Some(old)))
+                Ok((response, Some(old)))
             }
             // Report the first error, which is more informative. An old server may not even support
             // the fallback.
@@ -218,8 +219,13 @@ impl Client {
 
         let call = Call::new(Method::POST, routes::CLUSTER_SNAPSHOT_INSPECT).with_body(head);
         let summary = async {
-            let answer = self.send(&call).await?;
-            read(answer, RESPONSE_BYTES_MAX, cluster::parse_snapshot_summary).await
+            let response = self.send(&call).await?;
+            read(
+                response,
+                RESPONSE_BYTES_MAX,
+                cluster::parse_snapshot_summary,
+            )
+            .await
         };
         // Ignore the error: a missing summary must not prevent saving the snapshot.
         let summary = summary.await.ok();
@@ -232,9 +238,9 @@ impl Client {
         let mut call = Call::new(Method::GET, path);
         call.timeout = None;
 
-        let answer = tokio::time::timeout(PREPARE_TIMEOUT, self.send(&call)).await;
-        let Ok(answer) = answer else {
-            let first = self.texts.first().map_or("", String::as_str);
+        let response = tokio::time::timeout(PREPARE_TIMEOUT, self.send(&call)).await;
+        let Ok(response) = response else {
+            let first = self.endpoint_urls.first().map_or("", String::as_str);
             return Err(ClientError::timeout(
                 "Get".to_owned(),
                 format!("{first}{path}"),
@@ -242,11 +248,11 @@ impl Client {
             ));
         };
 
-        let answer = answer?.into_success().await?;
-        match answer.content_type() {
+        let response = response?.into_success().await?;
+        match response.content_type() {
             // Check the content type, so that a proxy's HTML page isn't saved as a snapshot and
             // noticed only during a restore.
-            SNAPSHOT_CONTENT_TYPE => Ok(answer),
+            SNAPSHOT_CONTENT_TYPE => Ok(response),
             other => Err(ClientError::InvalidResponse(format!(
                 "kes: invalid server response: expected a snapshot, not '{other}'"
             ))),

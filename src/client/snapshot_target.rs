@@ -82,15 +82,15 @@ impl Client {
         new: &NewSnapshot<'_>,
     ) -> Result<Option<KeptSnapshot>, ClientError> {
         let path = file.path().to_owned();
-        let reason = match self.judge(&path, new).await? {
-            Verdict::Replace => return finish(file, None),
-            Verdict::Keep(reason) => return finish(file, Some(reason)),
+        let reason = match self.verdict_for(&path, new).await? {
+            Verdict::Replace => return publish(file, None),
+            Verdict::Keep(reason) => return publish(file, Some(reason)),
             Verdict::Refuse(reason) => reason,
         };
 
         // An earlier run may have saved the only copy of a key under the other name.
         let mut instead = with_suffix(&path, ".new");
-        let keep_because = match self.judge(&instead, new).await {
+        let reason_to_keep = match self.verdict_for(&instead, new).await {
             Ok(Verdict::Replace) => None,
             Ok(Verdict::Keep(reason) | Verdict::Refuse(reason)) => Some(reason),
             // Leave a file alone that is not a snapshot.
@@ -100,7 +100,7 @@ impl Client {
             }
         };
         file.set_path(instead.clone());
-        let kept = finish(file, keep_because)?;
+        let kept = publish(file, reason_to_keep)?;
 
         let reason = match kept {
             Some(kept) => format!(
@@ -117,7 +117,12 @@ impl Client {
         })
     }
 
-    async fn judge(&self, path: &Path, new: &NewSnapshot<'_>) -> Result<Verdict, ClientError> {
+    /// Decides whether the `new` snapshot may replace the file at `path`.
+    async fn verdict_for(
+        &self,
+        path: &Path,
+        new: &NewSnapshot<'_>,
+    ) -> Result<Verdict, ClientError> {
         let head = existing_snapshot_head(path)?;
         if head.is_empty() {
             return Ok(Verdict::Replace);
@@ -143,25 +148,25 @@ impl Client {
 
         // The prefix keeps a file named `-` from being taken for standard input.
         let path = Path::new(".").join(path);
-        let mut compared = self.merge_snapshot(&path, true).await;
+        let mut comparison = self.merge_snapshot(&path, true).await;
         for _ in 1..COMPARISON_ATTEMPTS_MAX {
             // A server compares one file at a time. It responds with 404 or 409 if another job has
             // interfered.
-            let status = compared.as_ref().err().and_then(ClientError::status);
+            let status = comparison.as_ref().err().and_then(ClientError::status);
             if summary.is_none() || !matches!(status, Some(404 | 409)) {
                 break;
             }
             (self.pause)(retry::delay()).await;
-            compared = self.merge_snapshot(&path, true).await;
+            comparison = self.merge_snapshot(&path, true).await;
         }
 
-        match compared {
-            Ok(compared) if compared.lost => Verdict::Refuse(
+        match comparison {
+            Ok(comparison) if comparison.lost => Verdict::Refuse(
                 "the old snapshot has keys or versions that the cluster has lost; add them with \
                  'kes cluster snapshot merge'"
                     .to_owned(),
             ),
-            Ok(compared) if may_be_needed(&compared) => Verdict::Keep(
+            Ok(comparison) if may_be_needed(&comparison) => Verdict::Keep(
                 "it has keys or settings that the cluster lacks; see 'kes cluster snapshot merge \
                  --dry-run'"
                     .to_owned(),
@@ -184,23 +189,23 @@ impl Client {
 
 /// Returns whether a compared snapshot file may hold the only copy of a key. Older servers don't
 /// report that, so any key that is missing or differs counts.
-fn may_be_needed(compared: &MergeSummary) -> bool {
-    let differences = compared.missing.count + compared.conflicts.count;
-    compared.needed.unwrap_or(differences > 0)
+fn may_be_needed(comparison: &MergeSummary) -> bool {
+    let differences = comparison.missing.count + comparison.conflicts.count;
+    comparison.needed.unwrap_or(differences > 0)
 }
 
-/// Publishes `file`. With `keep_because`, first gives the existing file a unique name.
-fn finish(
+/// Publishes `file`. With `reason_to_keep`, first gives the existing file a unique name.
+fn publish(
     file: OutputFile,
-    keep_because: Option<String>,
+    reason_to_keep: Option<String>,
 ) -> Result<Option<KeptSnapshot>, ClientError> {
     let path = file.path().to_owned();
-    let failed = |operation| {
+    let file_error = |operation| {
         let path = &path;
         move |source: io::Error| ClientError::file(operation, path, source)
     };
 
-    let kept = keep_because.map(|reason| KeptSnapshot {
+    let kept = reason_to_keep.map(|reason| KeptSnapshot {
         path: unique_name(&path, "unverified"),
         reason,
     });
@@ -210,10 +215,10 @@ fn finish(
             .or_else(|_| rename_without_replacing(&path, &kept.path));
         moved
             .and_then(|()| sync_parent(&path))
-            .map_err(failed("rename"))?;
+            .map_err(file_error("rename"))?;
     }
 
-    file.finish().map_err(failed("write"))?;
+    file.finish().map_err(file_error("write"))?;
     Ok(kept)
 }
 
@@ -235,16 +240,16 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 /// Returns why the existing snapshot file should not be overwritten, or `None` if overwriting is
 /// safe.
 ///
-/// A regular backup job is blocked only if many keys were lost, or if the new snapshot may be stale
-/// (`old_data`).
+/// A regular backup job is blocked only if many keys were lost, or if the new snapshot may be
+/// `stale`.
 fn reason_not_to_replace(
     old: &SnapshotInfo,
     new: &SnapshotInfo,
-    old_data: Option<&StaleSnapshot>,
+    stale: Option<&StaleSnapshot>,
 ) -> Option<String> {
-    let keys = |known: &SnapshotInfo| known.summary.as_ref().map(|summary| summary.keys);
-    let old_keys = keys(old);
-    let new_keys = keys(new);
+    let key_count = |info: &SnapshotInfo| info.summary.as_ref().map(|summary| summary.keys);
+    let old_keys = key_count(old);
+    let new_keys = key_count(new);
     if old_keys == Some(0) {
         return None;
     }
@@ -253,8 +258,8 @@ fn reason_not_to_replace(
         let id = old.header.cluster_id;
         return Some(format!("the old snapshot is of another cluster, {id}"));
     }
-    if let Some(old_data) = old_data {
-        return Some(format!("the new snapshot may be older: {old_data}"));
+    if let Some(stale) = stale {
+        return Some(format!("the new snapshot may be older: {stale}"));
     }
 
     match (old_keys, new_keys?) {
@@ -297,6 +302,7 @@ mod tests {
 
     #[test]
     fn replacing_a_backup_is_rejected_only_if_keys_would_be_lost() {
+        // Each snapshot is given by its cluster and its number of keys, if that is known.
         for (old, new, expected) in [
             ((1, Some(9)), (1, Some(9)), None),
             ((1, Some(9)), (1, Some(5)), None),
@@ -342,22 +348,21 @@ mod tests {
 
     #[test]
     fn a_conflict_keeps_the_file_unless_the_server_knows_that_nothing_is_lost() {
-        let mut compared = MergeSummary::default();
-        assert!(!may_be_needed(&compared));
-        compared.conflicts.count = 1;
-        assert!(may_be_needed(&compared));
-        compared.needed = Some(false);
-        assert!(!may_be_needed(&compared));
+        let mut comparison = MergeSummary::default();
+        assert!(!may_be_needed(&comparison));
+        comparison.conflicts.count = 1;
+        assert!(may_be_needed(&comparison));
+        comparison.needed = Some(false);
+        assert!(!may_be_needed(&comparison));
     }
 
     #[test]
     fn a_stale_snapshot_does_not_replace_an_existing_file() {
-        let old_data = StaleSnapshot {
+        let stale = StaleSnapshot {
             reason: "no leader".to_owned(),
             complete_until: Timestamp::parse_rfc3339("2026-12-20T23:00:00Z"),
         };
-        let found =
-            reason_not_to_replace(&backup(1, Some(1)), &backup(1, Some(9)), Some(&old_data));
+        let found = reason_not_to_replace(&backup(1, Some(1)), &backup(1, Some(9)), Some(&stale));
         let expected = "the new snapshot may be older: saved by a single server without the \
                         others, and changes after 2026-12-20T23:00:00Z may be missing (no leader)";
         assert_eq!(found.as_deref(), Some(expected));

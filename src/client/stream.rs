@@ -14,15 +14,15 @@ const EVENT_BYTES_MAX: usize = 1 << 20;
 /// error.
 pub struct LogStream<T> {
     /// The response being read, or `None` once the stream has ended.
-    answer: Option<ServerResponse>,
+    response: Option<ServerResponse>,
     buffer: Vec<u8>,
     events: PhantomData<fn() -> T>,
 }
 
 impl<T: DeserializeOwned> LogStream<T> {
-    pub(crate) fn new(answer: ServerResponse) -> Self {
+    pub(crate) fn new(response: ServerResponse) -> Self {
         Self {
-            answer: Some(answer),
+            response: Some(response),
             buffer: Vec::new(),
             events: PhantomData,
         }
@@ -39,15 +39,15 @@ impl<T: DeserializeOwned> LogStream<T> {
                 Err(error) => return self.fail(error),
             }
 
-            match self.answer.as_mut()?.chunk().await {
+            match self.response.as_mut()?.chunk().await {
                 Ok(Some(chunk)) => self.buffer.extend_from_slice(&chunk),
                 Ok(None) if self.buffer.trim_ascii().is_empty() => {
-                    self.answer = None;
+                    self.response = None;
                     return None;
                 }
                 Ok(None) => {
-                    let cut = ClientError::InvalidResponse("unexpected EOF".to_owned());
-                    return self.fail(cut);
+                    let error = ClientError::InvalidResponse("unexpected EOF".to_owned());
+                    return self.fail(error);
                 }
                 Err(error) => return self.fail(error),
             }
@@ -55,7 +55,7 @@ impl<T: DeserializeOwned> LogStream<T> {
     }
 
     fn fail(&mut self, error: ClientError) -> Option<Result<T, ClientError>> {
-        self.answer = None;
+        self.response = None;
         self.buffer.clear();
         Some(Err(error))
     }

@@ -64,19 +64,19 @@ impl Client {
         self.prefetch_addresses().await;
 
         let has_survey = watch::Sender::new(false);
-        let is_late = async || {
+        let wait_until_late = async || {
             tokio::time::sleep(SHORT_TIMEOUT).await;
             // This can't fail, because the sender outlives the requests.
-            let _ = has_survey.subscribe().wait_for(|has| *has).await;
+            let _ = has_survey.subscribe().wait_for(|has_any| *has_any).await;
         };
 
         let requests = self.endpoints.iter().map(|endpoint| async {
             let result = tokio::select! {
                 biased;
                 result = self.survey(endpoint, path) => result,
-                () = is_late(), if !with_files => Err(late_response(endpoint)),
+                () = wait_until_late(), if !with_files => Err(late_response(endpoint)),
             };
-            has_survey.send_modify(|has| *has |= result.is_ok());
+            has_survey.send_modify(|has_any| *has_any |= result.is_ok());
             result
         });
         join_all(requests).await

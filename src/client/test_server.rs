@@ -40,10 +40,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server that responds to each request with the result of `answers` and then closes
+    /// Starts a server that responds to each request with the result of `responder` and then closes
     /// the connection.
     pub async fn start(
-        answers: impl Fn(usize, &Request) -> Vec<u8> + Send + Sync + 'static,
+        responder: impl Fn(usize, &Request) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
         let (certificate, config) = tls_config();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -54,12 +54,12 @@ impl Server {
         };
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let requests = Arc::clone(&server.requests);
-        let answers: Arc<Responder> = Arc::new(answers);
+        let responder: Arc<Responder> = Arc::new(responder);
         task::spawn(async move {
             while let Ok((tcp, _)) = listener.accept().await {
                 let (acceptor, requests) = (acceptor.clone(), Arc::clone(&requests));
-                let answers = Arc::clone(&answers);
-                task::spawn(async move { serve(tcp, &acceptor, &requests, &*answers).await });
+                let responder = Arc::clone(&responder);
+                task::spawn(async move { serve(tcp, &acceptor, &requests, &*responder).await });
             }
         });
         server
@@ -108,7 +108,7 @@ async fn serve(
     tcp: TcpStream,
     acceptor: &TlsAcceptor,
     requests: &Mutex<Vec<Request>>,
-    answers: &Responder,
+    responder: &Responder,
 ) {
     let Ok(mut stream) = acceptor.accept(tcp).await else {
         return; // The client rejected the server's certificate.
@@ -121,9 +121,9 @@ async fn serve(
         requests.push(request.clone());
         requests.len() - 1
     };
-    let answer = answers(count, &request);
+    let response = responder(count, &request);
     // Ignore errors: the client may have disconnected.
-    let _ = stream.write_all(&answer).await;
+    let _ = stream.write_all(&response).await;
     let _ = stream.shutdown().await;
 }
 
@@ -151,8 +151,8 @@ async fn read_request(stream: &mut TlsStream<TcpStream>) -> Option<Request> {
         }
     }
 
-    let first = String::from_utf8(text.clone()).ok()?;
-    let line = first
+    let request_text = String::from_utf8(text.clone()).ok()?;
+    let line = request_text
         .lines()
         .next()?
         .trim_end_matches(" HTTP/1.1")

@@ -185,21 +185,21 @@ async fn error_responses_keep_the_message_of_the_server() {
     .await;
     let (client, pauses) = client(&[&server]);
 
-    let refused = client
+    let error = client
         .describe_key_with_versions("k")
         .await
         .expect_err("404");
-    assert!(refused.is_api(404, error::KEY_NOT_FOUND));
-    assert_eq!(refused.to_string(), "key does not exist");
+    assert!(error.is_api(404, error::KEY_NOT_FOUND));
+    assert_eq!(error.to_string(), "key does not exist");
 
-    let refused = client.version().await.expect_err("404");
+    let error = client.version().await.expect_err("404");
     assert_eq!(
-        (refused.status(), &*refused.to_string()),
+        (error.status(), &*error.to_string()),
         (Some(404), "404 page not found\n")
     );
 
-    let refused = client.encrypt("k", b"", b"").await.expect_err("500");
-    assert_eq!(refused.status(), Some(500));
+    let error = client.encrypt("k", b"", b"").await.expect_err("500");
+    assert_eq!(error.status(), Some(500));
 
     assert_eq!(
         client.version().await.expect_err("empty").to_string(),
@@ -211,7 +211,7 @@ async fn error_responses_keep_the_message_of_the_server() {
     assert_eq!(
         pauses.load(Ordering::Relaxed),
         0,
-        "nothing here is worth another try"
+        "none of these errors is retried"
     );
 }
 
@@ -239,12 +239,12 @@ async fn names_cannot_change_the_route() {
     );
 
     for name in [".", ".."] {
-        let refused = client.delete_key(name).await.expect_err(name);
+        let error = client.delete_key(name).await.expect_err(name);
         let text = format!("key name '{name}' is empty, too long or contains invalid characters");
-        assert!(refused.is_api(400, &text));
-        let refused = client.list_policies(name).await.expect_err(name);
+        assert!(error.is_api(400, &text));
+        let error = client.list_policies(name).await.expect_err(name);
         let text = format!("listing pattern '{name}' is empty, too long or is invalid");
-        assert!(refused.is_api(400, &text));
+        assert!(error.is_api(400, &text));
     }
     assert_eq!(server.request_lines().len(), 9, "no request for dots");
 }
@@ -269,12 +269,15 @@ async fn a_request_is_tried_three_times_on_503() {
         .collect();
     assert_eq!(bodies, ["{\"plaintext\":\"cA==\"}\n"; 3]);
 
-    let never = Server::start(|_, _| refusal(503, "not ready")).await;
-    let (client, pauses) = self::client(&[&never]);
-    let refused = client.create_key("k").await.expect_err("503");
-    assert!(refused.is_api(503, "not ready"));
+    let unready = Server::start(|_, _| refusal(503, "not ready")).await;
+    let (client, pauses) = self::client(&[&unready]);
+    let error = client.create_key("k").await.expect_err("503");
+    assert!(error.is_api(503, "not ready"));
     assert_eq!(
-        (never.request_lines().len(), pauses.load(Ordering::Relaxed)),
+        (
+            unready.request_lines().len(),
+            pauses.load(Ordering::Relaxed)
+        ),
         (3, 2)
     );
 }
@@ -300,7 +303,7 @@ async fn failover_resends_the_whole_body() {
         let key = client
             .generate_key("k", b"c")
             .await
-            .expect("from the good one");
+            .expect("a response of the working server");
         assert_eq!(key.plaintext.expose(), b"p");
     }
     assert_eq!(bad.request_lines().len(), 1, "left out after its failure");
@@ -344,8 +347,11 @@ async fn an_error_response_is_preferred_to_a_connection_error() {
         let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
         let client = client_with(endpoints, Credentials::None, trust, counting_sleep().0);
         for _ in 0..2 {
-            let refused = client.create_key("k").await.expect_err("nobody can");
-            assert!(refused.is_api(503, "no quorum"), "{refused}");
+            let error = client
+                .create_key("k")
+                .await
+                .expect_err("no server succeeds");
+            assert!(error.is_api(503, "no quorum"), "{error}");
         }
     }
 }
@@ -363,9 +369,9 @@ async fn a_refused_connection_is_retried_only_if_all_servers_fail() {
     let [first, second] = sockets
         .each_ref()
         .map(|socket| socket.local_addr().expect("an address"));
-    for (addresses, expected) in [
-        ([first, server.address], (true, 0)),
-        ([first, second], (false, 2)),
+    for (addresses, succeeds, expected_pauses) in [
+        ([first, server.address], true, 0),
+        ([first, second], false, 2),
     ] {
         let endpoints = addresses.map(|address| address.to_string()).into();
         let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
@@ -373,7 +379,8 @@ async fn a_refused_connection_is_retried_only_if_all_servers_fail() {
         let result = client_with(endpoints, Credentials::None, trust, sleep)
             .ready()
             .await;
-        assert_eq!((result.is_ok(), pauses.load(Ordering::Relaxed)), expected);
+        assert_eq!(result.is_ok(), succeeds);
+        assert_eq!(pauses.load(Ordering::Relaxed), expected_pauses);
     }
 }
 
@@ -443,10 +450,10 @@ async fn timed_a_frozen_server_is_skipped_while_connecting() {
         TrustedServerCertificates::Insecure,
         counting_sleep().0,
     );
-    let rotated = tokio::time::timeout(CONNECT_TIMEOUT, client.rotate_key("k")).await;
-    assert_eq!(rotated.expect("a failover").expect("a version"), 2);
+    let rotation = tokio::time::timeout(CONNECT_TIMEOUT, client.rotate_key("k")).await;
+    assert_eq!(rotation.expect("a failover").expect("a version"), 2);
 
-    // One connection is for the request, and one for the test whether the server is silent.
+    // One connection is for the request, and one for the probe of the silent server.
     frozen.set_nonblocking(true).expect("a socket");
     assert_eq!(frozen.incoming().map_while(Result::ok).count(), 2);
 }
@@ -522,22 +529,23 @@ async fn redirects_cannot_change_the_origin_or_the_method() {
     let (client, _) = client(&[&server]);
 
     for location in ["https://attacker.example/v1/key/list/", "http://127.0.0.1/"] {
-        let refused = client.list_keys("").await.expect_err("another server");
+        let error = client.list_keys("").await.expect_err("another server");
         let text = format!(
             "Get \"{}\": refused to follow a redirect to \"{location}\"",
             server.url("/v1/key/list")
         );
-        assert_eq!(refused.to_string(), text);
+        assert_eq!(error.to_string(), text);
     }
 
-    let refused = client
+    let error = client
         .create_key("k")
         .await
         .expect_err("a POST must not become a GET");
-    assert_eq!(refused.status(), Some(301));
+    assert_eq!(error.status(), Some(301));
     assert_eq!(server.request_lines().len(), 3);
 
     client.list_keys("").await.expect_err("a loop");
+    // The loop adds its first request and ten redirects.
     assert_eq!(server.request_lines().len(), 3 + 11);
 }
 
@@ -624,8 +632,8 @@ async fn logs_are_read_event_by_event() {
 async fn a_refused_log_is_an_error() {
     let server = Server::start(|_, _| refusal(403, error::NOT_ALLOWED)).await;
     let (client, _) = client(&[&server]);
-    let refused = client.audit_log().await.err().expect("refused");
-    assert!(refused.is_api(403, error::NOT_ALLOWED));
+    let error = client.audit_log().await.err().expect("refused");
+    assert!(error.is_api(403, error::NOT_ALLOWED));
 }
 
 #[tokio::test]
@@ -659,9 +667,9 @@ async fn an_untrusted_server_is_rejected_unless_verification_is_disabled() {
     };
 
     let (client, pauses) = with_trust(TrustedServerCertificates::Pinned(Vec::new()));
-    let refused = client.create_key("my-key").await.expect_err("unknown");
+    let error = client.create_key("my-key").await.expect_err("unknown");
     assert_eq!(
-        refused.to_string(),
+        error.to_string(),
         format!(
             "Post \"https://localhost:{}/v1/key/create/my-key\": tls: failed to verify \
              certificate: x509: certificate signed by unknown authority",
@@ -693,14 +701,17 @@ async fn pinned_certificates_apply_only_to_loopback_servers() {
     let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
     let tls = TlsConfigs::new(Credentials::None, trust).expect("settings");
     // Connect to the loopback server with the TLS settings for remote servers.
-    let elsewhere = TlsConfigs {
+    let remote_tls = TlsConfigs {
         loopback: tls.remote.clone(),
         remote: tls.remote,
     };
-    client.transport = Transport::new(&elsewhere, CONNECT_TIMEOUT).expect("a transport");
-    let refused = client.version().await.expect_err("pins do not count there");
+    client.transport = Transport::new(&remote_tls, CONNECT_TIMEOUT).expect("a transport");
+    let error = client
+        .version()
+        .await
+        .expect_err("pins must not apply to remote servers");
     assert!(
-        refused
+        error
             .to_string()
             .ends_with("x509: certificate signed by unknown authority")
     );
@@ -720,15 +731,15 @@ async fn a_closed_port_is_reported_as_go_reports_it() {
         TrustedServerCertificates::Insecure,
         pause,
     );
-    let refused = client.status().await.expect_err("closed");
+    let error = client.status().await.expect_err("closed");
     assert_eq!(
-        refused.to_string(),
+        error.to_string(),
         format!(
             "kes: connection error: Get \"https://{address}/v1/status\": dial tcp {address}: \
              connect: connection refused"
         )
     );
-    assert!(refused.is_connection());
+    assert!(error.is_connection());
     assert_eq!(pauses.load(Ordering::Relaxed), 2);
     assert_eq!(client.endpoints(), [format!("https://{address}")]);
 }
@@ -739,7 +750,7 @@ async fn a_server_without_tls_is_distinguished_from_an_unreachable_server() {
         .await
         .expect("a port");
     let address = listener.local_addr().expect("an address");
-    let clear = task::spawn(async move {
+    let plain_server = task::spawn(async move {
         let (mut tcp, _) = listener.accept().await.expect("a client");
         let reply = b"HTTP/1.1 400 Bad Request\r\n\r\n";
         tokio::io::AsyncWriteExt::write_all(&mut tcp, reply)
@@ -755,25 +766,25 @@ async fn a_server_without_tls_is_distinguished_from_an_unreachable_server() {
         counting_sleep().0,
     );
 
-    let refused = client.ready().await.expect_err("no TLS");
+    let error = client.ready().await.expect_err("no TLS");
     assert_eq!(
-        refused.to_string(),
+        error.to_string(),
         format!(
             "Get \"https://{address}/v1/ready\": tls: first record does not look like a TLS \
              handshake"
         )
     );
 
-    drop(clear.await.expect("the server"));
+    drop(plain_server.await.expect("the server"));
 }
 
 #[tokio::test]
 async fn retry_delays_have_jitter() {
     let server = Server::start(|_, _| refusal(503, "not ready")).await;
     let times = Arc::new(Mutex::new(Vec::new()));
-    let seen = Arc::clone(&times);
+    let recorded_times = Arc::clone(&times);
     let pause: RetrySleep = Arc::new(move |time| {
-        seen.lock().expect("no panic").push(time);
+        recorded_times.lock().expect("no panic").push(time);
         Box::pin(async {})
     });
     let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
@@ -799,23 +810,23 @@ async fn a_slow_response_is_reported_once() {
         _ => json(200, "{}"),
     })
     .await;
-    let told = Arc::new(tokio::sync::Semaphore::new(0));
-    let until_told = Arc::clone(&told);
+    let notices = Arc::new(tokio::sync::Semaphore::new(0));
+    let pause_notices = Arc::clone(&notices);
     let pause: RetrySleep = Arc::new(move |_| {
-        let told = Arc::clone(&until_told);
-        Box::pin(async move { told.acquire().await.expect("open").forget() })
+        let notices = Arc::clone(&pause_notices);
+        Box::pin(async move { notices.acquire().await.expect("open").forget() })
     });
     let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
     let endpoints = vec![server.address.to_string()];
     let expected = format!("https://{}", server.address);
     let client = client_with(endpoints, Credentials::None, trust, pause);
-    let telling = Arc::clone(&told);
+    let callback_notices = Arc::clone(&notices);
     let client = client.on_slow_response(move |address| {
         assert_eq!(address, expected);
-        telling.add_permits(1);
+        callback_notices.add_permits(1);
     });
     client.ready().await.expect("ready in the end");
-    assert_eq!(told.available_permits(), 0);
+    assert_eq!(notices.available_permits(), 0);
 }
 
 #[tokio::test]

@@ -76,7 +76,7 @@ pub(crate) struct Call {
     /// dropped.
     pub(crate) body: Option<Bytes>,
     /// Whether to send `Content-Type: application/json`.
-    pub(crate) announces_json: bool,
+    pub(crate) has_json_content_type: bool,
     /// Whether the server may accept a new key name with dots.
     pub(crate) allows_dotted_name: bool,
     /// Timeout for one attempt, from connecting to the last byte of the response. `None` disables
@@ -91,7 +91,7 @@ impl Call {
             method,
             path: path.into(),
             body: None,
-            announces_json: false,
+            has_json_content_type: false,
             allows_dotted_name: false,
             timeout: Some(ATTEMPT_TIMEOUT),
         }
@@ -218,7 +218,7 @@ impl Transport {
         if let Some(body) = &call.body {
             request = request.body(body.clone());
         }
-        if call.announces_json {
+        if call.has_json_content_type {
             request = request.header(CONTENT_TYPE, "application/json");
         }
         if call.allows_dotted_name {
@@ -263,9 +263,9 @@ fn redirect_target(
         return Ok(None);
     };
 
-    let to = from.join(location).ok();
-    match to.filter(|to| to.origin() == from.origin()) {
-        Some(to) => Ok(Some(to)),
+    let target = from.join(location).ok();
+    match target.filter(|target| target.origin() == from.origin()) {
+        Some(target) => Ok(Some(target)),
         None => Err(refused_redirect(call, endpoint, location)),
     }
 }
@@ -392,8 +392,8 @@ impl ServerResponse {
         &mut self,
         limit: usize,
     ) -> Result<(Zeroizing<Vec<u8>>, bool), ClientError> {
-        let announced = self.response.content_length().unwrap_or(4096);
-        let capacity = usize::try_from(announced).unwrap_or(limit).min(limit);
+        let expected_bytes = self.response.content_length().unwrap_or(4096);
+        let capacity = usize::try_from(expected_bytes).unwrap_or(limit).min(limit);
         let mut body = Zeroizing::new(Vec::with_capacity(capacity));
 
         while let Some(chunk) = self.chunk().await? {

@@ -19,7 +19,7 @@ impl Client {
         name: &str,
         backup: &BackupRequest,
     ) -> Result<(), ClientError> {
-        self.send_expecting_success(call(
+        self.send_expecting_success(vault_call(
             routes::KEY_IMPORT,
             name,
             IMPORT_BACKUP_QUERY,
@@ -43,11 +43,16 @@ impl Client {
         };
 
         match self
-            .send_expecting_success(call(routes::KEY_IMPORT, name, query, backup.encode())?)
+            .send_expecting_success(vault_call(
+                routes::KEY_IMPORT,
+                name,
+                query,
+                backup.encode(),
+            )?)
             .await
         {
             Err(error) if error.is_api(404, KEY_NOT_FOUND) => Ok(false),
-            compared => compared.map(|()| true),
+            result => result.map(|()| true),
         }
     }
 
@@ -73,7 +78,7 @@ impl Client {
             version,
             context_bytes: context.len().try_into().unwrap_or(u32::MAX),
         };
-        let call = call(
+        let call = vault_call(
             routes::KEY_DECRYPT,
             name,
             &query.to_string(),
@@ -85,7 +90,8 @@ impl Client {
     }
 }
 
-fn call(route: &str, name: &str, query: &str, body: Vec<u8>) -> Result<Call, ClientError> {
+/// Builds a request with `query` for the key `name`, which may have dots as in Vault.
+fn vault_call(route: &str, name: &str, query: &str, body: Vec<u8>) -> Result<Call, ClientError> {
     let mut call = post(route, name, body)?;
     call.path = format!("{}?{query}", call.path);
     call.allows_dotted_name = true;

@@ -96,8 +96,8 @@ async fn calls_are_sent_as_documented() {
         "{\"name\":\"n4\",\"address\":\"h:7374\",\"learner\":false}\n"
     );
 
-    let refused = client.remove_member("..", false).await.expect_err("dots");
-    assert!(refused.is_api(
+    let error = client.remove_member("..", false).await.expect_err("dots");
+    assert!(error.is_api(
         400,
         "member name '..' is empty, too long or contains invalid characters"
     ));
@@ -111,17 +111,21 @@ async fn non_idempotent_requests_are_not_retried() {
     })
     .await;
     let (client, pauses) = client(&[&server]);
-    let refused = client.leave_cluster(false).await.expect_err("503");
-    assert!(refused.is_api(503, "no leader"));
-    let broken = client.rotate_root_key(false).await.expect_err("broken");
-    assert!(broken.is_connection());
+    let error = client.leave_cluster(false).await.expect_err("503");
+    assert!(error.is_api(503, "no leader"));
+    let error = client.rotate_root_key(false).await.expect_err("broken");
+    assert!(error.is_connection());
     assert_eq!(server.request_lines().len(), 2);
     assert_eq!(pauses.load(Ordering::Relaxed), 0);
     client
         .promote_member("n4", false)
         .await
         .expect_err("broken");
-    assert_eq!(server.request_lines().len(), 2 + 3, "this can be repeated");
+    assert_eq!(
+        server.request_lines().len(),
+        2 + 3,
+        "a promotion is tried three times"
+    );
 }
 
 #[tokio::test]
@@ -129,9 +133,12 @@ async fn leave_is_rejected_if_several_servers_are_configured() {
     let first = Server::start(respond_with_success).await;
     let second = Server::start(respond_with_success).await;
     let (client, _) = client(&[&first, &second]);
-    let refused = client.leave_cluster(false).await.expect_err("which one?");
+    let error = client
+        .leave_cluster(false)
+        .await
+        .expect_err("several servers");
     assert_eq!(
-        refused.to_string(),
+        error.to_string(),
         "kes: the operation requires a single server, but 2 are configured"
     );
     assert_eq!(
@@ -158,8 +165,8 @@ async fn a_root_key_rotation_is_sent_to_a_responsive_server() {
 async fn a_snapshot_file_is_readable_only_by_its_owner() {
     let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
-    let place = TestDir::new();
-    let path = place.file("backup");
+    let dir = TestDir::new();
+    let path = dir.file("backup");
     // An empty file, as `mktemp` creates it.
     std::fs::write(&path, "").expect("written");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("changed");
@@ -177,7 +184,7 @@ async fn a_snapshot_file_is_readable_only_by_its_owner() {
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o600);
-    assert_eq!(place.names(), ["backup"]);
+    assert_eq!(dir.names(), ["backup"]);
 }
 
 #[tokio::test]
@@ -192,17 +199,17 @@ async fn a_failed_snapshot_download_keeps_the_existing_file() {
     })
     .await;
     let (client, _) = client(&[&server]);
-    let place = TestDir::new();
-    let path = place.file("backup");
+    let dir = TestDir::new();
+    let path = dir.file("backup");
     std::fs::write(&path, "older").expect("written");
 
     let mut problems = Vec::new();
     for _ in 0..4 {
-        let failed = client
+        let error = client
             .save_snapshot(&path, true)
             .await
             .expect_err("no snapshot");
-        problems.push(failed.to_string());
+        problems.push(error.to_string());
     }
 
     assert!(
@@ -218,31 +225,31 @@ async fn a_failed_snapshot_download_keeps_the_existing_file() {
         ]
     );
     assert_eq!(content(&path), "older");
-    assert_eq!(place.names(), ["backup"]);
+    assert_eq!(dir.names(), ["backup"]);
 }
 
 #[tokio::test]
 async fn a_snapshot_replaces_only_regular_files() {
     let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
-    let place = TestDir::new();
+    let dir = TestDir::new();
     for (path, problem) in [
-        (place.0.path().to_owned(), "not a regular file"),
-        (place.file("no/backup"), "no such file or directory"),
+        (dir.0.path().to_owned(), "not a regular file"),
+        (dir.file("no/backup"), "no such file or directory"),
     ] {
-        let refused = client.save_snapshot(&path, false).await.expect_err(problem);
+        let error = client.save_snapshot(&path, false).await.expect_err(problem);
         let expected = format!("open {}: {problem}", path.display());
-        assert_eq!(refused.to_string(), expected);
+        assert_eq!(error.to_string(), expected);
     }
-    assert!(place.names().is_empty());
+    assert!(dir.names().is_empty());
 }
 
 #[tokio::test]
 async fn a_restore_sends_the_chunks_in_order() {
     let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
-    let place = TestDir::new();
-    let path = place.file("backup");
+    let dir = TestDir::new();
+    let path = dir.file("backup");
     let text = "s".repeat(RESTORE_CHUNK_BYTES_MAX) + "rest";
     std::fs::write(&path, &text).expect("written");
 
@@ -281,11 +288,11 @@ async fn a_restore_sends_all_requests_to_the_same_server() {
     })
     .await;
     let (client, pauses) = client(&[&down, &up]);
-    let place = TestDir::new();
-    let path = place.file("backup");
+    let dir = TestDir::new();
+    let path = dir.file("backup");
     std::fs::write(&path, "sealed").expect("written");
-    let failed = client.restore_snapshot(&path).await.expect_err("503");
-    assert!(failed.is_api(503, "no quorum"));
+    let error = client.restore_snapshot(&path).await.expect_err("503");
+    assert!(error.is_api(503, "no quorum"));
     assert!(down.request_lines().len() <= 1);
     assert_eq!(up.request_lines().len(), 4);
     assert_eq!(pauses.load(Ordering::Relaxed), 1);
@@ -295,16 +302,16 @@ async fn a_restore_sends_all_requests_to_the_same_server() {
 async fn an_invalid_backup_file_is_not_uploaded() {
     let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
-    let place = TestDir::new();
-    std::fs::write(place.file("empty"), "").expect("written");
+    let dir = TestDir::new();
+    std::fs::write(dir.file("empty"), "").expect("written");
     for (path, expected) in [
-        (place.file("none"), "open {}: no such file or directory"),
-        (place.0.path().to_owned(), "read {}: not a regular file"),
-        (place.file("empty"), "read {}: file is empty"),
+        (dir.file("none"), "open {}: no such file or directory"),
+        (dir.0.path().to_owned(), "read {}: not a regular file"),
+        (dir.file("empty"), "read {}: file is empty"),
     ] {
-        let refused = client.restore_snapshot(&path).await.expect_err(expected);
+        let error = client.restore_snapshot(&path).await.expect_err(expected);
         let expected = expected.replace("{}", &path.display().to_string());
-        assert_eq!(refused.to_string(), expected);
+        assert_eq!(error.to_string(), expected);
     }
     assert!(server.request_lines().is_empty());
 }

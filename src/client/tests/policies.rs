@@ -41,8 +41,8 @@ async fn changes_are_sent_as_documented() {
     );
     assert_eq!(requests[1].body, "{\"identity\":\"amy\"}\n");
 
-    let refused = client.delete_identity("..").await.expect_err("dots");
-    assert!(refused.is_api(
+    let error = client.delete_identity("..").await.expect_err("dots");
+    assert!(error.is_api(
         400,
         "identity '..' is empty, too long or contains invalid characters"
     ));
@@ -56,17 +56,17 @@ async fn a_missing_cluster_route_is_distinguished_from_a_missing_policy() {
     })
     .await;
     let (client, _) = client(&[&server]);
-    for refused in [
+    for result in [
         client.delete_policy("app").await,
         client.delete_identity("amy").await,
         client.cluster_status().await.map(drop),
     ] {
-        let refused = refused.expect_err("404");
-        assert!(matches!(refused, ClientError::NotClustered), "{refused}");
-        assert_eq!(refused.status(), Some(404));
+        let error = result.expect_err("404");
+        assert!(matches!(error, ClientError::NotClustered), "{error}");
+        assert_eq!(error.status(), Some(404));
     }
-    let refused = client.delete_policy("app").await.expect_err("404");
-    assert!(refused.is_api(404, error::POLICY_NOT_FOUND));
+    let error = client.delete_policy("app").await.expect_err("404");
+    assert!(error.is_api(404, error::POLICY_NOT_FOUND));
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn a_secret_passed_as_a_name_is_not_sent() {
     const KEY: &str = "kes:v1:AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc";
     let server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     let (client, _) = client(&[&server]);
-    for refused in [
+    for result in [
         client.assign_policy("app", KEY).await,
         client.assign_policy(KEY, "amy").await,
         client.delete_identity(KEY).await,
@@ -83,10 +83,10 @@ async fn a_secret_passed_as_a_name_is_not_sent() {
         client.list_identities(KEY).await.map(drop),
         client.create_key("kes:root:v1:x").await,
     ] {
-        let told = refused.expect_err("a refusal").to_string();
+        let message = result.expect_err("a refusal").to_string();
         assert!(
-            told.contains("got a secret key") && !told.contains("AD9E"),
-            "{told}"
+            message.contains("got a secret key") && !message.contains("AD9E"),
+            "{message}"
         );
     }
     assert!(server.requests().is_empty());
