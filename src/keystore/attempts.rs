@@ -53,20 +53,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_backoff_doubles_up_to_its_maximum_and_resets_on_success() {
         let pause_max = CLAIMS_INTERVAL * 5;
-        let mut attempts = RetrySchedule::new(Instant::now(), pause_max);
+        let mut schedule = RetrySchedule::new(Instant::now(), pause_max);
         for factor in [1, 2, 4, 5, 5] {
-            assert!(attempts.is_due());
-            attempts.record_failure();
+            assert!(schedule.is_due());
+            schedule.record_failure();
             let pause = CLAIMS_INTERVAL * factor;
             tokio::time::advance(pause - Duration::from_millis(1)).await;
-            assert!(!attempts.is_due(), "{pause:?}");
+            assert!(!schedule.is_due(), "{pause:?}");
             tokio::time::advance(Duration::from_millis(1)).await;
         }
-        attempts.record_failure();
-        attempts.record_success();
-        assert!(attempts.is_due());
-        attempts.record_failure();
+        schedule.record_failure();
+        schedule.record_success();
+        assert!(schedule.is_due());
+        schedule.record_failure();
         tokio::time::advance(CLAIMS_INTERVAL).await;
-        assert!(attempts.is_due());
+        assert!(schedule.is_due());
     }
 }

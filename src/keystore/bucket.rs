@@ -180,9 +180,9 @@ impl<'a> ObjectWriter<'a> {
             if self.buffer.len() == PART_BYTES {
                 self.upload_buffer().await?;
             }
-            let (now, later) = bytes.split_at(bytes.len().min(PART_BYTES - self.buffer.len()));
-            self.buffer.extend_from_slice(now);
-            bytes = later;
+            let (chunk, rest) = bytes.split_at(bytes.len().min(PART_BYTES - self.buffer.len()));
+            self.buffer.extend_from_slice(chunk);
+            bytes = rest;
         }
 
         Ok(())
@@ -233,24 +233,25 @@ impl<'a> ObjectWriter<'a> {
     /// [`RemoteError`] if a request fails, or the object is missing or differs from what was
     /// written.
     pub async fn verify(&self) -> Result<ObjectEncryption, RemoteError> {
-        let differs =
+        let mismatch_error =
             || RemoteError::Malformed("the object differs from what was written".to_owned());
         let mut reader = ObjectReader::open(self.bucket, self.name)
             .await?
-            .ok_or_else(differs)?;
+            .ok_or_else(mismatch_error)?;
 
         let mut digest = Sha256::new();
         loop {
-            match reader.next_part().await? {
-                part if part.is_empty() => break,
-                part => digest.update(&part),
+            let part = reader.next_part().await?;
+            if part.is_empty() {
+                break;
             }
+            digest.update(&part);
         }
 
         if digest.finalize() == self.digest.clone().finalize() {
             Ok(reader.encryption)
         } else {
-            Err(differs())
+            Err(mismatch_error())
         }
     }
 
@@ -297,7 +298,7 @@ mod tests {
         writer.write(&content).await.expect("written");
         assert!(!bucket.content().parts.is_empty());
         writer.abort().await;
-        let left = bucket.content();
-        assert!(left.parts.is_empty() && left.objects.is_empty());
+        let remains = bucket.content();
+        assert!(remains.parts.is_empty() && remains.objects.is_empty());
     }
 }

@@ -1,5 +1,5 @@
-//! Commands that change a key. The `keys` module builds them, and each lower layer forwards them
-//! through a single method.
+//! Commands that change a key. The crate `keswick_keys` builds them, and each lower layer forwards
+//! them through a single method.
 //!
 //! Commands are never stored or sent over the network. Each keystore translates them to its own
 //! requests or log entries.
@@ -47,7 +47,7 @@ pub enum Change {
     Import(Vec<StoredVersion>, KeyEdit),
     /// Changes the description, the tags, the deletion protection or the rotation schedule.
     Edit(KeyEdit),
-    /// Changes the alias in the first field, which has no prefix `alias/`.
+    /// Creates, moves or deletes an alias. The string is its name, without the prefix `alias/`.
     Alias(String, AliasChange),
     /// Adds a key version with the given value. The new version is used for encryption from then
     /// on. A signing key gets a generated version of its own type instead, with the creator of the
@@ -185,20 +185,20 @@ impl KeyCommand {
         C: Future<Output = Result<(), StoreError>> + Send + 'a,
         D: Future<Output = Result<O, StoreError>> + Send + 'a,
     {
+        let reject = |error: fn(&'static str) -> StoreError| -> StoreFuture<'a, ChangeOutcome> {
+            Box::pin(std::future::ready(Err(error(store.describe().kind))))
+        };
+
         match &self.change {
             Change::Create(value, _) => {
                 Box::pin(create(self.name(), value.clone()).map_ok(Into::into))
             }
             Change::Delete => Box::pin(delete(self.name()).map_ok(Into::into)),
-            Change::CreateWith(..) | Change::Edit(_) | Change::Alias(..) => Box::pin(
-                std::future::ready(Err(attributes_unsupported(store.describe().kind))),
-            ),
-            Change::CreateSigning { .. } => Box::pin(std::future::ready(Err(
-                signing::creation_unsupported(store.describe().kind),
-            ))),
-            Change::Import(..) => Box::pin(std::future::ready(Err(import_unsupported(
-                store.describe().kind,
-            )))),
+            Change::CreateWith(..) | Change::Edit(_) | Change::Alias(..) => {
+                reject(attributes_unsupported)
+            }
+            Change::CreateSigning { .. } => reject(signing::creation_unsupported),
+            Change::Import(..) => reject(import_unsupported),
             Change::Rotate(_)
             | Change::DeleteRestorably
             | Change::Schedule(_)
@@ -206,9 +206,7 @@ impl KeyCommand {
             | Change::Enable(_)
             | Change::Remove(_)
             | Change::Restore(..)
-            | Change::Purge(..) => Box::pin(std::future::ready(Err(versions_unsupported(
-                store.describe().kind,
-            )))),
+            | Change::Purge(..) => reject(versions_unsupported),
         }
     }
 }

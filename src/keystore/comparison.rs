@@ -162,7 +162,7 @@ pub async fn find_keys(
 ) -> Result<Vec<(String, KeyComparison)>, StoreError> {
     let waiter = QuotaWaiter::default();
     compare_keys(old, new, names, &waiter)
-        .try_filter(|(_, compared)| ready(is_wanted(compared)))
+        .try_filter(|(_, comparison)| ready(is_wanted(comparison)))
         .take(limit)
         .try_collect()
         .await
@@ -176,11 +176,11 @@ pub(crate) fn compare_keys<'a>(
     waiter: &'a QuotaWaiter,
 ) -> BoxStream<'a, Result<(String, KeyComparison), StoreError>> {
     let compare = move |name: String| async move {
-        let compared = match KeyName::parse(&name) {
-            Some(key) => waiter.run(|| compare_in_time(old, new, key)).await?,
+        let comparison = match KeyName::parse(&name) {
+            Some(key) => waiter.run(|| compare_with_timeout(old, new, key)).await?,
             None => KeyComparison::Skipped(SkipReason::Foreign),
         };
-        Ok((name, compared))
+        Ok((name, comparison))
     };
     Box::pin(
         stream::iter(names)
@@ -189,7 +189,7 @@ pub(crate) fn compare_keys<'a>(
     )
 }
 
-async fn compare_in_time(
+async fn compare_with_timeout(
     old: &dyn KeyStore,
     new: &dyn KeyStore,
     name: KeyName<'_>,

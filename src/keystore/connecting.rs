@@ -44,16 +44,17 @@ impl ConnectingKeyStore {
         }
     }
 
-    /// Like [`Self::if_connected`], but also runs `read` if existing keys may be read.
-    fn if_readable<'a, T: Send + 'a>(
+    /// Like [`Self::run_if_connected`], but also runs `read` if existing keys may be read. A
+    /// missing key is then reported as "not connected".
+    fn run_if_readable<'a, T: Send + 'a>(
         &'a self,
         read: impl FnOnce(&'a dyn KeyStore) -> StoreFuture<'a, T>,
     ) -> StoreFuture<'a, T> {
         match (**self.problem.load()).clone() {
             Some(problem) if **self.serves_existing_keys.load() => {
-                let read = read(&*self.store);
+                let pending_read = read(&*self.store);
                 Box::pin(async move {
-                    read.await.map_err(|error| match error {
+                    pending_read.await.map_err(|error| match error {
                         StoreError::NotFound | StoreError::Deleted { .. } => {
                             not_connected(&problem)
                         }
@@ -61,11 +62,12 @@ impl ConnectingKeyStore {
                     })
                 })
             }
-            _ => self.if_connected(read),
+            _ => self.run_if_connected(read),
         }
     }
 
-    fn if_connected<'a, T: Send + 'a>(
+    /// Runs `call` if the keystore is connected, and fails otherwise.
+    fn run_if_connected<'a, T: Send + 'a>(
         &'a self,
         call: impl FnOnce(&'a dyn KeyStore) -> StoreFuture<'a, T>,
     ) -> StoreFuture<'a, T> {
@@ -90,7 +92,7 @@ impl KeyStore for ConnectingKeyStore {
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
-        self.if_readable(KeyStore::status)
+        self.run_if_readable(KeyStore::status)
     }
 
     fn circuit(&self) -> Option<CircuitView> {
@@ -106,16 +108,16 @@ impl KeyStore for ConnectingKeyStore {
                 return Err(StoreError::Exists);
             }
 
-            self.if_connected(|store| store.change(command)).await
+            self.run_if_connected(|store| store.change(command)).await
         })
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        self.if_readable(|store| store.get(name))
+        self.run_if_readable(|store| store.get(name))
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        self.if_readable(|store| store.get_newest(name))
+        self.run_if_readable(|store| store.get_newest(name))
     }
 
     fn list<'a>(
@@ -124,11 +126,11 @@ impl KeyStore for ConnectingKeyStore {
         start: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Page> {
-        self.if_connected(|store| store.list(prefix, start, limit))
+        self.run_if_connected(|store| store.list(prefix, start, limit))
     }
 
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
-        self.if_connected(|store| store.sample(limit))
+        self.run_if_connected(|store| store.sample(limit))
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {

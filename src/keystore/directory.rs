@@ -89,7 +89,7 @@ impl Directory {
         // Use the absolute path in messages, because a relative path depends on the working
         // directory.
         let path = &std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let failed = |source| OpenError::Directory {
+        let open_error = |source| OpenError::Directory {
             store,
             path: path.to_owned(),
             source,
@@ -98,33 +98,33 @@ impl Directory {
         let parents = sync::parents_to_change(path);
         let created = DirBuilder::new().recursive(true).mode(0o755).create(path);
         match std::fs::metadata(path) {
-            Ok(found) if found.is_dir() => {}
+            Ok(metadata) if metadata.is_dir() => {}
             Ok(_) => {
                 let path = path.to_owned();
                 return Err(OpenError::NotADirectory { store, path });
             }
-            Err(source) => return Err(failed(created.err().unwrap_or(source))),
+            Err(source) => return Err(open_error(created.err().unwrap_or(source))),
         }
 
         // Sync the parents of new directories, because losing a directory would lose its keys.
         for parent in parents {
-            sync::sync_parent(&parent).map_err(failed)?;
+            sync::sync_parent(&parent).map_err(open_error)?;
         }
 
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = rustix::fs::open(path, flags, Mode::empty())
             .map(File::from)
-            .map_err(|source| failed(source.into()))?;
+            .map_err(|source| open_error(source.into()))?;
 
         let is_syncable = match sync::sync_directory(&opened) {
             Ok(()) => true,
             Err(error) if sync::is_unsupported(error) => false,
-            Err(error) => return Err(failed(error.into())),
+            Err(error) => return Err(open_error(error.into())),
         };
 
         // Remove stale temporary files only after the sync, because they mark files that are not
         // durable yet.
-        stale::remove_stale(opened.as_fd(), path).map_err(failed)?;
+        stale::remove_stale(opened.as_fd(), path).map_err(open_error)?;
 
         let ignores_case = case::ignores_case(opened.as_fd());
         Ok(Self {
@@ -132,7 +132,7 @@ impl Directory {
             opened,
             store,
             is_syncable,
-            ignores_case: ignores_case.map_err(|source| failed(source.into()))?,
+            ignores_case: ignores_case.map_err(|source| open_error(source.into()))?,
             syncs: DirectorySyncer::default(),
             deletes: AtomicUsize::new(0),
             in_place: RwLock::new(()),
@@ -155,9 +155,12 @@ impl Directory {
         &self.path
     }
 
-    /// Returns whether the directory contains key files, but the `opens` callback rejects all of
-    /// them. Tries at most [`KEY_FILES_TRIED_MAX`] files and ignores unreadable ones.
-    pub(crate) fn has_only_unrecognized_keys(&self, opens: impl Fn(&str, &[u8]) -> bool) -> bool {
+    /// Returns whether the directory contains key files, but `is_recognized` rejects all of them.
+    /// Tries at most [`KEY_FILES_TRIED_MAX`] files and ignores unreadable ones.
+    pub(crate) fn has_only_unrecognized_keys(
+        &self,
+        is_recognized: impl Fn(&str, &[u8]) -> bool,
+    ) -> bool {
         let Ok(page) = self.list("", None, KEY_FILES_TRIED_MAX) else {
             return false;
         };
@@ -165,7 +168,7 @@ impl Directory {
         let mut has_any = false;
         for name in &page.names {
             match self.get(name) {
-                Ok(value) if opens(name, value.expose()) => return false,
+                Ok(value) if is_recognized(name, value.expose()) => return false,
                 // Ignore files that are too short to hold a key.
                 Ok(value) if value.expose().len() > OVERHEAD => has_any = true,
                 Ok(_) | Err(_) => {}
@@ -177,9 +180,9 @@ impl Directory {
 
     /// Checks that the directory is usable and returns how long the check took.
     pub(crate) fn status(&self) -> Result<Duration, StoreError> {
-        let asked = Instant::now();
+        let started_at = Instant::now();
         self.ensure_usable()?;
-        Ok(asked.elapsed())
+        Ok(started_at.elapsed())
     }
 
     /// Writes a new file durably.
@@ -210,9 +213,9 @@ impl Directory {
             // then syncs the directory before it returns.
             self.deletes.fetch_add(1, Ordering::SeqCst);
             self.stamps.untrack(name);
-            let removed = self.remove(name);
+            let result = self.remove(name);
             self.deletes.fetch_sub(1, Ordering::SeqCst);
-            removed
+            result
         })
     }
 
@@ -246,6 +249,7 @@ impl Directory {
         result
     }
 
+    /// Writes `content` to a temporary file, and links that file as `name` unless `name` exists.
     fn link_new(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
         if statat(&self.opened, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
             return Err(self.sync_then_return(StoreError::Exists));
@@ -281,7 +285,7 @@ impl Directory {
 
     fn read(&self, name: &str) -> Result<SecretBytes, StoreError> {
         let path = || self.path.join(name);
-        let _whole = self.in_place.read().unwrap_or_else(PoisonError::into_inner);
+        let _read_lock = self.in_place.read().unwrap_or_else(PoisonError::into_inner);
 
         // Without NONBLOCK, a named pipe with this name would block the thread forever.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
@@ -295,21 +299,21 @@ impl Directory {
             Err(source) => return Err(self.io_failed("open", path(), source.into())),
         };
 
-        let found = match file.metadata() {
-            Ok(found) => found,
+        let metadata = match file.metadata() {
+            Ok(metadata) => metadata,
             Err(source) => return Err(self.io_failed("read", path(), source)),
         };
-        if !found.is_file() {
+        if !metadata.is_file() {
             return Err(self.failed(FileError::NotAFile { path: path() }));
         }
 
-        if found.nlink() > 1 {
+        if metadata.nlink() > 1 {
             self.sync()?;
         }
 
-        match read_bounded(file, &found) {
+        match read_bounded(file, &metadata) {
             Ok(Some(content)) => {
-                self.stamps.record_read(name, &found);
+                self.stamps.record_read(name, &metadata);
                 Ok(content)
             }
             Ok(None) => Err(self.failed(FileError::TooLarge { path: path() })),
@@ -359,7 +363,7 @@ impl Directory {
         }
 
         match statat(&self.opened, name, AtFlags::empty()) {
-            Ok(found) => Ok(FileType::from_raw_mode(found.st_mode).is_file()),
+            Ok(stat) => Ok(FileType::from_raw_mode(stat.st_mode).is_file()),
             // List a link that can't be followed, or a migration would complete without that key.
             Err(_) if self.is_link(name)? => Ok(true),
             // The file was deleted after the directory was read.
@@ -371,7 +375,7 @@ impl Directory {
     /// Returns whether the directory entry `name` exists and is a symbolic link.
     fn is_link(&self, name: &str) -> Result<bool, Errno> {
         match statat(&self.opened, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(found) => Ok(FileType::from_raw_mode(found.st_mode).is_symlink()),
+            Ok(stat) => Ok(FileType::from_raw_mode(stat.st_mode).is_symlink()),
             Err(Errno::NOENT) => Ok(false),
             Err(error) => Err(error),
         }
@@ -400,7 +404,7 @@ impl Directory {
     /// Writes a new file directly under its final name, for file systems without hard links. A
     /// crash can leave a partial file behind.
     fn create_in_place(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
-        let _alone = self
+        let _write_lock = self
             .in_place
             .write()
             .unwrap_or_else(PoisonError::into_inner);
@@ -438,12 +442,12 @@ impl Directory {
     /// Removes `name` if it still refers to `file`.
     fn remove_if_same(&self, name: &str, file: &File) {
         let found = statat(&self.opened, name, AtFlags::SYMLINK_NOFOLLOW);
-        let same = match (fstat(file), found) {
+        let is_same = match (fstat(file), found) {
             (Ok(ours), Ok(found)) => (ours.st_dev, ours.st_ino) == (found.st_dev, found.st_ino),
             _ => false,
         };
 
-        if same {
+        if is_same {
             // Ignore the error: the caller reports the write failure that led here.
             let _ = unlinkat(&self.opened, name, AtFlags::empty());
         }
@@ -462,10 +466,10 @@ impl Directory {
             .map_err(|source| self.sync_error(source))
     }
 
-    /// Syncs the directory before returning the error `answer`, so that the reported condition
+    /// Syncs the directory before returning `error`, so that the reported condition
     /// survives a power failure. If the sync fails, returns the sync error instead.
-    fn sync_then_return(&self, answer: StoreError) -> StoreError {
-        self.sync().err().unwrap_or(answer)
+    fn sync_then_return(&self, error: StoreError) -> StoreError {
+        self.sync().err().unwrap_or(error)
     }
 
     /// Fails if the file system can't make changes durable. Called before anything is written.
@@ -543,8 +547,8 @@ impl Directory {
     }
 }
 
-fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
-    (one.dev(), one.ino()) == (other.dev(), other.ino())
+fn is_same_file(first: &Metadata, second: &Metadata) -> bool {
+    (first.dev(), first.ino()) == (second.dev(), second.ino())
 }
 
 /// Returns whether `error` means that the file system doesn't support hard links, as opposed to a
@@ -562,8 +566,8 @@ fn is_link_unsupported(error: Errno) -> bool {
 }
 
 /// Reads all of `file`. Returns `None` if it exceeds the maximum size of a stored value.
-fn read_bounded(file: File, found: &Metadata) -> io::Result<Option<SecretBytes>> {
-    let expected = usize::try_from(found.len()).unwrap_or(usize::MAX);
+fn read_bounded(file: File, metadata: &Metadata) -> io::Result<Option<SecretBytes>> {
+    let expected = usize::try_from(metadata.len()).unwrap_or(usize::MAX);
     if expected > STORED_VALUE_BYTES_MAX {
         return Ok(None);
     }

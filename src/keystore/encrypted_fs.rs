@@ -43,7 +43,7 @@ impl EncryptedFsStore {
     /// after a restart with the right one.
     pub fn open(path: &Path, master_key_path: &Path, cipher: &str) -> Result<Self, OpenError> {
         let directory = Directory::open(path, "efs")?;
-        let Some(parsed) = Cipher::parse(cipher) else {
+        let Some(parsed_cipher) = Cipher::parse(cipher) else {
             let cipher = cipher.to_owned();
             return Err(OpenError::UnknownCipher { cipher });
         };
@@ -51,7 +51,7 @@ impl EncryptedFsStore {
 
         let master_key_path = std::path::absolute(master_key_path);
         let store = Self {
-            master_key: SecretKey::new(parsed, key),
+            master_key: SecretKey::new(parsed_cipher, key),
             master_key_path: master_key_path.unwrap_or_default(),
             files: AsyncDirectory::new(directory),
         };
@@ -76,28 +76,28 @@ impl EncryptedFsStore {
     /// Fails if the directory contains keys and none of them can be decrypted.
     fn ensure_keys_decrypt(&self) -> Result<(), OpenError> {
         let directory = self.files.directory();
-        let is_closed_to = |key: &SecretKey| {
+        let decrypts_no_key = |key: &SecretKey| {
             directory.has_only_unrecognized_keys(|name, value| {
                 let data = format!("name={name}");
                 key.open(value, data.as_bytes()).is_ok()
             })
         };
-        if !is_closed_to(&self.master_key) {
+        if !decrypts_no_key(&self.master_key) {
             return Ok(());
         }
 
         let path = directory.path().to_owned();
         let cipher = self.master_key.cipher();
-        let other = match cipher {
+        let other_cipher = match cipher {
             Cipher::Aes256 => Cipher::ChaCha20,
             Cipher::ChaCha20 => Cipher::Aes256,
         };
-        let key = SecretKey::new(other, self.master_key.bytes().clone());
-        if !is_closed_to(&key) {
+        let key = SecretKey::new(other_cipher, self.master_key.bytes().clone());
+        if !decrypts_no_key(&key) {
             return Err(OpenError::OtherCipher {
                 path,
                 cipher: cipher.as_str(),
-                written: other.as_str(),
+                written: other_cipher.as_str(),
             });
         }
 
@@ -228,14 +228,14 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
     // 128 bytes are enough for a key in any encoding. The spare capacity prevents a reallocation,
     // which would leave a copy of the key in memory.
     let mut bytes = Vec::with_capacity(256);
-    let read = file.take(128).read_to_end(&mut bytes);
+    let read_result = file.take(128).read_to_end(&mut bytes);
     let bytes = SecretBytes::new(bytes);
-    let read = read.map_err(unreadable)?;
+    let bytes_read = read_result.map_err(unreadable)?;
 
     Key256::from_slice(bytes.expose()).ok_or_else(|| OpenError::MasterKeySize {
         cipher: cipher.to_owned(),
         path: path.to_owned(),
-        bytes: length.max(read as u64),
+        bytes: length.max(bytes_read as u64),
         hint: conversion_hint(bytes.expose()),
     })
 }
@@ -248,6 +248,7 @@ fn conversion_hint(file: &[u8]) -> &'static str {
     let line = file.strip_suffix(b"\n").unwrap_or(file);
     let line = line.strip_suffix(b"\r").unwrap_or(line);
 
+    // A key of 32 bytes has 64 characters in hex, and 44 in base64.
     if line.len() == 32 {
         "; remove the line break at its end"
     } else if text.len() == 64 && text.iter().all(u8::is_ascii_hexdigit) {

@@ -33,8 +33,8 @@ pub trait PermissionCheck: Sync {
 /// What a cluster knows about keys in addition to their first value: versions, removed keys and
 /// aliases.
 pub trait VersionedStore: KeyStore {
-    /// Returns whether keys can have several versions. That is not so in front of an external
-    /// keystore.
+    /// Returns whether keys can have several versions. They can't if the cluster stores its keys in
+    /// an external keystore.
     fn has_versions(&self) -> bool;
 
     /// Returns whether the cluster may have deleted the key `name` although this node still has it
@@ -45,7 +45,7 @@ pub trait VersionedStore: KeyStore {
     /// [`crate::StoreError::Unavailable`] if the cluster has no quorum.
     fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool>;
 
-    /// Reads all versions of the key `name`. If the requested version exists, the result is
+    /// Reads all versions of the key `name`. If the version `wanted` exists, the result is
     /// guaranteed to include it.
     ///
     /// # Errors

@@ -240,10 +240,11 @@ impl AsyncDirectory {
         &self,
         operation: impl FnOnce(&Directory) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
-        // The operation outlasts a cancelled caller, and itself records what it has written.
-        let running = Write::begin();
+        // If the caller is cancelled, the operation continues, so the write counts as possibly
+        // made. Otherwise it is settled without an effect: the operation records its own writes.
+        let write = Write::begin();
         let result = self.run(&self.changes, operation).await;
-        running.settle(false);
+        write.settle(false);
         result
     }
 
@@ -270,54 +271,54 @@ impl AsyncDirectory {
             .flatten()
     }
 
-    /// Returns whether the marker file `mark` exists in this directory.
+    /// Returns whether the marker file `marker` exists in this directory.
     ///
     /// # Errors
     ///
     /// [`StoreError`] if the directory can't be accessed.
-    pub async fn has_marker(&self, mark: &str) -> Result<bool, StoreError> {
-        let mark = mark.to_owned();
-        self.run(&self.probes, move |directory| directory.has_marker(&mark))
+    pub async fn has_marker(&self, marker: &str) -> Result<bool, StoreError> {
+        let marker = marker.to_owned();
+        self.run(&self.probes, move |directory| directory.has_marker(&marker))
             .await
     }
 
     /// Removes a marker file. Ignores errors, because a leftover marker file is harmless.
-    pub async fn remove_marker(&self, mark: String) {
-        let removed = self.run(&self.probes, move |directory| {
-            directory.remove_marker(&mark);
+    pub async fn remove_marker(&self, marker: String) {
+        let removal = self.run(&self.probes, move |directory| {
+            directory.remove_marker(&marker);
             Ok(())
         });
-        let _ = removed.await;
+        let _ = removal.await;
     }
 
     /// Returns whether another process has removed or replaced a key file since the last call. Only
     /// covers files that this server has read.
     pub async fn has_external_removals(&self) -> bool {
-        let lost = self.run(&self.probes, |directory| {
+        let check = self.run(&self.probes, |directory| {
             Ok(directory.has_external_removals())
         });
-        lost.await.unwrap_or(false)
+        check.await.unwrap_or(false)
     }
 
     async fn run<T: Send + 'static>(
         &self,
-        lane: &OperationLimiter,
+        limiter: &OperationLimiter,
         operation: impl FnOnce(&Directory) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let store = self.store();
-        let turn = lane.acquire_permit(store).await?;
+        let permit = limiter.acquire_permit(store).await?;
 
         let directory = Arc::clone(&self.directory);
         let task = task::spawn_blocking(effects::inherited_blocking(move || {
             // Hold the permit in the blocking task, which keeps running if the caller is cancelled.
-            let _turn = turn;
+            let _permit = permit;
             operation(&directory)
         }));
 
         match task.await {
             Ok(result) => result,
-            Err(aborted) => {
-                let source = aborted.into();
+            Err(error) => {
+                let source = error.into();
                 Err(StoreError::Failed { store, source })
             }
         }
@@ -368,14 +369,15 @@ mod tests {
         assert!(!contract::is_ready(&mut create).await);
         drop(create);
         // Acquiring all permits waits until the create has finished.
-        drop(occupy(&store.files.changes).await);
+        drop(take_all_permits(&store.files.changes).await);
         let value = store.get(name).await.expect("a key");
         assert_eq!(value.expose(), [7; 4096]);
     }
+
     /// Takes all permits from the queue, as if the maximum number of operations were running.
-    async fn occupy(lane: &OperationLimiter) -> OwnedSemaphorePermit {
+    async fn take_all_permits(limiter: &OperationLimiter) -> OwnedSemaphorePermit {
         let all = u32::try_from(FILE_OPERATIONS_MAX).expect("a small number");
-        Arc::clone(&lane.permits)
+        Arc::clone(&limiter.permits)
             .acquire_many_owned(all)
             .await
             .expect("the semaphore is open")
@@ -387,7 +389,7 @@ mod tests {
         let store = FsStore::open(root.path()).expect("a store");
         let name = KeyName::parse("key").expect("a name");
 
-        let busy = occupy(&store.files.reads).await;
+        let busy = take_all_permits(&store.files.reads).await;
         // Running operations also count toward the queue limit.
         let in_progress = u32::try_from(FILE_OPERATIONS_MAX).expect("a small number");
         let places = store
@@ -425,17 +427,17 @@ mod tests {
         let store = FsStore::open(root.path()).expect("a store");
         let name = KeyName::parse("key").expect("a name");
         let value = || SecretBytes::new(b"value".to_vec());
-        let listings = occupy(&store.files.listings).await;
+        let listings = take_all_permits(&store.files.listings).await;
         let mut list = store.list("", None, 1);
         assert!(!contract::is_ready(&mut list).await);
         store.create(name, value()).await.expect("created");
         store.get(name).await.expect("a key");
         store.status().await.expect("up");
-        let changes = occupy(&store.files.changes).await;
+        let changes = take_all_permits(&store.files.changes).await;
         store.get(name).await.expect("a key");
         drop(listings);
         list.await.expect("a page");
-        let reads = occupy(&store.files.reads).await;
+        let reads = take_all_permits(&store.files.reads).await;
         drop(changes);
         store.delete(name).await.expect("deleted");
         store.list("", None, 1).await.expect("a page");

@@ -317,8 +317,8 @@ impl KeystoreGuarantees {
 /// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or
 /// not at all.
 ///
-/// Only the two shorthands and [`Self::sample`] have a default, so the compiler shows what a
-/// wrapper has to forward.
+/// Only the two shorthands, [`Self::has_secrets`] and [`Self::sample`] have a default, so the
+/// compiler shows what else a wrapper has to forward.
 pub trait KeyStore: Send + Sync + 'static {
     /// Returns what this keystore offers in addition to this trait.
     fn extension(&self) -> Extension<'_>;

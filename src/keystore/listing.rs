@@ -17,33 +17,34 @@ pub fn page(
     limit: usize,
 ) -> Page {
     // Keep only the smallest `limit + 1` names, to avoid storing and sorting all of them.
-    let mut first = BTreeSet::new();
+    let mut smallest = BTreeSet::new();
     for name in names {
-        let is_beyond = first.len() > limit && first.last().is_some_and(|last| name > *last);
-        if is_beyond || !belongs_to_listing(&name, prefix, start) {
+        let is_after_page =
+            smallest.len() > limit && smallest.last().is_some_and(|last| name > *last);
+        if is_after_page || !belongs_to_listing(&name, prefix, start) {
             continue;
         }
 
-        first.insert(name);
-        if first.len() > limit.saturating_add(1) {
-            first.pop_last();
+        smallest.insert(name);
+        if smallest.len() > limit.saturating_add(1) {
+            smallest.pop_last();
         }
     }
 
-    let next = if first.len() > limit {
-        first.pop_last()
+    let next = if smallest.len() > limit {
+        smallest.pop_last()
     } else {
         None
     };
     Page {
-        names: first.into_iter().collect(),
+        names: smallest.into_iter().collect(),
         next,
         expired: Vec::new(),
     }
 }
 
 /// Returns whether `name` matches `prefix` and doesn't sort before `start`. Always false for the
-/// keystore's internal metadata entries (notes).
+/// keystore's internal metadata entries.
 pub(crate) fn belongs_to_listing(name: &str, prefix: &str, start: Option<&str>) -> bool {
     name.starts_with(prefix) && start.is_none_or(|start| name >= start) && !is_metadata_entry(name)
 }
@@ -84,8 +85,8 @@ mod tests {
 
     #[test]
     fn metadata_entries_are_not_listed() {
-        let note = keswick_base::name::KeyName::MOVED.as_str();
-        let page = page(owned(&["kes-1", note]), "kes", None, 9);
+        let marker = keswick_base::name::KeyName::MOVED.as_str();
+        let page = page(owned(&["kes-1", marker]), "kes", None, 9);
         assert_eq!(page.names, owned(&["kes-1"]));
     }
 
@@ -107,19 +108,19 @@ mod tests {
             prefix in "[ab]{0,2}",
             limit in 1_usize..7,
         ) {
-            let whole = page(names.clone(), &prefix, None, usize::MAX);
-            let mut together = Vec::new();
+            let single_page = page(names.clone(), &prefix, None, usize::MAX);
+            let mut all_names = Vec::new();
             let mut start = None;
             loop {
                 let part = page(names.clone(), &prefix, start.as_deref(), limit);
                 prop_assert!(part.names.len() <= limit);
-                together.extend(part.names);
+                all_names.extend(part.names);
                 match part.next {
                     Some(next) => start = Some(next),
                     None => break,
                 }
             }
-            prop_assert_eq!(together, whole.names);
+            prop_assert_eq!(all_names, single_page.names);
         }
     }
 }

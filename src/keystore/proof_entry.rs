@@ -16,20 +16,20 @@ use crate::{KeyStore, StoreError};
 /// moment to show.
 const ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns whether what is written to `one` can be read from `other`. Leaves nothing behind in
+/// Returns whether what is written to `first` can be read from `second`. Leaves nothing behind in
 /// either keystore.
 ///
 /// # Errors
 ///
-/// [`StoreError`] if a keystore fails, or `one` rejects the temporary entry.
+/// [`StoreError`] if a keystore fails, or `first` rejects the temporary entry.
 pub(crate) async fn is_same_keystore(
-    one: &Arc<dyn KeyStore>,
-    other: &dyn KeyStore,
+    first: &Arc<dyn KeyStore>,
+    second: &dyn KeyStore,
 ) -> Result<bool, StoreError> {
-    match (one.files(), other.files()) {
+    match (first.files(), second.files()) {
         (None, None) => {}
-        (Some(one), Some(other)) => {
-            let marker = one
+        (Some(first_files), Some(second_files)) => {
+            let marker = first_files
                 .create_marker()
                 .await
                 .ok_or_else(|| StoreError::Failed {
@@ -37,18 +37,18 @@ pub(crate) async fn is_same_keystore(
                     source: "failed to create a file in the directory".into(),
                 })?;
 
-            let is_seen = other.has_marker(&marker).await;
-            one.remove_marker(marker).await;
+            let is_seen = second_files.has_marker(&marker).await;
+            first_files.remove_marker(marker).await;
             return is_seen;
         }
         _ => return Ok(false),
     }
 
-    let entry = ProofEntry::create(one).await?;
+    let entry = ProofEntry::create(first).await?;
     let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
-    let is_seen = match read_entry(other, name).await {
+    let is_seen = match read_entry(second, name).await {
         Err(StoreError::NotFound | StoreError::NotAuthentic { .. }) => Ok(false),
-        read => read.map(|value| value == entry.value),
+        result => result.map(|value| value == entry.value),
     };
 
     entry.remove().await;
@@ -65,7 +65,7 @@ pub async fn read_entry(
             tokio::time::sleep(ENTRY_RETRY_PAUSE).await;
             store.get(name).await
         }
-        read => read,
+        result => result,
     }
 }
 
@@ -97,11 +97,11 @@ impl ProofEntry {
         };
 
         let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
-        let created = store.create(name, entry.value.clone()).await;
-        if created.as_ref().is_err_and(|error| !error.is_transient()) {
+        let result = store.create(name, entry.value.clone()).await;
+        if result.as_ref().is_err_and(|error| !error.is_transient()) {
             entry.store = None;
         }
-        created.map(|()| entry)
+        result.map(|()| entry)
     }
 
     /// Removes the entry. A failure is only logged.

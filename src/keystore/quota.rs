@@ -23,7 +23,7 @@ const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(16);
 /// is one minute.
 const QUOTA_STALL_MAX: Duration = Duration::from_secs(90);
 
-/// Cause of a [`StoreError::Unavailable`] that ends by itself soon, such as a slow deletion. Holds
+/// Cause of a [`StoreError::Unavailable`] that is short-lived, such as a slow deletion. Holds
 /// the message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -100,9 +100,9 @@ impl QuotaWaiter {
         let mut pause = QUOTA_PAUSE_FIRST;
 
         loop {
-            let turn = self.state().pace.reserve();
+            let start_at = self.state().pace.reserve();
             let reserved_at = Instant::now();
-            sleep_while(&may_repeat, turn).await;
+            sleep_while(&may_repeat, start_at).await;
 
             let error = match call().await {
                 Ok(result) => {
@@ -117,13 +117,18 @@ impl QuotaWaiter {
             if error.is_rate_limited() {
                 self.state().pace.slow_down(reserved_at);
             }
-            if !(error.is_throttled() || (throttled_at.is_some() && error.is_transient())) {
+            let was_throttled = throttled_at.is_some();
+            let should_retry = error.is_throttled() || (was_throttled && error.is_transient());
+            if !should_retry {
                 return Err(error);
             }
 
-            let since = *throttled_at.get_or_insert_with(Instant::now);
-            let since = self.state().succeeded_at.map_or(since, |at| at.max(since));
-            if since.elapsed() >= QUOTA_STALL_MAX {
+            // Give up if no call at all has succeeded for a long time.
+            let mut stalled_since = *throttled_at.get_or_insert_with(Instant::now);
+            if let Some(succeeded_at) = self.state().succeeded_at {
+                stalled_since = stalled_since.max(succeeded_at);
+            }
+            if stalled_since.elapsed() >= QUOTA_STALL_MAX {
                 return Err(error);
             }
 
@@ -145,8 +150,8 @@ impl QuotaWaiter {
 /// Sleeps until `end`, or until `is_needed` returns false.
 async fn sleep_while(is_needed: impl Fn() -> bool, end: Instant) {
     while Instant::now() < end && is_needed() {
-        let left = end.saturating_duration_since(Instant::now());
-        sleep(left.min(QUOTA_PAUSE_FIRST)).await;
+        let remaining = end.saturating_duration_since(Instant::now());
+        sleep(remaining.min(QUOTA_PAUSE_FIRST)).await;
     }
 }
 

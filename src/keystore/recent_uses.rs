@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 /// Key uses that have not been reported to the cluster yet.
 #[derive(Default)]
 pub struct UnreportedKeyUses {
+    /// Last use by key name and version number.
     uses: Mutex<HashMap<(Box<str>, u32), LastUse>>,
     recorded: Notify,
 }
@@ -18,8 +19,8 @@ impl UnreportedKeyUses {
     /// `operations` is a bit mask of the operations performed.
     pub fn record_use(&self, name: &str, number: u32, hour: u32, operations: u8) {
         let mut uses = self.uses();
-        let known = uses.entry((name.into(), number)).or_default();
-        *known = known.merged_with(LastUse { hour, operations });
+        let last_use = uses.entry((name.into(), number)).or_default();
+        *last_use = last_use.merged_with(LastUse { hour, operations });
         self.recorded.notify_one();
     }
 
@@ -30,22 +31,25 @@ impl UnreportedKeyUses {
 
     /// Stores uses again that [`Self::take`] has returned.
     pub fn put_back(&self, taken: Vec<KeyUse>) {
-        for used in taken {
+        for key_use in taken {
             let mut uses = self.uses();
-            let known = uses.entry((used.name.into(), used.number)).or_default();
-            *known = known.merged_with(used.last);
+            let last_use = uses
+                .entry((key_use.name.into(), key_use.number))
+                .or_default();
+            *last_use = last_use.merged_with(key_use.last);
         }
     }
 
     /// Removes and returns all recorded uses.
     pub fn take(&self) -> Vec<KeyUse> {
-        let uses = std::mem::take(&mut *self.uses()).into_iter();
-        uses.map(|((name, number), last)| KeyUse {
-            name: name.into(),
-            number,
-            last,
-        })
-        .collect()
+        let uses = std::mem::take(&mut *self.uses());
+        uses.into_iter()
+            .map(|((name, number), last)| KeyUse {
+                name: name.into(),
+                number,
+                last,
+            })
+            .collect()
     }
 
     fn uses(&self) -> MutexGuard<'_, HashMap<(Box<str>, u32), LastUse>> {

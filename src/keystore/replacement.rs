@@ -70,9 +70,9 @@ pub enum LookupResult<T> {
 }
 
 impl<T> LookupResult<T> {
-    /// Waits for the lookup `answer`, with a timeout.
-    pub async fn of(answer: impl Future<Output = Result<T, StoreError>>) -> Self {
-        match timeout(STORE_COMPARE_TIMEOUT, answer).await {
+    /// Waits for `lookup`, with a timeout.
+    pub async fn of(lookup: impl Future<Output = Result<T, StoreError>>) -> Self {
+        match timeout(STORE_COMPARE_TIMEOUT, lookup).await {
             Ok(Ok(found)) => Self::There(found),
             Ok(Err(StoreError::NotFound)) => Self::Absent,
             Ok(Err(error)) => Self::Unknown(redact_urls(&error.to_string())),
@@ -107,7 +107,7 @@ pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
 pub async fn sample_names(store: &dyn KeyStore) -> LookupResult<Vec<String>> {
     match LookupResult::of(store.sample(KEYS_COMPARED_MAX)).await {
         LookupResult::There(names) if names.is_empty() => LookupResult::Absent,
-        sampled => sampled,
+        result => result,
     }
 }
 
@@ -124,7 +124,7 @@ pub async fn ensure_can_replace(
     next: &dyn KeyStore,
     predefined: &[KeyName<'_>],
 ) -> Result<(), KeystoreMismatch> {
-    let loses = |problem| KeystoreMismatch {
+    let mismatch = |problem| KeystoreMismatch {
         next: next.describe().to_string(),
         problem,
     };
@@ -133,23 +133,26 @@ pub async fn ensure_can_replace(
     let has_values = current.central().is_none() && next.central().is_none();
     if has_values {
         let names = &predefined[..predefined.len().min(KEYS_COMPARED_MAX)];
-        let compared = compare(current, next, names).await;
-        if let Some(problem) = compared.problems.into_iter().next() {
-            return Err(loses(problem));
+        let comparison = compare(current, next, names).await;
+        if let Some(problem) = comparison.problems.into_iter().next() {
+            return Err(mismatch(problem));
         }
-        if compared.is_any_same {
+        if comparison.is_any_same {
             return Ok(());
         }
     }
 
     let cluster_of = |store: &dyn KeyStore| store.central()?.cluster_id();
-    let other_central = match cluster_of(current).zip(cluster_of(next)) {
-        Some((old, new)) if old == new => return Ok(()),
-        ids => ids.and(next.central()),
+    // `next`, if both keystores are central servers and belong to different clusters.
+    let other_central = match (cluster_of(current), cluster_of(next)) {
+        (Some(old), Some(new)) if old == new => return Ok(()),
+        (Some(_), Some(_)) => next.central(),
+        _ => None,
     };
 
-    let known = sample_names(current).await;
-    let problem = match (sample_names(next).await, known) {
+    let current_sample = sample_names(current).await;
+    let next_sample = sample_names(next).await;
+    let problem = match (next_sample, current_sample) {
         (_, LookupResult::Absent) => return Ok(()),
         (LookupResult::Absent, LookupResult::There(names)) => {
             // `next` may have keys that its listing doesn't show yet.
@@ -176,21 +179,21 @@ pub async fn ensure_can_replace(
         }
         (_, LookupResult::There(names)) if has_values => {
             let names = parse_names(&names);
-            let compared = compare(current, next, &names).await;
+            let comparison = compare(current, next, &names).await;
 
             // Reject `next` only if every sampled key is missing or different. Individual keys may
             // have just been deleted or edited by hand.
-            let is_other =
-                !compared.is_any_same && compared.problems.len() + compared.absent == names.len();
-            match compared.problems.into_iter().next() {
-                Some(problem) if is_other => problem,
+            let is_other_keystore = !comparison.is_any_same
+                && comparison.problems.len() + comparison.absent == names.len();
+            match comparison.problems.into_iter().next() {
+                Some(problem) if is_other_keystore => problem,
                 _ => return Ok(()),
             }
         }
         _ => return Ok(()),
     };
 
-    Err(loses(problem))
+    Err(mismatch(problem))
 }
 
 /// Checks that `next`, whose settings differ from those of `current`, is the same keystore or has
@@ -281,7 +284,7 @@ async fn compare(
     next: &dyn KeyStore,
     names: &[KeyName<'_>],
 ) -> SampleComparison {
-    let mut compared = SampleComparison::default();
+    let mut comparison = SampleComparison::default();
     for name in names {
         let (old, new) = tokio::join!(
             LookupResult::of(current.get(*name)),
@@ -289,22 +292,22 @@ async fn compare(
         );
         match (old, new) {
             (LookupResult::There(old), LookupResult::There(new)) if old == new => {
-                compared.is_any_same = true;
+                comparison.is_any_same = true;
             }
             (LookupResult::There(_), LookupResult::There(_)) => {
                 let problem = Problem::Differs(name.as_str().to_owned());
-                compared.problems.push(problem);
+                comparison.problems.push(problem);
             }
             (LookupResult::There(_), LookupResult::Absent) => {
                 let problem = Problem::Missing(name.as_str().to_owned());
-                compared.problems.push(problem);
+                comparison.problems.push(problem);
             }
-            (LookupResult::Absent, LookupResult::Absent) => compared.absent += 1,
+            (LookupResult::Absent, LookupResult::Absent) => comparison.absent += 1,
             _ => {}
         }
     }
 
-    compared
+    comparison
 }
 
 #[cfg(test)]
@@ -459,21 +462,21 @@ mod tests {
     /// The current keystore is unreachable, as after its volume was forcibly unmounted.
     #[tokio::test]
     async fn only_a_keystore_with_keys_can_replace_an_unreachable_one() {
-        let away = FaultStore::new();
-        away.set_failing(true);
+        let unreachable_store = FaultStore::new();
+        unreachable_store.set_failing(true);
         let (empty, full) = (store(&[]).await, store(&[("a", "1")]).await);
-        let text = ensure_can_replace(&*away, &empty, &[name("a")])
+        let text = ensure_can_replace(&*unreachable_store, &empty, &[name("a")])
             .await
             .expect_err("refused")
             .to_string();
         assert!(text.contains("cannot tell whether it has keys"), "{text}");
-        ensure_can_replace(&*away, &full, &[name("a")])
+        ensure_can_replace(&*unreachable_store, &full, &[name("a")])
             .await
             .expect("it has keys");
         // An unreachable keystore doesn't count as empty.
-        ensure_can_replace(&full, &*away, &[name("a")])
+        ensure_can_replace(&full, &*unreachable_store, &[name("a")])
             .await
-            .expect("not known");
-        assert!(!is_empty(&*away, &[]).await);
+            .expect("not known to be empty");
+        assert!(!is_empty(&*unreachable_store, &[]).await);
     }
 }

@@ -69,23 +69,25 @@ impl RestOpenError {
 
 /// Parses the `endpoint` setting of `section` as a server URL.
 pub fn address(section: &'static str, endpoint: &str) -> Result<Url, RestOpenError> {
-    let url = Url::parse(endpoint.trim()).ok();
-    let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
-    let is_plain =
-        |url: &Url| url.query().is_none() && url.fragment().is_none() && url.username().is_empty();
+    if let Ok(url) = Url::parse(endpoint.trim())
+        && matches!(url.scheme(), "http" | "https")
+        && url.has_host()
+        && url.query().is_none()
+        && url.fragment().is_none()
+        && url.username().is_empty()
+        && url.password().is_none()
+    {
+        return Ok(url);
+    }
 
     // Don't show an endpoint that may contain a password.
-    let shown = if endpoint.contains('@') {
+    let printable_endpoint = if endpoint.contains('@') {
         "<redacted>"
     } else {
         endpoint
     };
-
-    url.filter(|url| is_plain(url) && url.password().is_none())
-        .ok_or_else(|| {
-            let problem = format!("'{shown}' is not a valid server URL");
-            RestOpenError::new(section, "endpoint", problem)
-        })
+    let problem = format!("'{printable_endpoint}' is not a valid server URL");
+    Err(RestOpenError::new(section, "endpoint", problem))
 }
 
 /// Checks that a service is reachable with an unauthenticated `GET /`, and returns the latency. Any
@@ -96,13 +98,13 @@ pub async fn check_reachable(
 ) -> Result<Duration, StoreError> {
     let began = Instant::now();
     let request = Request::new(Method::GET, "/");
-    let answer = client
-        .probe_addresses(&request, |answer| !is_proxy_error(answer.status))
+    let response = client
+        .probe_addresses(&request, |response| !is_proxy_error(response.status))
         .await
         .map_err(|error| error.into_store(store))?;
 
-    if is_proxy_error(answer.status) {
-        let refused = answer.refused("health check", |_| None);
+    if is_proxy_error(response.status) {
+        let refused = response.refused("health check", |_| None);
         return Err(refused.into_store(store));
     }
     Ok(began.elapsed())
@@ -115,7 +117,7 @@ fn is_proxy_error(status: u16) -> bool {
 /// Outcome of a create request at a service that refuses existing names.
 pub enum CreateOutcome {
     /// The entry was created.
-    Yes,
+    Created,
     /// The name already exists.
     Exists {
         /// Whether an earlier attempt of this request may have created the entry.
@@ -126,7 +128,7 @@ pub enum CreateOutcome {
         /// Error of the last attempt.
         error: RemoteError,
         /// Whether an earlier attempt may have taken effect.
-        earlier: bool,
+        may_have_been_done: bool,
     },
 }
 
@@ -135,48 +137,51 @@ impl CreateOutcome {
     /// `is_conflict` recognizes an "already exists" response, and `explain` extracts the message of
     /// any other error.
     pub fn from_response(
-        answer: Result<RemoteResponse, RemoteError>,
+        response: Result<RemoteResponse, RemoteError>,
         success: u16,
         is_conflict: impl FnOnce(&RemoteResponse) -> bool,
         explain: impl FnOnce(&RemoteResponse) -> Option<String>,
     ) -> Self {
-        match answer {
-            Ok(answer) if answer.status == success => Self::Yes,
-            Ok(answer) if is_conflict(&answer) => Self::Exists {
-                may_be_ours: answer.may_have_been_done,
+        match response {
+            Ok(response) if response.status == success => Self::Created,
+            Ok(response) if is_conflict(&response) => Self::Exists {
+                may_be_ours: response.may_have_been_done,
             },
-            Ok(answer) => Self::Failed {
-                error: answer.refused("create a key", explain),
-                earlier: answer.may_have_been_done,
+            Ok(response) => Self::Failed {
+                error: response.refused("create a key", explain),
+                may_have_been_done: response.may_have_been_done,
             },
             Err(error) => Self::Failed {
                 error,
-                earlier: false,
+                may_have_been_done: false,
             },
         }
     }
 
     /// Returns the final result of the create. If the outcome is uncertain, reads the key back
-    /// through `stored` and compares it with the written value.
+    /// through `read_back` and compares it with the written value.
     pub async fn into_final_result(
         self,
         store: &'static str,
         written: &[u8],
-        stored: impl Future<Output = Result<SecretBytes, StoreError>>,
+        read_back: impl Future<Output = Result<SecretBytes, StoreError>>,
     ) -> Result<(), StoreError> {
-        let (outcome, is_uncertain) = match self {
-            Self::Yes => return Ok(()),
+        let (error, is_uncertain) = match self {
+            Self::Created => return Ok(()),
             Self::Exists { may_be_ours } => (StoreError::Exists, may_be_ours),
-            Self::Failed { error, earlier } => {
-                let is_uncertain = earlier || error.may_have_been_done();
+            Self::Failed {
+                error,
+                may_have_been_done,
+            } => {
+                let is_uncertain = may_have_been_done || error.may_have_been_done();
                 (error.into_store(store), is_uncertain)
             }
         };
 
         if is_uncertain {
-            resolve_uncertain_create(written, outcome, stored).await
+            resolve_uncertain_create(written, error, read_back).await
         } else {
-            Err(outcome)
+            Err(error)
         }
     }
 }

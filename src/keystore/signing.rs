@@ -90,8 +90,8 @@ impl StoredKey {
 }
 
 fn decode(stored: &StoredKey) -> Result<VersionedSigningKey, DecodeError> {
-    let version = |value: &SecretBytes| SigningKeyVersion::decode(value.expose());
-    let allowed = |state| match state {
+    let decode_version = |value: &SecretBytes| SigningKeyVersion::decode(value.expose());
+    let allowed_use = |state| match state {
         VersionState::Enabled => VersionUse::SignAndVerify,
         VersionState::Added => VersionUse::Verify,
         VersionState::Disabled | VersionState::Removed { .. } | VersionState::Erased => {
@@ -99,12 +99,13 @@ fn decode(stored: &StoredKey) -> Result<VersionedSigningKey, DecodeError> {
         }
     };
 
-    let mut key = VersionedSigningKey::new(version(&stored.value)?, allowed(stored.first));
-    for later in &stored.later {
+    let mut key =
+        VersionedSigningKey::new(decode_version(&stored.value)?, allowed_use(stored.first));
+    for version in &stored.later {
         key.add(
-            later.number,
-            later.value.as_ref().map(version).transpose()?,
-            allowed(later.state),
+            version.number,
+            version.value.as_ref().map(decode_version).transpose()?,
+            allowed_use(version.state),
         );
     }
 

@@ -186,10 +186,14 @@ impl StoredKey {
         }
 
         for version in &self.later {
-            let is_used = version.state == VersionState::Enabled;
+            let may_encrypt = version.state == VersionState::Enabled;
             match (&version.value, version.state) {
                 (Some(value), VersionState::Added | VersionState::Enabled) => {
-                    key.add(version.number, KeyVersion::decode(value.expose())?, is_used);
+                    key.add(
+                        version.number,
+                        KeyVersion::decode(value.expose())?,
+                        may_encrypt,
+                    );
                 }
                 _ => key.add_disabled(version.number),
             }

@@ -53,9 +53,9 @@ impl RequiredRootKeys {
         request.header(HeaderName::from_static(REQUIRED_ROOT_KEYS_HEADER), "?")
     }
 
-    /// Remembers the root keys that `answer` reports.
-    pub fn record(&self, answer: &RemoteResponse) {
-        let ids = answer
+    /// Remembers the root keys that `response` reports.
+    pub fn record(&self, response: &RemoteResponse) {
+        let ids = response
             .headers
             .get(REQUIRED_ROOT_KEYS_HEADER)
             .and_then(|value| value.to_str().ok())

@@ -13,12 +13,12 @@ use super::stale::temporary_name;
 /// Looks up an existing entry with the case of its name inverted. If no entry is suitable, probes
 /// with a temporary file. If that file can't be created, the directory counts as case-sensitive.
 pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
-    let look = |name: &str| statat(directory, name, AtFlags::SYMLINK_NOFOLLOW);
+    let stat = |name: &str| statat(directory, name, AtFlags::SYMLINK_NOFOLLOW);
     for entry in Dir::read_from(directory)?.take(KEY_FILES_TRIED_MAX) {
         if let Ok(name) = entry?.file_name().to_str()
-            && let Some(answer) = is_found_in_other_case(look, name)
+            && let Some(is_found) = is_found_in_other_case(stat, name)
         {
-            return Ok(answer);
+            return Ok(is_found);
         }
     }
 
@@ -30,37 +30,39 @@ pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
         return Ok(false);
     };
 
-    let answer = is_found_in_other_case(look, &name);
+    let is_found = is_found_in_other_case(stat, &name);
     // Ignore the error: a leftover temporary file is removed later, when it is stale.
     let _ = unlinkat(directory, &name, AtFlags::empty());
-    Ok(answer.unwrap_or(false))
+    Ok(is_found.unwrap_or(false))
 }
 
 /// Returns whether the directory entry `name` can also be found with upper and lower case swapped.
 ///
 /// Returns `None` if the test is inconclusive: the name has no letters, the entry was just removed,
 /// or the file has several hard links, which could be the two spellings.
-fn is_found_in_other_case(look: impl Fn(&str) -> Result<Stat, Errno>, name: &str) -> Option<bool> {
-    let opposite = |char: char| {
+fn is_found_in_other_case(stat: impl Fn(&str) -> Result<Stat, Errno>, name: &str) -> Option<bool> {
+    let swap_case = |char: char| {
         if char.is_ascii_uppercase() {
             char.to_ascii_lowercase()
         } else {
             char.to_ascii_uppercase()
         }
     };
-    let other: String = name.chars().map(opposite).collect();
-    if other == name {
+    let swapped_name: String = name.chars().map(swap_case).collect();
+    if swapped_name == name {
         return None;
     }
 
-    let found = look(name).ok()?;
-    let is_directory = FileType::from_raw_mode(found.st_mode).is_dir();
-    match look(&other) {
-        Ok(same) if (same.st_dev, same.st_ino) == (found.st_dev, found.st_ino) => {
-            (is_directory || found.st_nlink == 1).then_some(true)
+    let original = stat(name).ok()?;
+    let is_directory = FileType::from_raw_mode(original.st_mode).is_dir();
+    match stat(&swapped_name) {
+        Ok(swapped) if (swapped.st_dev, swapped.st_ino) == (original.st_dev, original.st_ino) => {
+            let has_one_name = is_directory || original.st_nlink == 1;
+            has_one_name.then_some(true)
         }
         Ok(_) => Some(false),
-        Err(Errno::NOENT) => look(name).is_ok().then_some(false),
+        // Check that the entry has not been removed in the meantime.
+        Err(Errno::NOENT) => stat(name).is_ok().then_some(false),
         Err(_) => None,
     }
 }
@@ -76,25 +78,36 @@ mod tests {
     fn an_entry_is_looked_up_in_the_opposite_case() {
         let root = tempfile::tempdir().expect("a directory");
         let directory = File::open(root.path()).expect("opened");
-        let exact = |name: &str| statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW);
+        let case_sensitive = |name: &str| statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW);
         // Simulates a file system that stores names in lower case.
-        let ignoring = |name: &str| exact(&name.to_ascii_lowercase());
-        for (name, tells) in [("my-key", true), ("my-key2", true), ("123-4", false)] {
-            assert_eq!(is_found_in_other_case(ignoring, name), None, "absent");
-            File::create(root.path().join(name)).expect("a file");
-            let found = |answer: bool| tells.then_some(answer);
-            assert_eq!(is_found_in_other_case(exact, name), found(false), "{name}");
+        let case_insensitive = |name: &str| case_sensitive(&name.to_ascii_lowercase());
+        for (name, is_conclusive) in [("my-key", true), ("my-key2", true), ("123-4", false)] {
             assert_eq!(
-                is_found_in_other_case(ignoring, name),
-                found(true),
+                is_found_in_other_case(case_insensitive, name),
+                None,
+                "absent"
+            );
+            File::create(root.path().join(name)).expect("a file");
+            let expected = |is_found: bool| is_conclusive.then_some(is_found);
+            assert_eq!(
+                is_found_in_other_case(case_sensitive, name),
+                expected(false),
+                "{name}"
+            );
+            assert_eq!(
+                is_found_in_other_case(case_insensitive, name),
+                expected(true),
                 "{name}"
             );
         }
         let link = |to: &str| std::fs::hard_link(root.path().join("my-key"), root.path().join(to));
         link("MY-KEY").expect("a link");
-        assert_eq!(is_found_in_other_case(exact, "my-key"), None);
+        assert_eq!(is_found_in_other_case(case_sensitive, "my-key"), None);
         File::create(root.path().join("MY-KEY2")).expect("a file");
-        assert_eq!(is_found_in_other_case(exact, "my-key2"), Some(false));
+        assert_eq!(
+            is_found_in_other_case(case_sensitive, "my-key2"),
+            Some(false)
+        );
     }
 
     #[test]

@@ -13,29 +13,29 @@ use crate::StoreError;
 impl Directory {
     /// Creates a marker file and returns its name, or `None` if the file can't be written.
     pub(crate) fn create_marker(&self) -> Option<String> {
-        let mark = stale::temporary_name().ok()?;
-        let left = self.with_path_check(|| self.write_exclusive(&mark, &[]));
-        left.is_ok().then_some(mark)
+        let marker = stale::temporary_name().ok()?;
+        let write_result = self.with_path_check(|| self.write_exclusive(&marker, &[]));
+        write_result.is_ok().then_some(marker)
     }
 
-    /// Returns whether the marker file `mark` exists in this directory.
-    pub(crate) fn has_marker(&self, mark: &str) -> Result<bool, StoreError> {
-        if !stale::is_temporary_name(mark) {
+    /// Returns whether the marker file `marker` exists in this directory.
+    pub(crate) fn has_marker(&self, marker: &str) -> Result<bool, StoreError> {
+        if !stale::is_temporary_name(marker) {
             return Ok(false);
         }
         self.with_path_check(
-            || match statat(&self.opened, mark, AtFlags::SYMLINK_NOFOLLOW) {
+            || match statat(&self.opened, marker, AtFlags::SYMLINK_NOFOLLOW) {
                 Ok(_) => Ok(true),
                 Err(Errno::NOENT) => Ok(false),
-                Err(source) => Err(self.io_failed("find", self.path.join(mark), source.into())),
+                Err(source) => Err(self.io_failed("find", self.path.join(marker), source.into())),
             },
         )
     }
 
     /// Removes a marker file. Ignores errors, because a leftover marker file is harmless.
-    pub(crate) fn remove_marker(&self, mark: &str) {
-        if stale::is_temporary_name(mark) {
-            let _ = unlinkat(&self.opened, mark, AtFlags::empty());
+    pub(crate) fn remove_marker(&self, marker: &str) {
+        if stale::is_temporary_name(marker) {
+            let _ = unlinkat(&self.opened, marker, AtFlags::empty());
         }
     }
 }
@@ -51,17 +51,17 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let open = |name: &str| Directory::open(&root.path().join(name), "fs").expect("opened");
         let (first, same, other) = (open("a"), open("a"), open("b"));
-        let mark = first.create_marker().expect("a mark");
-        assert!(same.has_marker(&mark).expect("known"));
-        assert!(!other.has_marker(&mark).expect("known"));
+        let marker = first.create_marker().expect("a mark");
+        assert!(same.has_marker(&marker).expect("known"));
+        assert!(!other.has_marker(&marker).expect("known"));
         assert!(same.list("", None, 9).expect("a page").names.is_empty());
         // The marker functions can't be used to probe or remove other files.
         std::fs::write(root.path().join("a/key"), "x").expect("a file");
         assert!(!first.has_marker("key").expect("known"));
         first.remove_marker("key");
         first.get("key").expect("still there");
-        first.remove_marker(&mark);
-        assert!(!same.has_marker(&mark).expect("known"));
+        first.remove_marker(&marker);
+        assert!(!same.has_marker(&marker).expect("known"));
     }
 
     #[test]

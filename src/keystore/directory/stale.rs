@@ -56,12 +56,12 @@ pub(super) fn is_temporary_name(name: &str) -> bool {
 }
 
 fn is_stale(directory: BorrowedFd<'_>, name: &str) -> bool {
-    let Ok(found) = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
+    let Ok(stat) = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
         return false;
     };
 
-    let seconds = u64::try_from(found.st_mtime).unwrap_or_default();
+    let seconds = u64::try_from(stat.st_mtime).unwrap_or_default();
     let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
     let age = SystemTime::now().duration_since(modified);
-    FileType::from_raw_mode(found.st_mode).is_file() && age.is_ok_and(|age| age > TEMPORARY_AGE_MAX)
+    FileType::from_raw_mode(stat.st_mode).is_file() && age.is_ok_and(|age| age > TEMPORARY_AGE_MAX)
 }

@@ -20,9 +20,11 @@ use super::Directory;
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct FileIdentity {
     inode: u64,
-    written: (i64, i64),
+    /// Modification time in seconds and nanoseconds.
+    mtime: (i64, i64),
 }
 
+/// The identity (stamp) that each key file had when this server last read it.
 #[derive(Default)]
 pub(super) struct Stamps(Mutex<State>);
 
@@ -30,25 +32,25 @@ pub(super) struct Stamps(Mutex<State>);
 struct State {
     files: HashMap<String, FileIdentity>,
     /// Whether a file was read but not tracked, because the `files` map was full.
-    has_missed: bool,
+    has_untracked_reads: bool,
     /// The directory's modification time at each of the last two checks. One isn't enough, because
     /// a change right after a check may leave the timestamp unchanged.
-    changed: [Option<(i64, i64)>; 2],
+    directory_mtimes: [Option<(i64, i64)>; 2],
 }
 
 impl Stamps {
     /// Records that the file `name` was read.
-    pub(super) fn record_read(&self, name: &str, found: &Metadata) {
+    pub(super) fn record_read(&self, name: &str, metadata: &Metadata) {
         let stamp = FileIdentity {
-            inode: found.ino(),
-            written: (found.mtime(), found.mtime_nsec()),
+            inode: metadata.ino(),
+            mtime: (metadata.mtime(), metadata.mtime_nsec()),
         };
 
         let mut state = self.state();
         if let Some(known) = state.files.get_mut(name) {
             *known = stamp;
         } else if state.files.len() >= CACHED_KEYS_MAX {
-            state.has_missed = true;
+            state.has_untracked_reads = true;
         } else {
             state.files.insert(name.to_owned(), stamp);
         }
@@ -69,16 +71,16 @@ impl Directory {
     /// Returns whether another process has removed or replaced a tracked key file since the last
     /// call. Costs only one `fstat` if the directory is unchanged.
     pub(crate) fn has_external_removals(&self) -> bool {
-        let Ok(found) = fstat(&self.opened) else {
+        let Ok(stat) = fstat(&self.opened) else {
             return false;
         };
 
-        let now = Some(stamp_of(&found).written);
+        let current_mtime = Some(stamp_of(&stat).mtime);
         let files: Vec<(String, FileIdentity)> = {
             let mut state = self.stamps.state();
-            let before = state.changed;
-            state.changed = [now, before[0]];
-            if before == [now; 2] {
+            let previous_mtimes = state.directory_mtimes;
+            state.directory_mtimes = [current_mtime, previous_mtimes[0]];
+            if previous_mtimes == [current_mtime; 2] {
                 return false;
             }
 
@@ -89,38 +91,38 @@ impl Directory {
                 .collect()
         };
 
-        let is_there =
+        let is_unchanged =
             |name: &str, stamp: FileIdentity| match statat(&self.opened, name, AtFlags::empty()) {
-                Ok(found) => stamp_of(&found) == stamp,
+                Ok(stat) => stamp_of(&stat) == stamp,
                 Err(error) => error != Errno::NOENT,
             };
-        let mut has_lost = false;
+        let mut has_removals = false;
         for (name, stamp) in files {
-            if !is_there(&name, stamp) {
+            if !is_unchanged(&name, stamp) {
                 let mut state = self.stamps.state();
                 // This server may have removed or reread the file in the meantime.
                 if state.files.get(&name) == Some(&stamp) {
                     state.files.remove(&name);
-                    has_lost = true;
+                    has_removals = true;
                 }
             }
         }
 
         // An untracked file can't be checked, so assume that it was removed.
         let mut state = self.stamps.state();
-        if std::mem::take(&mut state.has_missed) {
+        if std::mem::take(&mut state.has_untracked_reads) {
             state.files.clear();
-            has_lost = true;
+            has_removals = true;
         }
 
-        has_lost
+        has_removals
     }
 }
 
-fn stamp_of(found: &Stat) -> FileIdentity {
+fn stamp_of(stat: &Stat) -> FileIdentity {
     FileIdentity {
-        inode: found.st_ino,
-        written: (found.st_mtime, system::modified_nanos(found)),
+        inode: stat.st_ino,
+        mtime: (stat.st_mtime, system::modified_nanos(stat)),
     }
 }
 

@@ -18,11 +18,13 @@ use rustix::io::{Errno, retry_on_intr};
 #[derive(Default)]
 pub(super) struct DirectorySyncer {
     state: Mutex<State>,
+    /// Notified when an fsync ends.
     ended: Condvar,
 }
 
 #[derive(Default)]
 struct State {
+    /// Sequence number of the last fsync that has started.
     started: u64,
     /// Sequence number of the last successful fsync.
     completed: u64,
@@ -37,13 +39,13 @@ impl DirectorySyncer {
     /// may have started before their change.
     pub(super) fn sync(&self, fsync: impl FnOnce() -> Result<(), Errno>) -> Result<(), Errno> {
         let mut state = self.state();
-        let enough = state.started + 1;
+        let next_number = state.started + 1;
 
         loop {
             if let Some(failure) = state.failure {
                 return Err(failure);
             }
-            if state.completed >= enough {
+            if state.completed >= next_number {
                 return Ok(());
             }
             if !state.is_running {
@@ -112,12 +114,10 @@ pub(super) fn is_unsupported(error: Errno) -> bool {
 
 /// Returns the directories that gain an entry when `path` and its missing parents are created.
 pub(super) fn parents_to_change(path: &Path) -> Vec<PathBuf> {
-    let missing = path
-        .ancestors()
-        .take_while(|path| !path.as_os_str().is_empty() && !path.exists());
-    missing
+    path.ancestors()
+        .take_while(|path| !path.as_os_str().is_empty() && !path.exists())
         .filter_map(|path| match path.parent()? {
-            here if here.as_os_str().is_empty() => Some(PathBuf::from(".")),
+            parent if parent.as_os_str().is_empty() => Some(PathBuf::from(".")),
             parent => Some(parent.to_owned()),
         })
         .collect()

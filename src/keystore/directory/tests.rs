@@ -18,7 +18,7 @@ fn names(directory: &Directory) -> Vec<String> {
     directory.list("", None, usize::MAX).expect("a page").names
 }
 
-fn files(directory: &Directory) -> usize {
+fn file_count(directory: &Directory) -> usize {
     std::fs::read_dir(&directory.path).expect("entries").count()
 }
 
@@ -34,7 +34,7 @@ fn a_key_is_a_private_file_with_nothing_but_the_value() {
     assert_eq!(std::fs::read(&path).expect("a file"), b"value");
     let mode = std::fs::metadata(&path).expect("a file").mode();
     assert_eq!(mode & 0o7777, 0o600);
-    assert_eq!(files(&directory), 1, "no temporary file is left");
+    assert_eq!(file_count(&directory), 1, "no temporary file is left");
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn create_does_not_overwrite_an_existing_key() {
     let in_place = directory.create_in_place("key", b"third");
     assert!(matches!(in_place, Err(StoreError::Exists)));
     assert_eq!(directory.get("key").expect("a key").expose(), b"first");
-    assert_eq!(files(&directory), 1);
+    assert_eq!(file_count(&directory), 1);
 }
 
 #[test]
@@ -188,8 +188,8 @@ fn a_missing_directory_is_an_error_and_not_a_missing_key() {
         directory.delete("none"),
         Err(StoreError::NotFound)
     ));
-    let aside = root.path().join("aside");
-    std::fs::rename(&directory.path, &aside).expect("renamed");
+    let moved_path = root.path().join("aside");
+    std::fs::rename(&directory.path, &moved_path).expect("renamed");
     assert!(is_unreachable(directory.get("none")));
     assert!(is_unreachable(directory.get("key")));
     assert!(is_unreachable(directory.delete("key")));
@@ -199,7 +199,7 @@ fn a_missing_directory_is_an_error_and_not_a_missing_key() {
     std::fs::write(&directory.path, b"a file in its place").expect("a file");
     assert!(is_unreachable(directory.status()));
     std::fs::remove_file(&directory.path).expect("removed");
-    std::fs::rename(&aside, &directory.path).expect("renamed");
+    std::fs::rename(&moved_path, &directory.path).expect("renamed");
     assert_eq!(directory.get("key").expect("a key").expose(), b"value");
     directory.status().expect("up");
 }
@@ -207,17 +207,17 @@ fn a_missing_directory_is_an_error_and_not_a_missing_key() {
 /// Replaces the directory with an empty one, as unmounting a volume does. Returns the new path of
 /// the old directory.
 fn replace(root: &TempDir, directory: &Directory) -> PathBuf {
-    let aside = root.path().join("aside");
-    std::fs::rename(&directory.path, &aside).expect("renamed");
+    let moved_path = root.path().join("aside");
+    std::fs::rename(&directory.path, &moved_path).expect("renamed");
     std::fs::create_dir(&directory.path).expect("a directory");
-    aside
+    moved_path
 }
 
 #[test]
 fn a_replaced_directory_is_not_treated_as_an_empty_keystore() {
     let (root, directory) = directory();
     directory.create("key", b"value").expect("created");
-    let aside = replace(&root, &directory);
+    let moved_path = replace(&root, &directory);
 
     for _ in 0..2 {
         assert!(is_unreachable(directory.get("none")));
@@ -232,22 +232,25 @@ fn a_replaced_directory_is_not_treated_as_an_empty_keystore() {
             error.ends_with("check that its volume is mounted"),
             "{error}"
         );
-        assert_eq!(std::fs::read(aside.join("key")).expect("kept"), b"value");
-        assert!(!aside.join("new").exists());
+        assert_eq!(
+            std::fs::read(moved_path.join("key")).expect("kept"),
+            b"value"
+        );
+        assert!(!moved_path.join("new").exists());
 
         // For the second iteration, put a key with the same name into the new directory.
         if !directory.path.join("key").exists() {
-            assert_eq!(files(&directory), 0);
+            assert_eq!(file_count(&directory), 0);
             std::fs::write(directory.path.join("key"), b"other").expect("a file");
         }
     }
-    assert_eq!(files(&directory), 1);
+    assert_eq!(file_count(&directory), 1);
 
     let reopened = Directory::open(&directory.path, "fs").expect("a store");
     assert_eq!(reopened.get("key").expect("a key").expose(), b"other");
 
     std::fs::remove_dir_all(&directory.path).expect("removed");
-    std::fs::rename(&aside, &directory.path).expect("renamed");
+    std::fs::rename(&moved_path, &directory.path).expect("renamed");
     assert_eq!(directory.get("key").expect("a key").expose(), b"value");
     assert!(is_unreachable(reopened.status()));
 }
@@ -255,21 +258,24 @@ fn a_replaced_directory_is_not_treated_as_an_empty_keystore() {
 #[test]
 fn an_operation_fails_if_the_directory_is_replaced_during_it() {
     let (root, directory) = directory();
-    let mut aside = PathBuf::new();
+    let mut moved_path = PathBuf::new();
     let absent = directory.with_path_check(|| {
-        aside = replace(&root, &directory);
+        moved_path = replace(&root, &directory);
         directory.read("none")
     });
     assert!(is_unreachable(absent));
     std::fs::remove_dir(&directory.path).expect("still empty");
-    std::fs::rename(&aside, &directory.path).expect("renamed");
+    std::fs::rename(&moved_path, &directory.path).expect("renamed");
     let created = directory.with_path_check(|| {
         replace(&root, &directory);
         directory.link_new("key", b"value")
     });
     assert!(is_unreachable(created));
-    assert_eq!(files(&directory), 0, "nothing is written elsewhere");
-    assert_eq!(std::fs::read(aside.join("key")).expect("a key"), b"value");
+    assert_eq!(file_count(&directory), 0, "nothing is written elsewhere");
+    assert_eq!(
+        std::fs::read(moved_path.join("key")).expect("a key"),
+        b"value"
+    );
 }
 
 /// Makes all later syncs of the directory fail, by replacing its descriptor with an `O_PATH` one.
@@ -308,7 +314,11 @@ fn a_read_syncs_only_if_a_change_may_not_be_durable() {
     assert!(matches!(directory.get("none"), Err(StoreError::NotFound)));
     assert_eq!(directory.syncs.completed(), 3);
     assert_eq!(get(), b"value");
-    assert_eq!(directory.syncs.completed(), 3, "others do not wait for it");
+    assert_eq!(
+        directory.syncs.completed(),
+        3,
+        "a read of another key does not sync"
+    );
 }
 
 #[test]
@@ -330,22 +340,24 @@ fn a_repeated_create_or_delete_reports_only_durable_state() {
 fn operations_fail_if_their_result_cannot_be_made_durable() {
     type Operation = fn(&Directory) -> Result<(), StoreError>;
     let operations: [(&str, Operation); 5] = [
-        ("a reader of a new key", |it| {
-            mark_not_durable(it);
-            it.get("key").map(drop)
+        ("a reader of a new key", |directory| {
+            mark_not_durable(directory);
+            directory.get("key").map(drop)
         }),
-        ("a second creator", |it| it.create("key", b"x")),
-        ("a second deleter", |it| it.delete("none")),
-        ("a creator without hard links", |it| {
-            it.create_in_place("new", b"x")
+        ("a second creator", |directory| {
+            directory.create("key", b"x")
         }),
-        ("a reader of a deleted key", |it| {
-            it.deletes.fetch_add(1, Ordering::SeqCst);
-            it.get("none").map(drop)
+        ("a second deleter", |directory| directory.delete("none")),
+        ("a creator without hard links", |directory| {
+            directory.create_in_place("new", b"x")
+        }),
+        ("a reader of a deleted key", |directory| {
+            directory.deletes.fetch_add(1, Ordering::SeqCst);
+            directory.get("none").map(drop)
         }),
     ];
 
-    for (who, operation) in operations {
+    for (case, operation) in operations {
         let (_root, mut directory) = directory();
         directory.create("key", b"value").expect("created");
         break_syncs(&mut directory);
@@ -353,10 +365,10 @@ fn operations_fail_if_their_result_cannot_be_made_durable() {
         assert_eq!(
             directory.get("key").expect("a key").expose(),
             b"value",
-            "{who}"
+            "{case}"
         );
-        assert!(is_unreachable(operation(&directory)), "{who}");
-        assert!(is_unreachable(directory.get("key")), "{who}");
+        assert!(is_unreachable(operation(&directory)), "{case}");
+        assert!(is_unreachable(directory.get("key")), "{case}");
     }
 }
 
@@ -385,12 +397,16 @@ fn after_a_failed_sync_operations_fail_until_the_keystore_is_reopened() {
     }
     assert!(is_unreachable(directory.list("", None, 1)));
     assert!(is_unreachable(directory.status()));
-    assert_eq!(files(&directory), 3, "nothing was changed meanwhile");
+    assert_eq!(file_count(&directory), 3, "nothing was changed meanwhile");
 
     let reopened = Directory::open(&directory.path, "fs").expect("a store");
     assert_eq!(names(&reopened), ["key", "old"]);
     assert_eq!(reopened.get("key").expect("a key").expose(), b"value");
-    assert_eq!(reopened.syncs.completed(), 1, "it is still marked");
+    assert_eq!(
+        reopened.syncs.completed(),
+        1,
+        "the second link forces a sync"
+    );
 }
 
 #[test]
@@ -415,13 +431,13 @@ fn without_fsync_support_the_directory_is_read_only() {
         assert!(error.ends_with("changes would not be durable"), "{error}");
     }
     assert_eq!(directory.get("key").expect("a key").expose(), b"value");
-    assert_eq!(files(&directory), 2, "nothing was written");
+    assert_eq!(file_count(&directory), 2, "nothing was written");
 }
 
 #[test]
 fn a_key_that_is_created_without_hard_links_is_not_read_half_written() {
     let (_root, directory) = directory();
-    let alone = directory.in_place.write().expect("not poisoned");
+    let write_lock = directory.in_place.write().expect("not poisoned");
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| directory.get("key"));
         let path = directory.path.join("key");
@@ -431,7 +447,7 @@ fn a_key_that_is_created_without_hard_links_is_not_read_half_written() {
         }
         assert!(!reader.is_finished());
         std::fs::write(&path, b"value").expect("a file");
-        drop(alone);
+        drop(write_lock);
         let read = reader.join().expect("no panic");
         assert_eq!(read.expect("a key").expose(), b"value");
     });
@@ -443,7 +459,7 @@ fn opening_creates_the_directory_and_refuses_a_file() {
     let path = root.path().join("a/b/c");
     Directory::open(&path, "fs").expect("a store");
     let mode = std::fs::metadata(&path)
-        .expect("there")
+        .expect("metadata")
         .permissions()
         .mode();
     assert_eq!(mode & 0o700, 0o700);

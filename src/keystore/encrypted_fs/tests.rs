@@ -25,7 +25,7 @@ fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")
 }
 
-async fn opened(store: &EncryptedFsStore, key: &str, file: &str) -> Vec<u8> {
+async fn write_file_and_get(store: &EncryptedFsStore, key: &str, file: &str) -> Vec<u8> {
     let content = base64::decode(file.as_bytes()).expect("base64");
     std::fs::write(store.files.path().join(key), content).expect("a file");
     let value = store.get(name(key)).await.expect("a value");
@@ -56,15 +56,15 @@ async fn reads_files_written_by_minio_kes() {
     };
     let aes = open("aes", "AES256");
     let file = "BsMBn7DgD5qPgEKHgTVMq2G/GrrLAAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGw==";
-    assert_eq!(opened(&aes, "my-key", file).await, b"hello");
+    assert_eq!(write_file_and_get(&aes, "my-key", file).await, b"hello");
     let chacha = open("chacha", "ChaCha20");
     let file = "eXfoRaKa03t8dyvEIqazEZBxsZ5KAAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGw==";
-    assert_eq!(opened(&chacha, "my-key", file).await, b"hello");
+    assert_eq!(write_file_and_get(&chacha, "my-key", file).await, b"hello");
 
     std::fs::write(&master_key_path, b"passwordpasswordpasswordpassword").expect("a file");
     let store = open("other", "AES256-GCM_SHA256");
     let file = "Eu4t1j1T8CuLjgxqZoCBXguh6DJ+Jg4oZyhPUE6CNsgeGGZ3UhxQ0Eozh1A0THfsx/EK9rc97V2RTg5U";
-    let value = opened(&store, "test-kek", file).await;
+    let value = write_file_and_get(&store, "test-kek", file).await;
     assert_eq!(value, b"my-plaintext-kek");
 }
 
@@ -115,7 +115,7 @@ async fn a_modified_or_renamed_file_fails_to_decrypt() {
 fn errors_name_the_invalid_setting() {
     let (root, master_key_path) = root();
     let path = root.path().join("keys");
-    let refused = |master_key_path: &Path, cipher: &str| {
+    let open_error = |master_key_path: &Path, cipher: &str| {
         EncryptedFsStore::open(&path, master_key_path, cipher)
             .err()
             .expect("refused")
@@ -124,7 +124,7 @@ fn errors_name_the_invalid_setting() {
 
     let missing = root.path().join("none");
     assert_eq!(
-        refused(&missing, "AES256"),
+        open_error(&missing, "AES256"),
         format!("master key not found: '{}'", missing.display())
     );
     assert!(
@@ -133,7 +133,7 @@ fn errors_name_the_invalid_setting() {
     );
 
     assert_eq!(
-        refused(&master_key_path, "aes256"),
+        open_error(&master_key_path, "aes256"),
         "crypto: secret key type 'aes256' is not supported; set \
          'keystore.encryptedfs.masterKeyCipher' to AES256 or ChaCha20"
     );
@@ -166,7 +166,7 @@ fn errors_name_the_invalid_setting() {
             master_key_path.display(),
             file.len()
         );
-        assert_eq!(refused(&master_key_path, "AES256"), text);
+        assert_eq!(open_error(&master_key_path, "AES256"), text);
     }
 }
 
@@ -188,23 +188,23 @@ async fn a_master_key_that_decrypts_no_key_is_rejected() {
     let open = |master_key_path: &Path, cipher: &str| {
         EncryptedFsStore::open(&path, master_key_path, cipher).map_err(|error| error.to_string())
     };
-    let refused = |master_key_path: &Path, cipher: &str| {
+    let open_error = |master_key_path: &Path, cipher: &str| {
         open(master_key_path, cipher).err().expect("refused")
     };
-    let stored = || {
+    let new_value = || {
         let key = KeyVersion::generate(Cipher::Aes256, Timestamp::now(), "me").expect("a key");
         key.encode().expect("text")
     };
     let store = open(&master_key_path, "AES256").expect("a store");
-    store.create(name("a"), stored()).await.expect("created");
-    store.create(name("b"), stored()).await.expect("created");
+    store.create(name("a"), new_value()).await.expect("created");
+    store.create(name("b"), new_value()).await.expect("created");
 
     let other = root.path().join("other");
     std::fs::write(&other, [9; 32]).expect("a file");
-    let text = refused(&other, "AES256");
-    let named = format!("masterKeyPath '{}'", other.display());
-    assert!(text.contains(&named) && text.contains("keys"), "{text}");
-    let text = refused(&master_key_path, "ChaCha20");
+    let text = open_error(&other, "AES256");
+    let setting = format!("masterKeyPath '{}'", other.display());
+    assert!(text.contains(&setting) && text.contains("keys"), "{text}");
+    let text = open_error(&master_key_path, "ChaCha20");
     assert!(text.ends_with("they were written with 'AES256'"), "{text}");
     let text = FsStore::open(&path).err().expect("refused").to_string();
     assert!(
@@ -218,7 +218,7 @@ async fn a_master_key_that_decrypts_no_key_is_rejected() {
 
     let plain = root.path().join("plain");
     let store = FsStore::open(&plain).expect("a store");
-    store.create(name("a"), stored()).await.expect("created");
+    store.create(name("a"), new_value()).await.expect("created");
     let sealed = EncryptedFsStore::open(&plain, &master_key_path, "AES256");
     let text = sealed.err().expect("refused").to_string();
     assert!(text.contains("are not encrypted"), "{text}");

@@ -48,8 +48,8 @@ impl KesStore {
         }
 
         let request = Request::new(Method::GET, path).response_bytes_max(KEY_DESCRIPTION_BYTES_MAX);
-        let answer = self.send_expecting_ok(request, "describe a key").await?;
-        parse_response(&answer, key::parse_key_description)
+        let response = self.send_expecting_ok(request, "describe a key").await?;
+        parse_response(&response, key::parse_key_description)
     }
 
     /// Generates a data key that is bound to `context`.
@@ -59,11 +59,11 @@ impl KesStore {
     /// [`StoreError`] if the request fails or is rejected.
     pub async fn generate(&self, name: &str, context: &[u8]) -> Result<DataKey, StoreError> {
         let request = json(Method::POST, "generate", name, request::generate(context))?;
-        let answer = self
+        let response = self
             .send_expecting_ok(request.read_only(), "generate a data key")
             .await?;
 
-        let data_key = parse_response(&answer, response::parse_data_key)?;
+        let data_key = parse_response(&response, response::parse_data_key)?;
         if data_key.plaintext.expose().is_empty() || data_key.ciphertext.is_empty() {
             return Err(incomplete_response_error());
         }
@@ -83,11 +83,11 @@ impl KesStore {
     ) -> Result<Vec<u8>, StoreError> {
         let body = request::encrypt(plaintext, context);
         let request = json(Method::POST, "encrypt", name, body)?;
-        let answer = self
+        let response = self
             .send_expecting_ok(request.read_only(), "encrypt")
             .await?;
 
-        let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
+        let ciphertext = parse_response(&response, response::parse_ciphertext)?;
         if ciphertext.is_empty() {
             return Err(incomplete_response_error());
         }
@@ -108,10 +108,10 @@ impl KesStore {
     ) -> Result<SecretBytes, StoreError> {
         let body = request::decrypt(ciphertext, context);
         let request = json(Method::POST, "decrypt", name, body)?;
-        let answer = self
+        let response = self
             .send_expecting_ok(request.read_only(), "decrypt")
             .await?;
-        parse_response(&answer, response::parse_plaintext)
+        parse_response(&response, response::parse_plaintext)
     }
 
     /// Re-encrypts `ciphertext` with the latest version of the key.
@@ -128,11 +128,11 @@ impl KesStore {
     ) -> Result<Vec<u8>, StoreError> {
         let body = request::decrypt(ciphertext, context);
         let request = json(Method::POST, "rewrap", name, body)?;
-        let answer = self
+        let response = self
             .send_if_supported(request.read_only(), "rewrap")
             .await?;
 
-        let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
+        let ciphertext = parse_response(&response, response::parse_ciphertext)?;
         if ciphertext.is_empty() {
             return Err(incomplete_response_error());
         }
@@ -176,8 +176,8 @@ impl KesStore {
     /// [`StoreError`] if the request fails or is rejected.
     pub async fn deleted_keys(&self, path: &str) -> Result<DeletedKeyList, StoreError> {
         let request = Request::new(Method::GET, path.to_owned());
-        let answer = self.send_if_supported(request, "list deleted keys").await?;
-        parse_response(&answer, key::parse_deleted_keys)
+        let response = self.send_if_supported(request, "list deleted keys").await?;
+        parse_response(&response, key::parse_deleted_keys)
     }
 
     /// Computes the HMAC of `message`. Also returns its key version, which is 0 if the requested
@@ -192,22 +192,22 @@ impl KesStore {
         message: &[u8],
     ) -> Result<(u32, [u8; HMAC_BYTES]), StoreError> {
         let request = json(Method::PUT, "hmac", name, request::hmac(message))?;
-        let answer = self
+        let response = self
             .send_expecting_ok(request.read_only(), "compute an HMAC")
             .await?;
 
-        let hmac = parse_response(&answer, response::parse_hmac)?;
-        let version = answer
-            .headers
-            .get(HMAC_VERSION_HEADER)
-            .map_or(Some(FIRST_VERSION), |value| {
-                value.to_str().ok()?.parse().ok()
-            });
-        version
-            .zip(hmac.try_into().ok())
-            .ok_or_else(incomplete_response_error)
+        let hmac = parse_response(&response, response::parse_hmac)?;
+        let version = match response.headers.get(HMAC_VERSION_HEADER) {
+            Some(value) => value.to_str().ok().and_then(|text| text.parse().ok()),
+            None => Some(FIRST_VERSION),
+        };
+        let version = version.ok_or_else(incomplete_response_error)?;
+        let hmac = hmac.try_into().map_err(|_| incomplete_response_error())?;
+        Ok((version, hmac))
     }
 
+    /// Sends `request` to the central cluster, and returns a response with any status. At a
+    /// sidecar, a proven denial is an error instead (see [`DenialEvidence`]).
     pub(super) async fn send(&self, request: &Request) -> Result<RemoteResponse, StoreError> {
         self.start_fail_back_if_due();
 
@@ -223,37 +223,41 @@ impl KesStore {
         let mut record = |index, response: &RemoteResponse| {
             denial.record(self.readiness_of_member(index), response);
         };
-        let answer = self
+        let response = self
             .shared
             .client
             .send_observed(&request, &mut record)
             .await
             .map_err(|error| error.into_store(STORE))?;
 
-        match denial.proven_message(&request, &answer) {
+        match denial.proven_message(&request, &response) {
             Some(message) if self.is_sidecar() => Err(StoreError::RejectedByCentral {
                 status: 403,
                 message: message.to_owned(),
             }),
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     }
 
     /// Converts an error response into a `StoreError`, for requests that contain no client input.
-    pub(super) fn store_error(&self, what: &str, answer: &RemoteResponse) -> StoreError {
-        error_mapping::store_error(what, answer, &self.shared.identity)
+    pub(super) fn store_error(&self, operation: &str, response: &RemoteResponse) -> StoreError {
+        error_mapping::store_error(operation, response, &self.shared.identity)
     }
 
     /// Sends `request` and expects status 200.
     pub(super) async fn send_expecting_ok(
         &self,
         request: Request,
-        what: &str,
+        operation: &str,
     ) -> Result<RemoteResponse, StoreError> {
-        let answer = self.send(&request).await?;
-        match answer.status {
-            200 => Ok(answer),
-            _ => Err(error_mapping::refusal(what, &answer, &self.shared.identity)),
+        let response = self.send(&request).await?;
+        match response.status {
+            200 => Ok(response),
+            _ => Err(error_mapping::refusal(
+                operation,
+                &response,
+                &self.shared.identity,
+            )),
         }
     }
 
@@ -262,14 +266,14 @@ impl KesStore {
     pub(super) async fn send_if_supported(
         &self,
         request: Request,
-        what: &str,
+        operation: &str,
     ) -> Result<RemoteResponse, StoreError> {
-        let answer = self.send(&request).await?;
-        match answer.status {
-            200 => Ok(answer),
+        let response = self.send(&request).await?;
+        match response.status {
+            200 => Ok(response),
             _ => Err(error_mapping::refusal_or_unsupported(
-                what,
-                &answer,
+                operation,
+                &response,
                 &self.shared.identity,
             )),
         }
@@ -280,6 +284,7 @@ pub(super) fn path(operation: &str, name: &str) -> String {
     Request::path_of(["v1", "key", operation, name])
 }
 
+/// Builds the request for `operation` on the key `name`, with a JSON `body`.
 pub(super) fn json(
     method: Method,
     operation: &str,
@@ -293,11 +298,11 @@ pub(super) fn json(
 }
 
 pub(super) fn parse_response<T>(
-    answer: &RemoteResponse,
+    response: &RemoteResponse,
     parse: fn(&[u8]) -> Result<T, serde_json::Error>,
 ) -> Result<T, StoreError> {
     // Discard the parse error, because it could quote secrets from the response.
-    parse(&answer.body).map_err(|_| incomplete_response_error())
+    parse(&response.body).map_err(|_| incomplete_response_error())
 }
 
 fn incomplete_response_error() -> StoreError {

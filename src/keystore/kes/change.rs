@@ -25,8 +25,8 @@ impl KesStore {
     /// and versions, and records this server's identity as the creator.
     pub(super) async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
         let name = command.name().as_str();
-        let of_version = |version| to_go_json(&KeyVersionChangeRequest { version });
-        let mut changed = ChangeOutcome::default();
+        let version_body = |version| to_go_json(&KeyVersionChangeRequest { version });
+        let mut outcome = ChangeOutcome::default();
 
         let (operation, body) = match command.change {
             // Don't retry a create after a lost response: this server couldn't tell whether its own
@@ -36,7 +36,7 @@ impl KesStore {
                 return self
                     .send_expecting_ok(request, "create a key")
                     .await
-                    .map(|_| changed);
+                    .map(|_| outcome);
             }
             Change::Create(ref value, KeyOrigin::Imported) => {
                 let key = KeyVersion::decode(value.expose())
@@ -47,7 +47,7 @@ impl KesStore {
                 return self
                     .send_expecting_ok(request, "import a key")
                     .await
-                    .map(|_| changed);
+                    .map(|_| outcome);
             }
             Change::Create(_, KeyOrigin::Copied) => {
                 return Err(no_key_material_error("does not import stored keys"));
@@ -58,9 +58,9 @@ impl KesStore {
             Change::Import(..) => return Err(import_unsupported(STORE)),
             Change::Rotate(_) => {
                 let request = Request::new(Method::POST, path("rotate", name));
-                let answer = self.send_if_supported(request, "rotate a key").await?;
-                changed.version = parse_response(&answer, key::parse_key_rotation)?.version;
-                return Ok(changed);
+                let response = self.send_if_supported(request, "rotate a key").await?;
+                outcome.version = parse_response(&response, key::parse_key_rotation)?.version;
+                return Ok(outcome);
             }
             Change::Delete => return self.remove(command.name()).await,
             // The central server doesn't report whether a deleted key would remain restorable.
@@ -85,15 +85,15 @@ impl KesStore {
                 }
                 ("edit", to_go_json(&edit_request(edit.clone())))
             }
-            Change::Disable(version) => ("disable", of_version(version)),
-            Change::Enable(version) => ("enable", of_version(version)),
-            Change::Remove(version) => ("remove", of_version(Some(version))),
-            Change::Restore(deleted, ref how) => {
-                ("restore", to_go_json(&restore_request(deleted, how)))
+            Change::Disable(version) => ("disable", version_body(version)),
+            Change::Enable(version) => ("enable", version_body(version)),
+            Change::Remove(version) => ("remove", version_body(Some(version))),
+            Change::Restore(deleted, ref mode) => {
+                ("restore", to_go_json(&restore_request(deleted, mode)))
             }
-            Change::Purge(deleted, check) => {
+            Change::Purge(deleted, precondition) => {
                 let mut request = restore_request(deleted, &RestoreMode::OriginalName);
-                request.skip_member_check = check == PurgePrecondition::Skipped;
+                request.skip_member_check = precondition == PurgePrecondition::Skipped;
                 ("purge", to_go_json(&request))
             }
         };
@@ -104,27 +104,27 @@ impl KesStore {
         let request = json(Method::PUT, operation, name, body)?
             .retry_policy(RetryPolicy::IfNoEffect)
             .with_long_timeout();
-        let answer = self.send_if_supported(request, "change a key").await?;
+        let response = self.send_if_supported(request, "change a key").await?;
 
         // Only the response to a purge has a body.
-        changed.unwiped_nodes = key::parse_key_purge(&answer.body)
+        outcome.unwiped_nodes = key::parse_key_purge(&response.body)
             .unwrap_or_default()
             .pending;
-        Ok(changed)
+        Ok(outcome)
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
         let request = Request::new(Method::DELETE, path("delete", name.as_str()));
-        let answer = self.send(&request).await?;
-        match answer.status {
+        let response = self.send(&request).await?;
+        match response.status {
             200 => Ok(ChangeOutcome {
-                warning: key::KeyDeletionResponse::warning_in(&answer.body),
+                warning: key::KeyDeletionResponse::warning_in(&response.body),
                 ..ChangeOutcome::default()
             }),
-            409 => Err(StoreError::Refused(message(&answer))),
-            _ => match self.store_error("delete a key", &answer) {
+            409 => Err(StoreError::Refused(message(&response))),
+            _ => match self.store_error("delete a key", &response) {
                 // An earlier attempt of this request deleted the key.
-                StoreError::NotFound if answer.may_have_been_done => Ok(ChangeOutcome::default()),
+                StoreError::NotFound if response.may_have_been_done => Ok(ChangeOutcome::default()),
                 error => Err(error),
             },
         }
@@ -140,7 +140,7 @@ fn edit_request(edit: KeyEdit) -> KeyEditRequest {
     }
 }
 
-fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest {
+fn restore_request(deleted: Deleted, mode: &RestoreMode) -> RestoreOrPurgeRequest {
     let mut request = RestoreOrPurgeRequest::default();
     match deleted {
         Deleted::Version(version) => request.version = Some(version),
@@ -151,7 +151,7 @@ fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest
         Deleted::Key(id) => request.id = Some(format!("{id:032x}")),
     }
 
-    match how {
+    match mode {
         RestoreMode::OriginalName | RestoreMode::Disabled => {}
         RestoreMode::As(to) => request.to = Some(to.clone()),
         RestoreMode::AddToKey { gives_hmac } => {

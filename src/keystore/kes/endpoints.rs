@@ -1,5 +1,5 @@
-//! Keeps the requests at the central servers of one cluster, and returns to the first server after
-//! a failover.
+//! Builds the readiness checks, ensures that only the central servers of one cluster serve
+//! requests, and returns to the first server after a failover (fail-back).
 //!
 //! A cluster that stores its keys itself reports its ID in response to the readiness check. This
 //! server names that ID in each request, and a server of another cluster rejects the request
@@ -56,7 +56,7 @@ impl KesStore {
         self.for_cluster(self.health_check(&format!("{}?decrypt", routes::READY)))
     }
 
-    /// Returns a request for `path`, or for the status if this server may not call `path`.
+    /// Returns a request for `path`, or for the status at a sidecar, which may not call `path`.
     fn health_check(&self, path: &str) -> Request {
         let path = if self.shared.is_sidecar {
             routes::STATUS
@@ -68,9 +68,9 @@ impl KesStore {
 
     /// Remembers the cluster ID in the response to a readiness check, unless an ID is known
     /// already.
-    pub(super) fn record_cluster_id(&self, answer: &RemoteResponse) {
+    pub(super) fn record_cluster_id(&self, response: &RemoteResponse) {
         if self.shared.cluster_id.load().is_none() {
-            self.shared.cluster_id.publish(cluster_id_in(answer));
+            self.shared.cluster_id.publish(cluster_id_in(response));
         }
     }
 
@@ -91,14 +91,14 @@ impl KesStore {
     }
 }
 
-pub(super) fn is_ready(answer: &RemoteResponse) -> bool {
-    answer.status == 200 && unready_phase(answer).is_none()
+pub(super) fn is_ready(response: &RemoteResponse) -> bool {
+    response.status == 200 && unready_phase(response).is_none()
 }
 
 /// Returns the phase in a response of `/v1/status`. Returns `None` if the server is ready, and for
 /// any other response.
-pub(super) fn unready_phase(answer: &RemoteResponse) -> Option<String> {
-    let phase = parse_status(&answer.body).ok()?.phase;
+pub(super) fn unready_phase(response: &RemoteResponse) -> Option<String> {
+    let phase = parse_status(&response.body).ok()?.phase;
     (!phase.is_empty() && phase != Phase::Ready.as_str()).then_some(phase)
 }
 
@@ -111,7 +111,7 @@ fn with_cluster_id(request: Request, id: Option<&str>) -> Result<Request, StoreE
         .map_err(|error| error.into_store(STORE))
 }
 
-pub(super) fn cluster_id_in(answer: &RemoteResponse) -> Option<String> {
-    let id = answer.headers.get(CLUSTER_ID_HEADER)?.to_str().ok()?;
+pub(super) fn cluster_id_in(response: &RemoteResponse) -> Option<String> {
+    let id = response.headers.get(CLUSTER_ID_HEADER)?.to_str().ok()?;
     Some(id.to_owned())
 }

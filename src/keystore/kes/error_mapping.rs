@@ -26,24 +26,24 @@ pub(super) const MISDIRECTED: u16 = 421;
 
 /// Returns the effective HTTP status of a response, as seen by the retry logic and the circuit
 /// breaker.
-pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
+pub(super) fn status_of(response: &RemoteResponse) -> u16 {
     // A 502 from a proxy has no JSON body.
-    match answer.status {
-        502 if is_json(answer) => CENTRAL_KEYSTORE_FAILED,
+    match response.status {
+        502 if is_json(response) => CENTRAL_KEYSTORE_FAILED,
         status => status,
     }
 }
 
 /// Classifies a response as a failure of the request or of the whole server. Returns `None` if all
 /// central servers would respond the same.
-pub(super) fn failure_of(answer: &RemoteResponse) -> Option<FailureScope> {
-    let is_failure = match answer.status {
+pub(super) fn failure_of(response: &RemoteResponse) -> Option<FailureScope> {
+    let is_failure = match response.status {
         // Without a JSON body, the response is from a proxy that can't reach the central server.
-        502..=504 if !is_json(answer) => return Some(FailureScope::Service),
+        502..=504 if !is_json(response) => return Some(FailureScope::Service),
         // A central server without a quorum rejects changes and unknown names, but serves the keys
         // that it has.
         500 | 502..=504 | CENTRAL_KEYSTORE_FAILED | MISDIRECTED => true,
-        status => status >= 400 && is_denial(status, &message(answer)),
+        status => status >= 400 && is_denial(status, &message(response)),
     };
     is_failure.then_some(FailureScope::Request)
 }
@@ -58,21 +58,27 @@ fn is_denial(status: u16, message: &str) -> bool {
     }
 }
 
-fn is_json(answer: &RemoteResponse) -> bool {
-    content_type(answer).starts_with("application/json")
+fn is_json(response: &RemoteResponse) -> bool {
+    content_type(response).starts_with("application/json")
 }
 
-/// Converts an error response into a `StoreError`. `what` describes the operation, and `identity`
+/// Converts an error response into a `StoreError`. `operation` is for the message, and `identity`
 /// is this server's identity.
-pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
-    let message = message(answer);
+pub(super) fn refusal(
+    operation: &str,
+    response: &RemoteResponse,
+    identity: &Identity,
+) -> StoreError {
+    let message = message(response);
     let reason = strip_unknown_result(&message).unwrap_or(&message);
-    match (answer.status, reason) {
+    match (response.status, reason) {
         (404, KEY_NOT_FOUND) => StoreError::NotFound,
         (400, KEY_EXISTS) => StoreError::Exists,
-        (status, message) if is_denial(status, message) => not_allowed(what, answer, identity),
+        (status, message) if is_denial(status, message) => {
+            not_allowed(operation, response, identity)
+        }
         (400 | 403 | 406 | 409 | 413, _) => StoreError::RejectedByCentral {
-            status: answer.status,
+            status: response.status,
             message,
         },
         (507, _) => StoreError::LimitReached(message),
@@ -81,9 +87,9 @@ pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) 
             source: format!("the central server reports: {message}").into(),
             frees_itself: false,
         },
-        (CENTRAL_KEYSTORE_FAILED, _) => failed(format!("{what}: HTTP 502: {message}")),
+        (CENTRAL_KEYSTORE_FAILED, _) => failed(format!("{operation}: HTTP 502: {message}")),
         _ => {
-            let refused = answer.refused(what, |_| Some(message));
+            let refused = response.refused(operation, |_| Some(message));
             refused.into_store(STORE)
         }
     }
@@ -92,16 +98,16 @@ pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) 
 /// Converts an error response for an operation that some central servers don't support. If the
 /// operation is unsupported, the client gets status 501.
 pub(super) fn refusal_or_unsupported(
-    what: &str,
-    answer: &RemoteResponse,
+    operation: &str,
+    response: &RemoteResponse,
     identity: &Identity,
 ) -> StoreError {
-    let message = match (answer.status, message(answer)) {
+    let message = match (response.status, message(response)) {
         (501, message) => message,
         (404, message) if message != KEY_NOT_FOUND => {
             "the central server is too old for this operation".to_owned()
         }
-        _ => return refusal(what, answer, identity),
+        _ => return refusal(operation, response, identity),
     };
 
     StoreError::RejectedByCentral {
@@ -112,10 +118,14 @@ pub(super) fn refusal_or_unsupported(
 
 /// Converts an error response into a `StoreError`, for requests that contain no client input. The
 /// client can't be at fault, so unlike [`refusal`] this never forwards the rejection.
-pub(super) fn store_error(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
-    match refusal(what, answer, identity) {
+pub(super) fn store_error(
+    operation: &str,
+    response: &RemoteResponse,
+    identity: &Identity,
+) -> StoreError {
+    match refusal(operation, response, identity) {
         StoreError::RejectedByCentral { status, message } => {
-            failed(format!("{what}: HTTP {status}: {message}"))
+            failed(format!("{operation}: HTTP {status}: {message}"))
         }
         error => error,
     }
@@ -123,11 +133,11 @@ pub(super) fn store_error(what: &str, answer: &RemoteResponse, identity: &Identi
 
 /// Converts a failed readiness check into a `StoreError`. A status below 500 may mean that this
 /// server's credentials are wrong.
-pub(super) fn not_ready(answer: &RemoteResponse, identity: &Identity) -> StoreError {
-    let reason = match unready_phase(answer) {
+pub(super) fn not_ready(response: &RemoteResponse, identity: &Identity) -> StoreError {
+    let reason = match unready_phase(response) {
         Some(phase) => phase,
-        None if answer.status >= 500 => message(answer),
-        None => return store_error("readiness check", answer, identity),
+        None if response.status >= 500 => message(response),
+        None => return store_error("readiness check", response, identity),
     };
 
     StoreError::Unavailable {
@@ -138,31 +148,31 @@ pub(super) fn not_ready(answer: &RemoteResponse, identity: &Identity) -> StoreEr
 
 /// Returns whether the central server denied access, which indicates a configuration mistake on
 /// either server.
-pub(super) fn is_not_allowed(answer: &RemoteResponse) -> bool {
-    matches!(answer.status, 401 | 403)
+pub(super) fn is_not_allowed(response: &RemoteResponse) -> bool {
+    matches!(response.status, 401 | 403)
 }
 
-fn not_allowed(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
+fn not_allowed(what: &str, response: &RemoteResponse, identity: &Identity) -> StoreError {
     let denied = RemoteError::Refused {
         what: what.to_owned(),
-        status: answer.status,
+        status: response.status,
         message: format!(
             "{}: access denied by the central server for identity {identity}",
-            message(answer)
+            message(response)
         ),
     };
     denied.into_store(STORE)
 }
 
-pub(super) fn message(answer: &RemoteResponse) -> String {
-    let refused = error_message(answer.status, content_type(answer), &answer.body);
+pub(super) fn message(response: &RemoteResponse) -> String {
+    let text = error_message(response.status, content_type(response), &response.body);
     // Truncate the message and strip control characters, because it ends up in logs and responses.
-    let printable = refused.trim().chars().filter(|char| !char.is_control());
+    let printable = text.trim().chars().filter(|char| !char.is_control());
     printable.take(300).collect()
 }
 
-fn content_type(answer: &RemoteResponse) -> &str {
-    answer
+fn content_type(response: &RemoteResponse) -> &str {
+    response
         .headers
         .get(CONTENT_TYPE)
         .and_then(|value| value.to_str().ok())
@@ -186,15 +196,15 @@ mod tests {
 
     fn json_response(status: u16, message: &str) -> RemoteResponse {
         let json = HeaderValue::from_static("application/json");
-        let mut answer = RemoteResponse {
+        let mut response = RemoteResponse {
             status,
             headers: HeaderMap::from_iter([(CONTENT_TYPE, json)]),
             body: Zeroizing::new(error_body(message)),
             asked: String::new(),
             may_have_been_done: false,
         };
-        answer.status = status_of(&answer);
-        answer
+        response.status = status_of(&response);
+        response
     }
 
     fn plain(status: u16, text: &str) -> RemoteResponse {
@@ -208,8 +218,8 @@ mod tests {
         }
     }
 
-    fn classify_response(answer: &RemoteResponse) -> String {
-        match refusal("do it", answer, &Identity::from("me".to_owned())) {
+    fn classify_response(response: &RemoteResponse) -> String {
+        match refusal("do it", response, &Identity::from("me".to_owned())) {
             StoreError::NotFound => "absent".to_owned(),
             StoreError::Exists => "exists".to_owned(),
             StoreError::Unavailable { .. } => "unavailable".to_owned(),
@@ -253,24 +263,27 @@ mod tests {
 
     #[test]
     fn an_unsupported_operation_is_distinguished_from_a_missing_key() {
-        let meaning = |answer: &RemoteResponse| {
+        let client_message = |response: &RemoteResponse| {
             let identity = Identity::from("me".to_owned());
-            match refusal_or_unsupported("rotate a key", answer, &identity) {
+            match refusal_or_unsupported("rotate a key", response, &identity) {
                 StoreError::RejectedByCentral { message, .. } => message,
                 error => error.to_string(),
             }
         };
         let text = "this keystore has one version of each key";
-        assert_eq!(meaning(&json_response(501, text)), text);
-        assert_eq!(meaning(&json_response(404, KEY_NOT_FOUND)), KEY_NOT_FOUND);
-        let absent = plain(404, "404 page not found");
-        let told = "the central server is too old for this operation";
-        assert_eq!(meaning(&absent), told);
+        assert_eq!(client_message(&json_response(501, text)), text);
+        assert_eq!(
+            client_message(&json_response(404, KEY_NOT_FOUND)),
+            KEY_NOT_FOUND
+        );
+        let unknown_route = plain(404, "404 page not found");
+        let too_old_text = "the central server is too old for this operation";
+        assert_eq!(client_message(&unknown_route), too_old_text);
     }
 
     #[test]
     fn only_the_exact_key_error_means_not_found() {
-        for answer in [
+        for response in [
             json_response(404, "identity does not exist"),
             json_response(404, "key does not exist."),
             plain(404, "404 page not found"),
@@ -280,20 +293,20 @@ mod tests {
             json_response(503, KEY_NOT_FOUND),
             json_response(200, KEY_NOT_FOUND),
         ] {
-            let meaning = classify_response(&answer);
+            let meaning = classify_response(&response);
             let is_failure = meaning.starts_with("failed") || meaning == "unavailable";
-            assert!(is_failure, "{}: {meaning}", answer.status);
+            assert!(is_failure, "{}: {meaning}", response.status);
         }
     }
 
     #[test]
     fn denied_access_is_a_keystore_error_that_names_this_identity() {
-        for answer in [
+        for response in [
             json_response(401, "who?"),
             json_response(403, "not authorized: insufficient permissions"),
             json_response(400, "no client certificate is present"),
         ] {
-            let meaning = classify_response(&answer);
+            let meaning = classify_response(&response);
             assert!(meaning.starts_with("failed do it: HTTP 4"), "{meaning}");
             assert!(
                 meaning.contains("central server for identity me"),
@@ -314,17 +327,17 @@ mod tests {
                 "unavailable"
             );
         }
-        let of_a_proxy = plain(502, "Bad Gateway");
-        assert_eq!(status_of(&of_a_proxy), 502);
-        assert_eq!(classify_response(&of_a_proxy), "unavailable");
+        let proxy_response = plain(502, "Bad Gateway");
+        assert_eq!(status_of(&proxy_response), 502);
+        assert_eq!(classify_response(&proxy_response), "unavailable");
     }
 
     #[test]
     fn messages_of_the_central_server_are_bounded_and_printable() {
-        let told = classify_response(&json_response(409, &"a\u{1b}[31m\n".repeat(1000)));
+        let text = classify_response(&json_response(409, &"a\u{1b}[31m\n".repeat(1000)));
         assert!(
-            told.len() < 320 && !told.contains(['\n', '\u{1b}']),
-            "{told}"
+            text.len() < 320 && !text.contains(['\n', '\u{1b}']),
+            "{text}"
         );
     }
 }

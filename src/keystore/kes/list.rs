@@ -13,16 +13,16 @@ use crate::StoreError;
 use crate::remote::all_pages;
 
 impl KesStore {
-    /// Fetches the names that start with `prefix`, and possibly others. Stops at the page that
-    /// completes `enough` names.
+    /// Fetches the names that start with `prefix`, and possibly others. Stops paging once it has
+    /// `enough` names.
     pub(super) async fn fetch_names(
         &self,
         prefix: &str,
         enough: usize,
     ) -> Result<Vec<String>, StoreError> {
-        let fetch = |mark: Option<String>| async move {
-            let pattern = mark.unwrap_or_else(|| self.first_pattern(prefix));
-            self.names(&pattern).await
+        let fetch = |token: Option<String>| async move {
+            let pattern = token.unwrap_or_else(|| self.first_pattern(prefix));
+            self.fetch_page(&pattern).await
         };
         all_pages(super::STORE, enough, fetch).await
     }
@@ -38,28 +38,28 @@ impl KesStore {
 
     /// Fetches one page of names. Also returns the pattern that requests the next page, if there is
     /// one.
-    async fn names(&self, pattern: &str) -> Result<(Vec<String>, Option<String>), StoreError> {
+    async fn fetch_page(&self, pattern: &str) -> Result<(Vec<String>, Option<String>), StoreError> {
         let path = Request::path_of(["v1", "key", "list", pattern]);
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let answer = self.send(&request).await?;
-        if answer.status != 200 {
-            return Err(match self.store_error("list keys", &answer) {
+        let response = self.send(&request).await?;
+        if response.status != 200 {
+            return Err(match self.store_error("list keys", &response) {
                 // A listing is not about a single key, so these errors would be misleading.
                 error @ (StoreError::NotFound | StoreError::Exists) => failed(error.to_string()),
                 error => error,
             });
         }
 
-        let list = parse_response(&answer, key::parse_key_list)?;
-        let next = Some(list.continue_at).filter(|next| !next.is_empty());
-        match next {
+        let list = parse_response(&response, key::parse_key_list)?;
+        match list.continue_at {
+            next if next.is_empty() => Ok((list.names, None)),
+            next if is_token(&next) => Ok((list.names, Some(next))),
             // MinIO KES can't continue a listing: it would treat its `continue_at` value as a
             // prefix and skip the remaining keys.
-            Some(next) if !is_token(&next) => Err(failed(format!(
+            _ => Err(failed(format!(
                 "the central server lists the first {} keys only; use a longer prefix",
                 list.names.len()
             ))),
-            next => Ok((list.names, next)),
         }
     }
 }

@@ -169,9 +169,9 @@ impl KeyStore for KesStore {
     }
 }
 
-fn no_key_material_error(what: &str) -> StoreError {
+fn no_key_material_error(problem: &str) -> StoreError {
     StoreError::Failed {
         store: STORE,
-        source: format!("the central server {what}").into(),
+        source: format!("the central server {problem}").into(),
     }
 }

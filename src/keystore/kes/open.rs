@@ -104,64 +104,64 @@ impl KesStore {
                 .map_err(|error| error.into_store(STORE))
         };
 
-        let mut answer = probe().await?;
-        if answer.status == error_mapping::MISDIRECTED && self.compare_clusters().await {
-            answer = probe().await?;
+        let mut response = probe().await?;
+        if response.status == error_mapping::MISDIRECTED && self.compare_clusters().await {
+            response = probe().await?;
         }
-        self.record_cluster_id(&answer);
+        self.record_cluster_id(&response);
 
-        if is_ready(&answer) {
+        if is_ready(&response) {
             Ok(began.elapsed())
         } else {
-            Err(error_mapping::not_ready(&answer, &self.shared.identity))
+            Err(error_mapping::not_ready(&response, &self.shared.identity))
         }
     }
 
     /// Checks at startup that a central server can at least decrypt.
     async fn check(&self) -> Result<(), RestOpenError> {
         let client = &self.shared.client;
-        let invalid = |error: StoreError| setting_error("endpoint", error.to_string());
-        let request = self.decrypt_readiness_request().map_err(invalid)?;
-        let answer = client
-            .probe_addresses_with_retries(&request, |answer| answer.status == 200)
+        let endpoint_error = |error: StoreError| setting_error("endpoint", error.to_string());
+        let request = self.decrypt_readiness_request().map_err(endpoint_error)?;
+        let response = client
+            .probe_addresses_with_retries(&request, |response| response.status == 200)
             .await;
-        let answer = match answer {
-            Ok(answer) => answer,
+        let response = match response {
+            Ok(response) => response,
             Err(error) => return Err(self.no_response_error(&error).await),
         };
 
-        if answer.status == 200 {
-            self.record_cluster_id(&answer);
+        if response.status == 200 {
+            self.record_cluster_id(&response);
             return Ok(());
         }
 
-        if error_mapping::is_not_allowed(&answer) {
+        if error_mapping::is_not_allowed(&response) {
             let route = request.path.trim_end_matches("?decrypt");
             let problem = format!(
                 "access denied by the central server for identity {}: HTTP {}: {}; assign this \
                  identity a policy there that allows {route} and the key routes",
                 self.shared.identity,
-                answer.status,
-                error_mapping::message(&answer)
+                response.status,
+                error_mapping::message(&response)
             );
             let error = setting_error(self.shared.credentials_setting, problem);
             return Err(error.transient_if(self.shared.is_sidecar));
         }
 
-        let error = error_mapping::not_ready(&answer, &self.shared.identity);
-        Err(setting_error("endpoint", error.to_string()).transient_if(answer.status >= 500))
+        let error = error_mapping::not_ready(&response, &self.shared.identity);
+        Err(setting_error("endpoint", error.to_string()).transient_if(response.status >= 500))
     }
 
-    /// Returns an error that names each central server. `last` is the error of one of them.
-    async fn no_response_error(&self, last: &RemoteError) -> RestOpenError {
+    /// Returns an error that names each failing central server. `last_error` is from one of them.
+    async fn no_response_error(&self, last_error: &RemoteError) -> RestOpenError {
         // Ignore a timeout: the message then says which servers have not responded yet.
         let _ = tokio::time::timeout(Duration::from_secs(1), self.check_servers()).await;
 
         let text = match &self.server_problems()[..] {
-            [] | [_] => last.to_string(),
+            [] | [_] => last_error.to_string(),
             problems => problems.join("; "),
         };
-        setting_error("endpoint", text).transient_if(last.may_end_by_itself())
+        setting_error("endpoint", text).transient_if(last_error.may_end_by_itself())
     }
 }
 
@@ -182,9 +182,10 @@ impl KesAuthMethod {
 /// Returns the limit for concurrent requests. Each one needs a connection, so they get at most a
 /// quarter of the open files.
 fn requests_max() -> usize {
-    let files = system::open_files_limit();
-    let files = files.and_then(|files| usize::try_from(files).ok());
-    (files.unwrap_or(usize::MAX) / 4).clamp(REMOTE_REQUESTS_MAX, CENTRAL_REQUESTS_MAX)
+    let open_files_max = system::open_files_limit()
+        .and_then(|limit| usize::try_from(limit).ok())
+        .unwrap_or(usize::MAX);
+    (open_files_max / 4).clamp(REMOTE_REQUESTS_MAX, CENTRAL_REQUESTS_MAX)
 }
 
 /// Adds `https://` to an endpoint without a scheme. Rejects other schemes, because authentication
@@ -229,18 +230,18 @@ fn client(
 
 /// Returns the identity of the certificate in the PEM file `path`.
 fn identity_of(path: &Path) -> Result<Identity, RestOpenError> {
-    let unusable = |problem: String| setting_error("tls.cert", problem);
+    let certificate_error = |problem: String| setting_error("tls.cert", problem);
     let text = std::fs::read(path)
         .map(Zeroizing::new)
-        .map_err(|error| unusable(os_error::describe("open", path, &error)))?;
+        .map_err(|error| certificate_error(os_error::describe("open", path, &error)))?;
     let chain = pem::certificates(&text)
-        .map_err(|error| unusable(format!("'{}': {error}", path.display())))?;
+        .map_err(|error| certificate_error(format!("'{}': {error}", path.display())))?;
 
     let first = chain.first().map(|first| certificate::identity_of(first));
     match first {
         Some(Ok(identity)) => Ok(identity),
-        Some(Err(error)) => Err(unusable(format!("'{}': {error}", path.display()))),
-        None => Err(unusable(format!(
+        Some(Err(error)) => Err(certificate_error(format!("'{}': {error}", path.display()))),
+        None => Err(certificate_error(format!(
             "'{}' contains no certificate",
             path.display()
         ))),
@@ -260,7 +261,7 @@ mod tests {
         let url = |endpoint: &str| to_https_url(endpoint).map_err(|error| error.to_string());
         assert_eq!(url("kes:7373").as_deref(), Ok("https://kes:7373"));
         assert_eq!(url("https://kes:7373").as_deref(), Ok("https://kes:7373"));
-        let refused = url("http://kes:7373").expect_err("in the clear");
+        let refused = url("http://kes:7373").expect_err("plain HTTP");
         assert!(
             refused.starts_with("keystore.kes.endpoint: 'http'"),
             "{refused}"

@@ -81,23 +81,24 @@ impl KesStore {
         }
     }
 
-    /// Checks all central servers. Returns whether one other cluster has replaced all of them, as
-    /// after the restore of a snapshot. That cluster is then used.
+    /// Checks all central servers. If they all report the same new cluster ID, as after the restore
+    /// of a snapshot, switches to that cluster and returns true.
     pub(super) async fn compare_clusters(&self) -> bool {
-        let known = self.cluster_id();
+        let known_id = self.cluster_id();
         let indexes = 0..self.shared.client.addresses().len();
         let ids = join_all(indexes.map(|index| self.check_server(index))).await;
 
-        let (Some(known), Some(Some(other))) = (known, ids.first()) else {
+        let (Some(known_id), Some(Some(other_id))) = (known_id, ids.first()) else {
             return false;
         };
-        let is_replaced = *other != known && ids.iter().all(|id| id.as_ref() == Some(other));
+        let is_replaced =
+            *other_id != known_id && ids.iter().all(|id| id.as_ref() == Some(other_id));
         if is_replaced {
             tracing::warn!(
-                "all central servers now belong to cluster {other} instead of {known}; using that \
-                 cluster"
+                "all central servers now belong to cluster {other_id} instead of {known_id}; \
+                 using that cluster"
             );
-            self.shared.cluster_id.publish(Some(other.clone()));
+            self.shared.cluster_id.publish(Some(other_id.clone()));
         }
         is_replaced
     }
@@ -127,7 +128,7 @@ impl KesStore {
         let had_problem = previous.is_some_and(|previous| previous.problem.is_some());
         let has_same_id = previous.is_some_and(|previous| previous.cluster_id == check.cluster_id);
 
-        match (self.other_cluster(server, check), &check.problem) {
+        match (self.other_cluster_problem(server, check), &check.problem) {
             (Some(problem), _) if !has_same_id => tracing::error!("the central server {problem}"),
             (None, Some(problem)) if !had_problem => {
                 tracing::warn!("a central server has failed its check: {problem}");
@@ -138,17 +139,21 @@ impl KesStore {
     }
 
     /// Returns a message if `check` shows that `server` belongs to another cluster.
-    fn other_cluster(&self, server: &str, check: &Check) -> Option<String> {
-        let known = self.cluster_id()?;
-        let other = check.cluster_id.as_ref().filter(|id| **id != known)?;
+    fn other_cluster_problem(&self, server: &str, check: &Check) -> Option<String> {
+        let known_id = self.cluster_id()?;
+        let other_id = check.cluster_id.as_ref().filter(|id| **id != known_id)?;
         Some(format!(
-            "{server} is not used: it belongs to cluster {other}, and the keys are in cluster \
-             {known}. List only the servers of one cluster in `keystore.kes.endpoint`"
+            "{server} is not used: it belongs to cluster {other_id}, and the keys are in cluster \
+             {known_id}. List only the servers of one cluster in `keystore.kes.endpoint`"
         ))
     }
 
     /// Returns the address of each checked server, with a message unless its latest check passed.
     pub fn server_states(&self) -> BTreeMap<String, Option<String>> {
+        if !self.checks_each_server() {
+            return BTreeMap::new();
+        }
+
         let latest = &self.results().latest;
         self.shared
             .client
@@ -159,13 +164,12 @@ impl KesStore {
             .map(|(index, server)| {
                 let problem = match latest.get(&index) {
                     Some(check) => self
-                        .other_cluster(&server, check)
+                        .other_cluster_problem(&server, check)
                         .or_else(|| check.problem.clone()),
                     None => Some(format!("{server} has not responded yet")),
                 };
                 (server, problem)
             })
-            .filter(|_| self.checks_each_server())
             .collect()
     }
 
@@ -179,7 +183,8 @@ impl KesStore {
     pub(super) fn readiness_of_member(&self, index: usize) -> Option<bool> {
         let latest = &self.results().latest;
         let check = latest.get(&index)?;
-        (check.cluster_id == Some(self.cluster_id()?)).then_some(check.problem.is_none())
+        let is_member = check.cluster_id == Some(self.cluster_id()?);
+        is_member.then_some(check.problem.is_none())
     }
 
     fn results(&self) -> MutexGuard<'_, Results> {

@@ -48,7 +48,7 @@ fn handle_request(request: &FakeRequest, exists: &AtomicBool) -> FakeResponse {
     }
 }
 
-fn fake(pki: &TempCertificateDirectory) -> FakeServer {
+fn start_server(pki: &TempCertificateDirectory) -> FakeServer {
     let exists = Arc::new(AtomicBool::new(true));
     FakeServer::start_tls(pki.server(false), move |request| {
         handle_request(request, &exists)
@@ -79,7 +79,7 @@ async fn open(pki: &TempCertificateDirectory, servers: &[&FakeServer]) -> KesSto
 #[tokio::test]
 async fn responses_of_the_central_server_are_forwarded() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let store = open(&pki, &[&server]).await;
     let key = store.generate("key", b"context").await.expect("a data key");
     assert_eq!(key.plaintext.expose(), b"plain");
@@ -105,7 +105,7 @@ async fn responses_of_the_central_server_are_forwarded() {
 #[tokio::test]
 async fn reads_are_retried_but_creates_are_not() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let store = open(&pki, &[&server]).await;
     server.inject(&Fault::ResetAfter, 1);
     store.encrypt("key", b"", b"").await.expect("encrypted");
@@ -131,7 +131,7 @@ async fn reads_are_retried_but_creates_are_not() {
 #[tokio::test]
 async fn requests_fail_over_to_another_server() {
     let pki = TempCertificateDirectory::generate();
-    let (first, second) = (fake(&pki), fake(&pki));
+    let (first, second) = (start_server(&pki), start_server(&pki));
     let store = open(&pki, &[&first, &second]).await;
     let busy = FakeResponse::json(
         503,
@@ -158,7 +158,7 @@ async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final
         (404, "key does not exist", true),
         (400, "decryption failed: ciphertext is not authentic", true),
     ] {
-        let (first, second) = (fake(&pki), fake(&pki));
+        let (first, second) = (start_server(&pki), start_server(&pki));
         let store = open(&pki, &[&first, &second]).await;
         let response = FakeResponse::json(status, &json!({ "message": message }));
         first.inject(&Fault::Answer(response), 10);
@@ -181,9 +181,9 @@ async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final
 }
 
 #[tokio::test]
-async fn requests_that_need_a_quorum_do_not_stop_the_others() {
+async fn requests_that_need_a_quorum_do_not_block_other_requests() {
     let pki = TempCertificateDirectory::generate();
-    let (server, second, third) = (fake(&pki), fake(&pki), fake(&pki));
+    let (server, second, third) = (start_server(&pki), start_server(&pki), start_server(&pki));
     let store = open(&pki, &[&server, &second, &third]).await;
     for broken in [&second, &third] {
         broken.inject(&Fault::Reset, 1000);
@@ -214,7 +214,7 @@ async fn requests_that_need_a_quorum_do_not_stop_the_others() {
 #[tokio::test]
 async fn requests_return_to_the_first_server_when_it_has_recovered() {
     let pki = TempCertificateDirectory::generate();
-    let (first, second) = (fake(&pki), fake(&pki));
+    let (first, second) = (start_server(&pki), start_server(&pki));
     let mut store =
         KesStore::new(&config(&pki, &[&first, &second])).unwrap_or_else(|error| panic!("{error}"));
     Arc::get_mut(&mut store.shared)
@@ -233,13 +233,13 @@ async fn requests_return_to_the_first_server_when_it_has_recovered() {
 #[tokio::test]
 async fn a_central_keystore_failure_does_not_open_the_circuit_breaker() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let store = open(&pki, &[&server]).await;
     let failed = FakeResponse::json(502, &json!({ "message": "failed to read key" }));
     server.inject(&Fault::Answer(failed), 20);
     for _ in 0..20 {
-        let told = store.encrypt("key", b"", b"").await;
-        assert!(matches!(told, Err(StoreError::Failed { .. })));
+        let result = store.encrypt("key", b"", b"").await;
+        assert!(matches!(result, Err(StoreError::Failed { .. })));
     }
     assert_eq!(
         server.count("POST /v1/key/encrypt/key"),
@@ -252,10 +252,10 @@ async fn a_central_keystore_failure_does_not_open_the_circuit_breaker() {
 #[tokio::test]
 async fn a_response_that_is_not_from_the_kes_api_is_an_error() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let store = open(&pki, &[&server]).await;
 
-    for odd in [
+    for response in [
         FakeResponse::json(200, &json!({})),
         FakeResponse::json(
             200,
@@ -267,28 +267,34 @@ async fn a_response_that_is_not_from_the_kes_api_is_an_error() {
         FakeResponse::empty(404),
         FakeResponse::json(404, &json!({ "message": "no such route" })),
     ] {
-        server.inject(&Fault::Answer(odd.clone()), 3);
-        let told = [
+        server.inject(&Fault::Answer(response.clone()), 3);
+        let errors = [
             store.generate("key", b"").await.err(),
             store.encrypt("key", b"", b"").await.err(),
             store.hmac("key", b"").await.err(),
         ];
-        for error in told {
+        for error in errors {
             let is_failure = matches!(&error, Some(StoreError::Failed { .. }));
-            assert!(is_failure, "{odd:?}: {error:?}");
+            assert!(is_failure, "{response:?}: {error:?}");
         }
     }
 
-    let cut = json!({ "names": ["a", "b"], "continue_at": "c" });
-    server.inject(&Fault::Answer(FakeResponse::json(200, &cut)), 1);
-    let listed = store.list("", None, 10).await.expect_err("a part of it");
-    assert!(listed.to_string().contains("first 2 keys only"), "{listed}");
+    let truncated_listing = json!({ "names": ["a", "b"], "continue_at": "c" });
+    server.inject(
+        &Fault::Answer(FakeResponse::json(200, &truncated_listing)),
+        1,
+    );
+    let error = store
+        .list("", None, 10)
+        .await
+        .expect_err("a partial listing");
+    assert!(error.to_string().contains("first 2 keys only"), "{error}");
 }
 
 #[tokio::test]
 async fn a_sample_takes_one_request() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let store = open(&pki, &[&server]).await;
     let first_page = json!({ "names": ["a", "b"], "continue_at": "*~c" });
     server.inject(&Fault::Answer(FakeResponse::json(200, &first_page)), 1);
@@ -299,7 +305,7 @@ async fn a_sample_takes_one_request() {
 #[tokio::test]
 async fn key_material_cannot_be_read() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let store = open(&pki, &[&server]).await;
     let read = store.get(name("key")).await.err().expect("refused");
     assert!(
@@ -308,13 +314,13 @@ async fn key_material_cannot_be_read() {
     );
     let value = SecretBytes::new(b"value".to_vec());
     assert!(store.create(name("new"), value).await.is_err());
-    assert_eq!(server.count(""), 1, "it is not even asked");
+    assert_eq!(server.count(""), 1, "only the readiness check was sent");
 }
 
 #[tokio::test]
 async fn startup_fails_if_the_server_is_not_ready_or_denies_access() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let refusals = [
         (
             403,
@@ -344,7 +350,7 @@ async fn startup_fails_if_the_server_is_not_ready_or_denies_access() {
 #[tokio::test]
 async fn startup_retries_a_server_that_does_not_respond() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     server.inject(&Fault::Reset, 2);
     KesStore::open(config(&pki, &[&server]))
         .await
@@ -355,7 +361,7 @@ async fn startup_retries_a_server_that_does_not_respond() {
 #[tokio::test]
 async fn a_key_of_the_central_server_wraps_secrets() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let config = config(&pki, &[&server]);
     let key = KesWrappingKey::new(&config, "key").unwrap_or_else(|error| panic!("{error}"));
 
@@ -376,7 +382,11 @@ async fn a_key_of_the_central_server_wraps_secrets() {
     );
 
     server.inject(&Fault::Answer(FakeResponse::empty(503)), 100);
-    let refused = key.unwrap(b"cipher").await.map(|_| ()).expect_err("away");
+    let refused = key
+        .unwrap(b"cipher")
+        .await
+        .map(|_| ())
+        .expect_err("unavailable");
     assert!(
         matches!(refused, StoreError::Unavailable { .. }),
         "{refused:?}"
@@ -386,7 +396,7 @@ async fn a_key_of_the_central_server_wraps_secrets() {
 #[tokio::test]
 async fn a_create_on_an_expired_connection_is_repeated() {
     let pki = TempCertificateDirectory::generate();
-    let server = fake(&pki);
+    let server = start_server(&pki);
     let store = open(&pki, &[&server]).await;
 
     let expired = FakeResponse::empty(408).header("connection", "close");
@@ -416,17 +426,20 @@ async fn a_sidecar_passes_on_only_a_denial_of_its_own_cluster_that_no_node_contr
     let sealed = ("own", "sealed", 503);
     let unknown = ("", "", 403);
 
-    for (one, other, expected, problems) in [
-        (denies, denies, Err(true), 0),
-        (denies, sealed, Err(true), 1),
-        (denies, unknown, Err(true), 1),
-        (denies, ("own", "ready", 200), Ok(()), 0),
-        (denies, ("own", "ready", 503), Err(false), 0),
-        (sealed, ("other", "ready", 403), Err(false), 2),
-        (sealed, unknown, Err(false), 2),
-        (unknown, unknown, Err(false), 2),
+    // What the application gets. The error says whether it is a denial.
+    let (success, denial, other_error) = (Ok(()), Err(true), Err(false));
+
+    for (first, second, expected, problem_count) in [
+        (denies, denies, denial, 0),
+        (denies, sealed, denial, 1),
+        (denies, unknown, denial, 1),
+        (denies, ("own", "ready", 200), success, 0),
+        (denies, ("own", "ready", 503), other_error, 0),
+        (sealed, ("other", "ready", 403), other_error, 2),
+        (sealed, unknown, other_error, 2),
+        (unknown, unknown, other_error, 2),
     ] {
-        for order in [[one, other], [other, one]] {
+        for order in [[first, second], [second, first]] {
             let nodes = order.map(|kind| node(&pki, kind));
             let mut config = config(&pki, &nodes.each_ref());
             config.is_sidecar = true;
@@ -440,7 +453,7 @@ async fn a_sidecar_passes_on_only_a_denial_of_its_own_cluster_that_no_node_contr
                 expected,
                 "{order:?}"
             );
-            assert_eq!(store.server_problems().len(), problems, "{order:?}");
+            assert_eq!(store.server_problems().len(), problem_count, "{order:?}");
         }
     }
 }

@@ -53,12 +53,13 @@ impl KesWrappingKey {
         let request =
             RequiredRootKeys::ask(request.read_only()).map_err(|error| error.into_store(STORE))?;
 
-        let answer = self.server.send_expecting_ok(request, "decrypt").await?;
-        self.required.record(&answer);
-        parse_response(&answer, response::parse_plaintext)
+        let response = self.server.send_expecting_ok(request, "decrypt").await?;
+        self.required.record(&response);
+        parse_response(&response, response::parse_plaintext)
     }
 
-    fn error(&self, error: StoreError) -> StoreError {
+    /// Rewords a rejection or failure, so that it names the wrapping key. Keeps other errors.
+    fn explain_error(&self, error: StoreError) -> StoreError {
         let problem = match error {
             StoreError::NotFound => "key does not exist".to_owned(),
             StoreError::Failed { source, .. } => source.to_string(),
@@ -89,7 +90,7 @@ impl WrappingKey for KesWrappingKey {
             self.server
                 .encrypt(&self.key, secret, &[])
                 .await
-                .map_err(|error| self.error(error))
+                .map_err(|error| self.explain_error(error))
         })
     }
 
@@ -97,7 +98,7 @@ impl WrappingKey for KesWrappingKey {
         Box::pin(async move {
             self.decrypt(wrapped)
                 .await
-                .map_err(|error| self.error(error))
+                .map_err(|error| self.explain_error(error))
         })
     }
 

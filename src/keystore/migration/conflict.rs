@@ -38,10 +38,10 @@ impl ReconcileStep {
     /// A [`Conflict`] for any other difference, or the error of an old entry that can't be
     /// decrypted.
     pub fn of(
-        compared: KeyComparison,
+        comparison: KeyComparison,
         is_own_copy: impl FnOnce(&SecretBytes) -> bool,
     ) -> Result<Self, StoreError> {
-        match compared {
+        match comparison {
             KeyComparison::Absent => Ok(Self::None(ReconcileOutcome::Skipped(SkipReason::Deleted))),
             KeyComparison::Skipped(reason) => Ok(Self::None(ReconcileOutcome::Skipped(reason))),
             KeyComparison::Same => Ok(Self::None(ReconcileOutcome::Same)),

@@ -34,7 +34,7 @@ pub async fn checked_for_use(
         Err(error) if error.is_access_denied() => {
             Ok(checked_at_first_use(store, allows_missing_keys))
         }
-        checked => checked.map(|()| store),
+        result => result.map(|()| store),
     }
 }
 
@@ -58,16 +58,16 @@ struct UncheckedKeyStore {
 }
 
 impl UncheckedKeyStore {
-    /// Checks the markers unless a check has passed. `requested` is the key that a client has asked
-    /// for, if any.
-    async fn check(&self, requested: Option<KeyName<'_>>) -> Result<&dyn KeyStore, StoreError> {
-        let check = || ensure_in_use_with(&*self.store, self.allows_missing_keys, requested);
+    /// Checks the markers unless a check has passed. `requested_key` is the key that a client has
+    /// asked for, if any.
+    async fn check(&self, requested_key: Option<KeyName<'_>>) -> Result<&dyn KeyStore, StoreError> {
+        let check = || ensure_in_use_with(&*self.store, self.allows_missing_keys, requested_key);
         match self.checked.get_or_try_init(check).await {
             Ok(()) => Ok(&*self.store),
             Err(KeystoreUnusable::Store(error)) => Err(error),
-            Err(marked) => Err(StoreError::Unavailable {
+            Err(unusable) => Err(StoreError::Unavailable {
                 store: "keystore",
-                source: marked.into(),
+                source: unusable.into(),
             }),
         }
     }
@@ -157,15 +157,15 @@ mod tests {
         let (store, (name, value)) = (FaultStore::new(), key());
         mark_incomplete(&*store, &*store).await.expect("marked");
         store.reject_reads(Some(("", 403)));
-        let served = checked_for_use(store.clone(), false)
+        let checked_store = checked_for_use(store.clone(), false)
             .await
             .expect("started");
-        assert!(served.create(name, value.clone()).await.is_err());
+        assert!(checked_store.create(name, value.clone()).await.is_err());
         store.reject_reads(None);
         for result in [
-            served.get(name).await.map(drop),
-            served.create(name, value).await,
-            served.status().await.map(drop),
+            checked_store.get(name).await.map(drop),
+            checked_store.create(name, value).await,
+            checked_store.status().await.map(drop),
         ] {
             let error = result.expect_err("incomplete");
             assert!(
@@ -185,9 +185,12 @@ mod tests {
                 .await
                 .is_err_and(|error| error.is_access_denied())
         );
-        let served = checked_for_use(store, false).await.expect("started");
-        served.status().await.expect("ready");
-        assert!(matches!(served.get(name).await, Err(StoreError::NotFound)));
-        served.create(name, value).await.expect("created");
+        let checked_store = checked_for_use(store, false).await.expect("started");
+        checked_store.status().await.expect("ready");
+        assert!(matches!(
+            checked_store.get(name).await,
+            Err(StoreError::NotFound)
+        ));
+        checked_store.create(name, value).await.expect("created");
     }
 }

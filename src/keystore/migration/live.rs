@@ -9,9 +9,9 @@
 //! abandoned, so the key name becomes a *suspect* and is compared again once the call can no longer
 //! be in flight.
 //!
-//! Marker entries (`notes`) keep a later configuration from serving the wrong keystore. Until the
-//! cut-over, the new keystore is marked as incomplete. Afterwards, the old keystore is marked as
-//! moved.
+//! Marker entries (see `markers`) keep a later configuration from serving the wrong keystore. Until
+//! the cut-over, the new keystore is marked as incomplete. Afterwards, the old keystore is marked
+//! as moved.
 
 mod beginning;
 mod copying;
@@ -81,7 +81,7 @@ pub struct LiveMigration {
     locks: NameLocks,
     /// Each key change holds a read lock. The cut-over takes the write lock to wait for all
     /// changes.
-    turn: RwLock<()>,
+    change_gate: RwLock<()>,
     is_cut_over: AtomicBool,
     suspects: UnsettledKeys,
     progress: CopyProgress,
@@ -89,11 +89,12 @@ pub struct LiveMigration {
     /// doubt since.
     is_complete: AtomicBool,
     /// Whether the current comparison round may have missed a key.
-    was_missed: AtomicBool,
+    may_have_missed_key: AtomicBool,
     /// Contents of the "incomplete" marker in the new keystore. `None` if the marker is not written
     /// yet or the keystore rejects it.
-    note: Mutex<Option<SecretBytes>>,
-    is_noted: AtomicBool,
+    incomplete_marker: Mutex<Option<SecretBytes>>,
+    /// Whether the "incomplete" marker has been written, or the keystore has rejected it for good.
+    is_marker_written: AtomicBool,
     /// Tracks keys that clients use, because a listing of the old keystore may omit them.
     uses: Arc<KeyUseTracker>,
     /// Whether a `FallbackKeyStore` still reads the old keystore after the cut-over, and is
@@ -101,6 +102,7 @@ pub struct LiveMigration {
     is_source_in_fallback: AtomicBool,
     /// Whether the process is shutting down, so that key changes are rejected.
     is_stopped: AtomicBool,
+    /// Whether the background copying must stop.
     is_closed: AtomicBool,
 }
 
@@ -114,14 +116,14 @@ impl LiveMigration {
             from,
             to,
             locks: NameLocks::new(),
-            turn: RwLock::new(()),
+            change_gate: RwLock::new(()),
             is_cut_over: AtomicBool::new(false),
             suspects: UnsettledKeys::default(),
             progress: CopyProgress::default(),
             is_complete: AtomicBool::new(false),
-            was_missed: AtomicBool::new(false),
-            note: Mutex::new(None),
-            is_noted: AtomicBool::new(false),
+            may_have_missed_key: AtomicBool::new(false),
+            incomplete_marker: Mutex::new(None),
+            is_marker_written: AtomicBool::new(false),
             uses,
             is_source_in_fallback: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
@@ -178,7 +180,7 @@ impl LiveMigration {
     /// Marks the migration as incomplete because the keystores may differ, so that all keys are
     /// compared again.
     fn mark_incomplete(&self) {
-        self.was_missed.store(true, Ordering::Release);
+        self.may_have_missed_key.store(true, Ordering::Release);
         self.is_complete.store(false, Ordering::Release);
     }
 
@@ -198,9 +200,9 @@ impl LiveMigration {
         read: impl Fn(&'a dyn KeyStore) -> StoreFuture<'a, T>,
     ) -> Result<T, StoreError> {
         let was_cut_over = self.is_cut_over();
-        let answer = read(self.authoritative()).await;
+        let result = read(self.authoritative()).await;
         if was_cut_over == self.is_cut_over() {
-            answer
+            result
         } else {
             read(self.authoritative()).await
         }
@@ -228,22 +230,19 @@ impl LiveMigration {
         name: KeyName<'_>,
         value: SecretBytes,
     ) -> Result<(), StoreError> {
-        let _turn = self.turn.read().await;
+        let _gate = self.change_gate.read().await;
         if self.is_cut_over() {
             return self.to.create(name, value).await;
         }
         self.ensure_running()?;
 
-        let _name = self.locks.lock(name).await;
-        let doubt = self.begin_change(name, &value);
-        match self.from.create(name, value.clone()).await {
-            Ok(()) => {}
-            Err(error) => {
-                if is_refusal(&error) || matches!(error, StoreError::Exists) {
-                    doubt.end();
-                }
-                return Err(error);
+        let _name_lock = self.locks.lock(name).await;
+        let guard = self.begin_change(name, &value);
+        if let Err(error) = self.from.create(name, value.clone()).await {
+            if is_refusal(&error) || matches!(error, StoreError::Exists) {
+                guard.end();
             }
+            return Err(error);
         }
 
         // The key now exists, even if writing to the new keystore fails. In that case, the
@@ -251,7 +250,7 @@ impl LiveMigration {
         match timeout(LIVE_COPY_TIMEOUT, self.write_copy(name, &value)).await {
             Ok(Ok(())) => {
                 self.uses.record_compared(name);
-                doubt.end();
+                guard.end();
             }
             Ok(Err(problem)) => {
                 tracing::warn!(
@@ -286,13 +285,13 @@ impl LiveMigration {
     }
 
     async fn delete_in_both(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        let _turn = self.turn.read().await;
+        let _gate = self.change_gate.read().await;
         if self.is_cut_over() {
             return self.to.delete(name).await;
         }
         self.ensure_running()?;
 
-        let _name = self.locks.lock(name).await;
+        let _name_lock = self.locks.lock(name).await;
         let value = match self.from.get_newest(name).await {
             Ok(value) => value,
             // The old value is unreadable, so there is no way to tell whether a key in the new
@@ -304,16 +303,18 @@ impl LiveMigration {
             Err(error) => return Err(error),
         };
 
-        let doubt = self.begin_change(name, &value);
+        let guard = self.begin_change(name, &value);
         for copy in other_spellings(&*self.from, &*self.to, name).await? {
             if let Some(copy) = KeyName::parse(&copy) {
-                self.remove_copy(copy, |found| *found == value).await?;
+                self.remove_copy(copy, |copy_value| *copy_value == value)
+                    .await?;
             }
         }
-        self.remove_copy(name, |found| *found == value).await?;
+        self.remove_copy(name, |copy_value| *copy_value == value)
+            .await?;
 
         self.from.delete(name).await?;
-        doubt.end();
+        guard.end();
         Ok(())
     }
 
@@ -327,7 +328,7 @@ impl LiveMigration {
         match self.to.get_newest(name).await {
             Ok(found) if is_ours(&found) => match self.to.delete(name).await {
                 Err(StoreError::NotFound) => Ok(()),
-                answer => answer,
+                result => result,
             },
             Ok(_)
             | Err(
@@ -342,11 +343,11 @@ impl LiveMigration {
     /// until `end` is called on the returned guard. `value` is what an interrupted call could leave
     /// in the new keystore.
     fn begin_change(&self, name: KeyName<'_>, value: &SecretBytes) -> suspects::ChangeGuard<'_> {
-        let (doubt, is_known) = self.suspects.begin_change(name, Fingerprint::of(value));
-        if !is_known {
+        let (guard, is_tracked) = self.suspects.begin_change(name, Fingerprint::of(value));
+        if !is_tracked {
             self.mark_incomplete();
         }
-        doubt
+        guard
     }
 }
 
@@ -366,7 +367,11 @@ impl KeyStore for LiveMigration {
 
     fn files(&self) -> Option<&AsyncDirectory> {
         // The cut-over reopens the new keystore, which then watches its own files.
-        (!self.is_cut_over()).then(|| self.from.files())?
+        if self.is_cut_over() {
+            None
+        } else {
+            self.from.files()
+        }
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {

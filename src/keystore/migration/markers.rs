@@ -1,4 +1,4 @@
-//! Markers (*notes*) that a migration stores in a keystore next to the keys. A marker says that the
+//! Markers that a migration stores in a keystore next to the keys. A marker says that the
 //! keystore is incomplete, or that its keys have moved to another keystore. This protects against a
 //! configuration that is outdated or applied too early.
 //!
@@ -121,13 +121,13 @@ pub(super) fn marker_text(
 
     let other = describe_store(other);
     let id = u128::from_be_bytes(id);
-    let doubt = match successor {
+    let status_lines = match successor {
         SuccessorStatus::Certain => String::new(),
         SuccessorStatus::Perhaps => PERHAPS.to_owned(),
         SuccessorStatus::Either => format!("{PERHAPS}\n{BOTH}"),
     };
 
-    let text = format!("{other}\n{id:032x}\n{doubt}");
+    let text = format!("{other}\n{id:032x}\n{status_lines}");
     Ok(SecretBytes::new(text.into_bytes()))
 }
 
@@ -182,7 +182,7 @@ async fn read_with(
 ) -> Result<Option<SecretBytes>, StoreError> {
     match read_once(store, name).await {
         Err(error) if error.is_access_denied() => {}
-        read => return read,
+        result => return result,
     }
 
     let other_call = match readable {
@@ -203,7 +203,7 @@ async fn read_with(
             );
             Ok(None)
         }
-        read => read,
+        result => result,
     }
 }
 
@@ -220,7 +220,7 @@ pub(super) async fn read(
 pub(super) async fn erase(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
     match store.delete(name).await {
         Err(StoreError::NotFound) => Ok(()),
-        answer => answer,
+        result => result,
     }
 }
 
@@ -234,6 +234,7 @@ pub(super) async fn remove(store: &dyn KeyStore, name: KeyName<'static>) -> Resu
 }
 
 impl MigrationMarker {
+    /// Parses the output of [`marker_text`]. Skips the second line, which is the random ID.
     pub(super) fn parse(text: &SecretBytes) -> Self {
         let text = String::from_utf8_lossy(text.expose());
         let mut lines = text.lines();
@@ -253,33 +254,33 @@ pub(super) async fn read_both(
     Ok([incomplete, read(store, KeyName::MOVED).await?])
 }
 
-/// Fails if the markers in `notes` say that `store` is incomplete, or is the old keystore of a
+/// Fails if `marker_texts` say that `store` is incomplete, or is the old keystore of a
 /// complete migration.
 fn check_markers(
     store: &dyn KeyStore,
-    notes: &[Option<SecretBytes>; 2],
+    marker_texts: &[Option<SecretBytes>; 2],
 ) -> Result<(), KeystoreUnusable> {
-    let [incomplete, moved] = notes
+    let [incomplete, moved] = marker_texts
         .each_ref()
         .map(|text| text.as_ref().map(MigrationMarker::parse));
 
-    if let Some(note) = incomplete {
+    if let Some(marker) = incomplete {
         return Err(KeystoreUnusable::Incomplete {
             store: describe_store(store),
-            from: note.other,
+            from: marker.other,
         });
     }
 
     match moved {
-        Some(note) if !note.is_perhaps => Err(KeystoreUnusable::Moved {
+        Some(marker) if !marker.is_perhaps => Err(KeystoreUnusable::Moved {
             store: describe_store(store),
-            to: note.other,
+            to: marker.other,
         }),
         // `is_in_both` identifies the old keystore, whose marker is written after that of the new
         // one.
-        Some(note) if note.is_in_both => Err(KeystoreUnusable::PerhapsMoved {
+        Some(marker) if marker.is_in_both => Err(KeystoreUnusable::PerhapsMoved {
             store: describe_store(store),
-            to: note.other,
+            to: marker.other,
         }),
         _ => Ok(()),
     }
@@ -314,36 +315,39 @@ pub(super) async fn ensure_in_use_with(
     allows_missing_keys: bool,
     readable: Option<KeyName<'_>>,
 ) -> Result<(), KeystoreUnusable> {
-    let read = async |name| match read_with(store, name, readable).await {
+    let read_marker = async |name| match read_with(store, name, readable).await {
         Err(StoreError::Unavailable { source, .. })
             if allows_missing_keys && source.is::<UnreadableMarker>() =>
         {
             Ok(None)
         }
-        read => read,
+        result => result,
     };
-    let notes = [
-        read(KeyName::INCOMPLETE).await?,
-        read(KeyName::MOVED).await?,
+    let marker_texts = [
+        read_marker(KeyName::INCOMPLETE).await?,
+        read_marker(KeyName::MOVED).await?,
     ];
 
     if !allows_missing_keys {
-        check_markers(store, &notes)?;
+        check_markers(store, &marker_texts)?;
     }
 
-    for (name, text) in [KeyName::INCOMPLETE, KeyName::MOVED].into_iter().zip(notes) {
-        if let Some(note) = text.as_ref().map(MigrationMarker::parse) {
-            let used = describe_store(store);
-            let other = note.other;
-            if note.is_perhaps {
+    for (name, text) in [KeyName::INCOMPLETE, KeyName::MOVED]
+        .into_iter()
+        .zip(marker_texts)
+    {
+        if let Some(marker) = text.as_ref().map(MigrationMarker::parse) {
+            let current = describe_store(store);
+            let other = marker.other;
+            if marker.is_perhaps {
                 tracing::warn!(
-                    "{used} is used from now on instead of {other}. Both had the same keys when \
+                    "{current} is used from now on instead of {other}. Both had the same keys when \
                      the migration ended; keys created, deleted or restored in {other} since then \
                      are not known here"
                 );
             } else {
                 tracing::warn!(
-                    "{used} is used from now on; keys that only {other} has are missing"
+                    "{current} is used from now on; keys that only {other} has are missing"
                 );
             }
 
@@ -366,7 +370,7 @@ pub(super) async fn ensure_in_use_with(
 ///
 /// [`StoreError`] if `store` fails, unless it denies access.
 pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Result<(), StoreError> {
-    let noted = match store.sample(1).await {
+    let result = match store.sample(1).await {
         Ok(names) if !names.is_empty() => return Ok(()),
         Ok(_) => {
             store
@@ -379,12 +383,12 @@ pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Resul
         Err(error) => Err(error),
     };
 
-    match noted {
+    match result {
         Err(StoreError::Exists | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
             Ok(())
         }
         Err(error) if error.is_access_denied() => Ok(()),
-        noted => noted,
+        result => result,
     }
 }
 
@@ -408,14 +412,16 @@ mod tests {
     async fn a_marked_keystore_is_served_only_if_missing_keys_are_allowed() {
         for name in [KeyName::INCOMPLETE, KeyName::MOVED] {
             let store = MemoryStore::new();
-            ensure_in_use(&store, false).await.expect("no note");
-            let note = marker_text(&store, SuccessorStatus::Certain).expect("a note");
-            store.create(name, note).await.expect("noted");
+            ensure_in_use(&store, false).await.expect("no marker");
+            let marker = marker_text(&store, SuccessorStatus::Certain).expect("a marker");
+            store.create(name, marker).await.expect("marked");
             let refused = ensure_in_use(&store, false).await.expect_err("refused");
             assert!(refused.to_string().contains("In Memory"), "{refused}");
             assert!(refused.to_string().contains("allow_missing_keys: true"));
             ensure_in_use(&store, true).await.expect("allowed");
-            ensure_in_use(&store, false).await.expect("for good");
+            ensure_in_use(&store, false)
+                .await
+                .expect("the marker was removed");
         }
     }
 
@@ -423,8 +429,8 @@ mod tests {
     #[tokio::test]
     async fn a_keystore_that_was_perhaps_replaced_is_served() {
         let store = MemoryStore::new();
-        let note = marker_text(&store, SuccessorStatus::Perhaps).expect("a note");
-        store.create(KeyName::MOVED, note).await.expect("noted");
+        let marker = marker_text(&store, SuccessorStatus::Perhaps).expect("a marker");
+        store.create(KeyName::MOVED, marker).await.expect("marked");
         ensure_in_use(&store, false).await.expect("served");
         assert!(read(&store, KeyName::MOVED).await.expect("known").is_none());
     }

@@ -64,10 +64,10 @@ impl CopyProgress {
     /// belong to the migration `current`, which is `None` if there is no migration.
     pub fn end(&self, current: Option<RequestId>) {
         let mut state = self.state();
-        let ended = std::mem::take(&mut *state);
-        if ended.id == current {
+        let previous = std::mem::take(&mut *state);
+        if previous.id == current {
             state.id = current;
-            state.skipped = ended.skipped;
+            state.skipped = previous.skipped;
         }
     }
 
@@ -77,11 +77,12 @@ impl CopyProgress {
         &self.waiter
     }
 
-    pub(super) fn count(&self, name: &str, reconciled: ReconcileOutcome) {
+    /// Records the `outcome` of comparing the key `name`.
+    pub(super) fn count(&self, name: &str, outcome: ReconcileOutcome) {
         let mut state = self.state();
         state.seen += 1;
-        state.copied += u64::from(reconciled == ReconcileOutcome::Copied);
-        if let ReconcileOutcome::Skipped(reason) = reconciled {
+        state.copied += u64::from(outcome == ReconcileOutcome::Copied);
+        if let ReconcileOutcome::Skipped(reason) = outcome {
             state.skipped.add(name, reason);
         }
     }

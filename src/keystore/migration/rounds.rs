@@ -74,16 +74,16 @@ impl Conflicts {
 /// Compares all keys once, copies the missing ones and returns statistics. On success the keystores
 /// match, unless something else modifies them.
 pub async fn compare_all(
-    copying: &impl KeyCopier,
+    copier: &impl KeyCopier,
     progress: &CopyProgress,
 ) -> Result<CopyState, StoreError> {
     let mut round = Round {
-        copying,
+        copier,
         progress,
         logged_at: Instant::now(),
     };
 
-    let listing = whole_listing(copying.source()).await?;
+    let listing = whole_listing(copier.source()).await?;
     for name in &listing.expired {
         progress.count(name, ReconcileOutcome::Skipped(SkipReason::Deleted));
     }
@@ -91,8 +91,8 @@ pub async fn compare_all(
 
     // Also check keys that only the new keystore has, because clients would see them after the
     // cut-over.
-    let mut extra = copying.unlisted();
-    extra.extend(all_names(copying.target()).await?);
+    let mut extra = copier.unlisted();
+    extra.extend(all_names(copier.target()).await?);
     extra.retain(|name| listing.names.binary_search(name).is_err());
     round.copy(extra).await?;
 
@@ -105,12 +105,12 @@ pub async fn compare_all(
 ///
 /// [`StoreError`] if a keystore fails, or if the keystores still differ for one of these names.
 pub async fn compare_some(
-    copying: &impl KeyCopier,
+    copier: &impl KeyCopier,
     progress: &CopyProgress,
     names: Vec<String>,
 ) -> Result<(), StoreError> {
     let mut round = Round {
-        copying,
+        copier,
         progress,
         logged_at: Instant::now(),
     };
@@ -157,7 +157,7 @@ pub async fn other_spellings(
 
 /// A round of copying in progress.
 struct Round<'a, C: KeyCopier> {
-    copying: &'a C,
+    copier: &'a C,
     progress: &'a CopyProgress,
     logged_at: Instant,
 }
@@ -166,35 +166,36 @@ impl<C: KeyCopier> Round<'_, C> {
     /// Copies the named keys, several at a time. Waits if a quota is used up. Stops when a keystore
     /// fails, because the remaining keys would fail too.
     async fn copy(&mut self, names: Vec<String>) -> Result<(), StoreError> {
-        let copying = self.copying;
+        let copier = self.copier;
         let progress = self.progress;
         let waiter = progress.waiter();
 
-        let copied = stream::iter(names).map(|name| async move {
+        let copies = stream::iter(names).map(|name| async move {
             let Some(parsed) = KeyName::parse(&name) else {
                 // Skip an invalid name, which no request can refer to.
                 progress.count(&name, ReconcileOutcome::Skipped(SkipReason::Foreign));
                 return Ok(());
             };
 
-            let is_in_progress = || copying.ensure_in_progress().is_ok();
-            let copied = waiter.run_while(is_in_progress, || copying.copy_one(parsed));
-            match copied.await {
-                Ok(reconciled) => progress.count(&name, reconciled),
+            let is_in_progress = || copier.ensure_in_progress().is_ok();
+            let copy = waiter.run_while(is_in_progress, || copier.copy_one(parsed));
+            match copy.await {
+                Ok(outcome) => progress.count(&name, outcome),
                 Err(error) if may_be_key_specific(&error) && progress.record_conflict(&name) => {
                     tracing::warn!(key = %name, %error, "failed to copy a key");
                 }
+                // The list of reported conflicts is full. Continue with the other keys.
                 Err(error) if Conflict::of(&error).is_some() => {}
                 Err(error) => return Err(error),
             }
             Ok(())
         });
 
-        let mut copied = copied.buffer_unordered(KEY_COPY_CONCURRENCY);
-        while let Some(result) = copied.next().await {
+        let mut results = copies.buffer_unordered(KEY_COPY_CONCURRENCY);
+        while let Some(result) = results.next().await {
             result?;
             self.log_progress();
-            copying.ensure_in_progress()?;
+            copier.ensure_in_progress()?;
         }
 
         Ok(())

@@ -52,6 +52,7 @@ impl Pace {
         } else {
             RECOVERY_PERIOD
         };
+        // Speed up after a period without a 429. A zero interval only restarts the measurement.
         if self.since.elapsed() >= period {
             self.set_interval(self.interval * 3 / 4);
         }
@@ -68,8 +69,9 @@ impl Pace {
     /// Halves the rate, because a call whose turn was reserved at `reserved_at` got a 429.
     pub(super) fn slow_down(&mut self, reserved_at: Instant) {
         if self.interval.is_zero() {
-            let measured = self.since.elapsed().max(MEASUREMENT_MIN) / self.successes.max(1);
-            self.set_interval((2 * measured).min(FIRST_INTERVAL_MAX));
+            let measured_interval =
+                self.since.elapsed().max(MEASUREMENT_MIN) / self.successes.max(1);
+            self.set_interval((2 * measured_interval).min(FIRST_INTERVAL_MAX));
             return;
         }
 

@@ -12,8 +12,8 @@ use crate::StoreError;
 /// Reads a key back to determine whether an uncertain `create` succeeded.
 ///
 /// A create is uncertain if it got "already exists" or no response, but one of its attempts may
-/// have taken effect. `written` is the value that was sent, `outcome` is the error, and `stored`
-/// reads the current value.
+/// have taken effect. `written` is the value that was sent, `error` is the error of the create,
+/// and `read_back` reads the current value.
 ///
 /// If the stored value equals `written`, the create succeeded: values contain random keys, so no
 /// other client can have written the same one. If no value can be read, the outcome remains
@@ -21,19 +21,19 @@ use crate::StoreError;
 ///
 /// # Errors
 ///
-/// [`StoreError::Exists`] if a different value is stored. The original error `outcome` if no value
+/// [`StoreError::Exists`] if a different value is stored. The original `error` if no value
 /// can be read.
 pub async fn resolve_uncertain_create(
     written: &[u8],
-    outcome: StoreError,
-    stored: impl Future<Output = Result<SecretBytes, StoreError>>,
+    error: StoreError,
+    read_back: impl Future<Output = Result<SecretBytes, StoreError>>,
 ) -> Result<(), StoreError> {
-    match stored.await {
+    match read_back.await {
         // A constant-time comparison is unnecessary, because both values were sent to the keystore
         // anyway.
         Ok(stored) if stored.expose() == written => Ok(()),
         Ok(_) => Err(StoreError::Exists),
-        Err(_) => Err(outcome),
+        Err(_) => Err(error),
     }
 }
 
@@ -81,12 +81,12 @@ mod tests {
     use super::*;
 
     async fn resolve_with_stored(stored: Result<&[u8], StoreError>) -> Result<(), StoreError> {
-        let outcome = StoreError::Unreachable {
+        let error = StoreError::Unreachable {
             store: "test",
             source: "reset".into(),
         };
         let stored = stored.map(|value| SecretBytes::new(value.to_vec()));
-        resolve_uncertain_create(b"mine", outcome, async { stored }).await
+        resolve_uncertain_create(b"mine", error, async { stored }).await
     }
 
     #[tokio::test]

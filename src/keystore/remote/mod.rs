@@ -6,7 +6,7 @@
 //!   and has a circuit breaker. The keystore builds a `Request`, declares whether it may be retried
 //!   (`RetryPolicy`), and gets a `RemoteResponse` with any status. It never sees a 429, a 5xx or a
 //!   broken connection that a retry overcame.
-//! * If the service needs a login, use a `Session` with a `Authenticator`.
+//! * If the service needs a login, use a `Session` with an `Authenticator`.
 //!   `session.call(|token| ...)` supplies a valid token, and logs in again once if the service
 //!   rejects the token.
 //! * Convert errors with [`IntoStoreError`] if there is no response, and with

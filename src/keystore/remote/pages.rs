@@ -38,7 +38,7 @@ pub fn has_enough_names(names: &[String], enough: usize) -> bool {
     names.len() >= enough && keys.count() >= enough
 }
 
-/// Collects the names from all pages, or from as many as have `enough` names of keys. `fetch` takes
+/// Collects the names from all pages. Stops early once it has `enough` names of keys. `fetch` takes
 /// a page token (`None` for the first page), and returns the names of that page and the next token
 /// (`None` after the last page).
 ///
@@ -56,18 +56,18 @@ where
     F: Future<Output = Result<(Vec<String>, Option<M>), StoreError>>,
 {
     let mut names = Vec::new();
-    let mut mark: Option<M> = None;
+    let mut token: Option<M> = None;
     for _ in 0..REMOTE_PAGES_MAX {
-        let (page, next) = fetch(mark.clone()).await?;
+        let (page, next) = fetch(token.clone()).await?;
         names.extend(page);
         if next.is_none() || has_enough_names(&names, enough) {
             return Ok(names);
         }
 
-        if next == mark {
+        if next == token {
             break;
         }
-        mark = next;
+        token = next;
     }
 
     Err(StoreError::Failed {
@@ -82,8 +82,8 @@ mod tests {
 
     #[tokio::test]
     async fn pages_are_fetched_to_the_end() {
-        let names = all_pages("test", usize::MAX, |mark: Option<u32>| async move {
-            let page = mark.unwrap_or(0);
+        let names = all_pages("test", usize::MAX, |token: Option<u32>| async move {
+            let page = token.unwrap_or(0);
             Ok((vec![format!("key-{page}")], (page < 3).then_some(page + 1)))
         })
         .await
@@ -94,8 +94,8 @@ mod tests {
     #[tokio::test]
     async fn a_sample_ends_early_but_not_at_a_page_without_keys() {
         let pages = [&[][..], &["kes-proof-1-"], &["key"], &["other"]];
-        let names = all_pages("test", 1, |mark: Option<usize>| async move {
-            let page = mark.unwrap_or(0);
+        let names = all_pages("test", 1, |token: Option<usize>| async move {
+            let page = token.unwrap_or(0);
             let names = pages[page].iter().map(|name: &&str| (*name).to_owned());
             Ok((names.collect(), Some(page + 1)))
         });
@@ -104,27 +104,33 @@ mod tests {
 
     #[tokio::test]
     async fn a_partial_listing_is_an_error() {
-        let failed = all_pages("test", usize::MAX, |mark: Option<u32>| async move {
-            match mark {
+        let listing = all_pages("test", usize::MAX, |token: Option<u32>| async move {
+            match token {
                 None => Ok((vec!["key".to_owned()], Some(1))),
                 Some(_) => Err(StoreError::Overloaded { store: "test" }),
             }
         });
-        assert!(matches!(failed.await, Err(StoreError::Overloaded { .. })));
+        assert!(matches!(listing.await, Err(StoreError::Overloaded { .. })));
     }
 
     #[tokio::test]
     async fn a_listing_without_an_end_is_an_error() {
-        let same = all_pages("test", usize::MAX, |_: Option<u32>| async {
+        let repeated_token = all_pages("test", usize::MAX, |_: Option<u32>| async {
             Ok((vec![], Some(1)))
         });
-        assert!(matches!(same.await, Err(StoreError::Failed { .. })));
+        assert!(matches!(
+            repeated_token.await,
+            Err(StoreError::Failed { .. })
+        ));
         let mut count = 0;
-        let ever_new = all_pages("test", usize::MAX, |_: Option<u32>| {
+        let changing_token = all_pages("test", usize::MAX, |_: Option<u32>| {
             count += 1;
             let next = count;
             async move { Ok((vec![], Some(next))) }
         });
-        assert!(matches!(ever_new.await, Err(StoreError::Failed { .. })));
+        assert!(matches!(
+            changing_token.await,
+            Err(StoreError::Failed { .. })
+        ));
     }
 }

@@ -16,8 +16,8 @@ use crate::{
 };
 
 /// A remote service that stores one value per name. Every implementation is also a [`KeyStore`] and
-/// must satisfy that trait's contract. The methods get and list [entry
-/// names](keswick_base::name::entry_name), which have no dots.
+/// must satisfy that trait's contract. All names in this trait are
+/// [entry names](keswick_base::name::entry_name), which have no dots.
 pub trait RemoteStore: Send + Sync + 'static {
     /// Short name of the service, in errors and logs.
     const NAME: &'static str;

@@ -254,13 +254,13 @@ async fn listings_are_sorted_and_complete(
     assert_eq!(list(store, "my-", None, 100).await.0, all[5..7]);
     assert_eq!(list(store, "my*", None, 100).await.0, [""; 0]);
     assert_eq!(list(store, "zzz", None, 100).await, (vec![], None));
-    let from = list(store, "", Some("my-key"), 100).await.0;
-    assert_eq!(from, allowed(&all[5..]));
-    let from = list(store, "my", Some("my-key1"), 100).await.0;
-    assert_eq!(from, allowed(&all[6..8]));
+    let names_from_start = list(store, "", Some("my-key"), 100).await.0;
+    assert_eq!(names_from_start, allowed(&all[5..]));
+    let names_from_start = list(store, "my", Some("my-key1"), 100).await.0;
+    assert_eq!(names_from_start, allowed(&all[6..8]));
     // The start name doesn't have to exist, and may sort after all existing names.
-    let from = list(store, "my", Some("a"), 100).await.0;
-    assert_eq!(from, allowed(&all[4..8]));
+    let names_from_start = list(store, "my", Some("a"), 100).await.0;
+    assert_eq!(names_from_start, allowed(&all[4..8]));
     assert_eq!(list(store, "my", Some("x"), 100).await, (vec![], None));
 }
 
@@ -277,19 +277,19 @@ async fn pages_continue_where_they_ended(store: &impl KeyStore, lag: Duration) {
     for limit in [1, 7, 24, 25, 26] {
         let sample = store.sample(limit).await.expect("a sample");
         assert_eq!(sample.len(), limit);
-        let mut seen = Vec::new();
+        let mut listed_names = Vec::new();
         let mut start = None;
         loop {
             let (page, next) = list(store, "key-", start.as_deref(), limit).await;
             assert!(page.len() <= limit);
             assert!(next.is_none() || page.len() == limit, "a full page");
-            seen.extend(page);
+            listed_names.extend(page);
             match next {
                 Some(next) => start = Some(next),
                 None => break,
             }
         }
-        assert_eq!(seen, names, "pages of {limit}");
+        assert_eq!(listed_names, names, "pages of {limit}");
     }
 }
 
@@ -320,20 +320,21 @@ async fn exactly_one_concurrent_create_succeeds<S: KeyStore>(store: Arc<S>, lag:
             }
         }));
     }
-    let (mut winners, mut unsure) = (Vec::new(), Vec::new());
+    let (mut winners, mut possible_winners) = (Vec::new(), Vec::new());
     for task in tasks {
         match task.await.expect("no panic") {
+            // The flag says whether the writer has retried.
             (writer, Ok(()), _) => winners.push(writer),
             // The key may exist because of this writer's earlier attempt, whose response was lost.
-            (writer, Err(StoreError::Exists), true) => unsure.push(writer),
+            (writer, Err(StoreError::Exists), true) => possible_winners.push(writer),
             (_, Err(StoreError::Exists), false) => {}
             (writer, Err(error), _) => panic!("writer {writer}: {error}"),
         }
     }
     let stored = get(&*store, "key").await;
     if winners.is_empty() {
-        unsure.retain(|writer| stored.first() == Some(writer));
-        winners = unsure;
+        possible_winners.retain(|writer| stored.first() == Some(writer));
+        winners = possible_winners;
     }
     assert_eq!(winners.len(), 1);
     assert_eq!(stored, [winners[0]; 1000]);

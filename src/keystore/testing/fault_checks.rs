@@ -38,16 +38,16 @@ pub fn failure<T>(result: Result<T, StoreError>) -> String {
 /// Checks that a fault is never reported as "not found", and that a retried create doesn't conflict
 /// with its own first attempt.
 ///
-/// `open` opens a keystore on `server`, which must be empty. `odd` lists service-specific invalid
-/// responses to inject.
+/// `open` opens a keystore on `server`, which must be empty. `invalid_responses` are specific to
+/// the service, and are injected in addition to the common faults.
 pub async fn check<S: KeyStore>(
     server: &FakeServer,
-    odd: &[FakeResponse],
+    invalid_responses: &[FakeResponse],
     open: impl AsyncFn() -> S,
 ) {
     let store = open().await;
     create(&store, "there", "value").await.expect("created");
-    check_reads(server, odd, &store, &open).await;
+    check_reads(server, invalid_responses, &store, &open).await;
     check_retried_creates(server, &open).await;
 }
 
@@ -55,11 +55,11 @@ pub async fn check<S: KeyStore>(
 /// `store` must contain a key named `there`.
 pub async fn check_reads<S: KeyStore>(
     server: &FakeServer,
-    odd: &[FakeResponse],
+    invalid_responses: &[FakeResponse],
     store: &S,
     open: &impl AsyncFn() -> S,
 ) {
-    check_faults_are_not_missing_keys(server, odd, open).await;
+    check_faults_are_not_missing_keys(server, invalid_responses, open).await;
     check_transient_faults_are_retried(server, store).await;
     check_timeouts(server, &open().await).await;
 }
@@ -70,8 +70,8 @@ pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_nam
     create(store, "circuit", "value").await.expect("created");
     for _ in 0..8 {
         server.inject(&Fault::Reset, 3);
-        let gone = get(store, "circuit").await;
-        assert!(matches!(gone, Err(StoreError::Unreachable { .. })));
+        let result = get(store, "circuit").await;
+        assert!(matches!(result, Err(StoreError::Unreachable { .. })));
     }
     assert_eq!(
         store.circuit().map(|circuit| circuit.phase),
@@ -80,9 +80,9 @@ pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_nam
     let began = Instant::now();
     let expected = format!("{short_name}keystore unreachable: circuit breaker open");
     loop {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         let text = failure(get(store, "circuit").await);
-        if text.starts_with(&expected) && asked.elapsed() < Duration::from_millis(500) {
+        if text.starts_with(&expected) && sent_at.elapsed() < Duration::from_millis(500) {
             break;
         }
         // The circuit breaker lets a trial request through after a pause, which may already have
@@ -91,21 +91,31 @@ pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_nam
         server.inject(&Fault::Reset, 3);
     }
     server.clear_faults();
-    store.status().await.expect("the circuit does not stop it");
+    store
+        .status()
+        .await
+        .expect("the status check bypasses the circuit breaker");
     while get(store, "circuit").await.is_err() {
-        assert!(began.elapsed() < Duration::from_secs(5), "not noticed");
+        assert!(
+            began.elapsed() < Duration::from_secs(5),
+            "the circuit breaker stays open"
+        );
         polling::pause().await;
     }
 }
 
 async fn check_faults_are_not_missing_keys<S: KeyStore>(
     server: &FakeServer,
-    odd: &[FakeResponse],
+    invalid_responses: &[FakeResponse],
     open: &impl AsyncFn() -> S,
 ) {
     let common = [429, 500, 502, 503, 302, 410].map(FakeResponse::empty);
-    let answers = odd.iter().chain(&common).cloned().map(Fault::Answer);
-    for fault in answers.chain([Fault::Reset, Fault::Truncate]) {
+    let responses = invalid_responses
+        .iter()
+        .chain(&common)
+        .cloned()
+        .map(Fault::Answer);
+    for fault in responses.chain([Fault::Reset, Fault::Truncate]) {
         // Open a new keystore for each fault, so that an open circuit breaker doesn't hide the
         // fault.
         let store = open().await;
@@ -127,13 +137,13 @@ async fn check_faults_are_not_missing_keys<S: KeyStore>(
 }
 
 async fn check_transient_faults_are_retried(server: &FakeServer, store: &impl KeyStore) {
-    let answers = [429, 500, 503].map(|status| Fault::Answer(FakeResponse::empty(status)));
-    let ways = [
+    let responses = [429, 500, 503].map(|status| Fault::Answer(FakeResponse::empty(status)));
+    let other_faults = [
         Fault::Reset,
         Fault::Truncate,
         Fault::Delay(Duration::from_millis(100)),
     ];
-    for fault in answers.into_iter().chain(ways) {
+    for fault in responses.into_iter().chain(other_faults) {
         server.inject(&fault, 1);
         let value = get(store, "there").await;
         assert_eq!(
@@ -178,7 +188,7 @@ async fn check_retried_creates<S: KeyStore>(server: &FakeServer, open: &impl Asy
     server.inject(&Fault::Answer(FakeResponse::empty(418)), 1);
     create(&store, "refused", "mine")
         .await
-        .expect("it is there");
+        .expect("created by the first attempt");
     server.clear_faults();
     // No attempt reaches the service, so the create must not report success.
     let store = open().await;
@@ -196,9 +206,9 @@ async fn check_timeouts(server: &FakeServer, store: &impl KeyStore) {
     // The read can succeed only if its first attempt ends before the whole request times out.
     assert_eq!(get(store, "there").await.expect("a value"), "value");
     server.inject(&Fault::Hang, 3);
-    let (silent, took) = with_paused_clock(store.get(name("there"))).await;
-    assert!(matches!(silent, Err(StoreError::Unreachable { .. })));
-    assert!(took < Duration::from_secs(13), "{took:?}");
+    let (result, duration) = with_paused_clock(store.get(name("there"))).await;
+    assert!(matches!(result, Err(StoreError::Unreachable { .. })));
+    assert!(duration < Duration::from_secs(13), "{duration:?}");
     server.clear_faults();
     assert_eq!(get(store, "there").await.expect("a value"), "value");
 }

@@ -33,9 +33,9 @@ pub enum Operation {
 #[derive(Default)]
 struct ListingFaults {
     /// A name that listings omit until the given time.
-    lacks: Option<(String, Instant)>,
+    hidden_name: Option<(String, Instant)>,
     /// A name that listings include although no such key exists.
-    has: Option<String>,
+    phantom_name: Option<String>,
     /// Listing lag that the keystore reports in its properties.
     lag: Duration,
 }
@@ -48,13 +48,13 @@ pub struct FaultStore {
     failing: AtomicBool,
     /// While true, `status` succeeds but all other operations fail with "permission denied".
     refusing: AtomicBool,
-    /// HTTP status for listings, and for reads of the names that contain the text.
+    /// The rule of [`Self::reject_reads`]: a part of a key name, and an HTTP status.
     rejected_reads: watch::Sender<Option<(&'static str, u16)>>,
     /// While true, operations are paused before they run.
     held: watch::Sender<bool>,
     /// Kind of operation whose response is held back after the operation has run.
-    held_answers: watch::Sender<Option<Operation>>,
-    late: Mutex<ListingFaults>,
+    held_responses: watch::Sender<Option<Operation>>,
+    listing_faults: Mutex<ListingFaults>,
     started: watch::Sender<usize>,
     calls: [AtomicUsize; 6],
 }
@@ -82,8 +82,8 @@ impl FaultStore {
             refusing: AtomicBool::new(false),
             rejected_reads: watch::Sender::new(None),
             held: watch::Sender::new(false),
-            held_answers: watch::Sender::new(None),
-            late: Mutex::default(),
+            held_responses: watch::Sender::new(None),
+            listing_faults: Mutex::default(),
             started: watch::Sender::new(0),
             calls: Default::default(),
         })
@@ -99,8 +99,8 @@ impl FaultStore {
         self.refusing.store(refusing, Ordering::SeqCst);
     }
 
-    /// Makes listings fail with an HTTP status, and also reads of the names that contain the text.
-    /// `None` ends the fault.
+    /// With the rule `(text, status)`, all listings and the reads of names that contain `text` fail
+    /// with that HTTP status. `None` ends the fault.
     pub fn reject_reads(&self, rule: Option<(&'static str, u16)>) {
         self.rejected_reads.send_replace(rule);
     }
@@ -129,14 +129,14 @@ impl FaultStore {
 
     /// Holds back the responses for one kind of operation. The operations themselves still run.
     pub fn hold_responses(&self, held: Option<Operation>) {
-        self.held_answers.send_replace(held);
+        self.held_responses.send_replace(held);
     }
 
     /// Hides the key `name` from listings until `lag` has elapsed.
     pub fn hide_from_listings(&self, name: &str, lag: Duration) {
-        let mut late = self.listing_faults();
-        late.lacks = Some((name.to_owned(), Instant::now() + lag));
-        late.lag = late.lag.max(lag);
+        let mut listing_faults = self.listing_faults();
+        listing_faults.hidden_name = Some((name.to_owned(), Instant::now() + lag));
+        listing_faults.lag = listing_faults.lag.max(lag);
     }
 
     /// Sets the listing lag that the keystore reports.
@@ -146,11 +146,13 @@ impl FaultStore {
 
     /// Adds `name` to listings, whether or not the key exists.
     pub fn add_to_listings(&self, name: &str) {
-        self.listing_faults().has = Some(name.to_owned());
+        self.listing_faults().phantom_name = Some(name.to_owned());
     }
 
     fn listing_faults(&self) -> MutexGuard<'_, ListingFaults> {
-        self.late.lock().unwrap_or_else(PoisonError::into_inner)
+        self.listing_faults
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the number of calls of `operation`.
@@ -171,7 +173,7 @@ impl FaultStore {
         *self.started.borrow()
     }
 
-    async fn fault<T>(
+    async fn run_with_faults<T>(
         &self,
         operation: Operation,
         inner: impl Future<Output = Result<T, StoreError>>,
@@ -179,7 +181,7 @@ impl FaultStore {
         self.calls[operation as usize].fetch_add(1, Ordering::SeqCst);
         self.started.send_modify(|started| *started += 1);
         until(&self.held, |held| !held).await;
-        let answer = if self.failing.load(Ordering::SeqCst) {
+        let result = if self.failing.load(Ordering::SeqCst) {
             Err(StoreError::Unreachable {
                 store: "fault",
                 source: "injected".into(),
@@ -192,8 +194,8 @@ impl FaultStore {
         } else {
             inner.await
         };
-        until(&self.held_answers, |held| *held != Some(operation)).await;
-        answer
+        until(&self.held_responses, |held| *held != Some(operation)).await;
+        result
     }
 }
 
@@ -215,17 +217,18 @@ impl KeyStore for FaultStore {
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
-        Box::pin(self.fault(Operation::Status, self.inner.status()))
+        Box::pin(self.run_with_faults(Operation::Status, self.inner.status()))
     }
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
-        let create = |name, value| self.fault(Operation::Create, self.inner.create(name, value));
-        let delete = |name| self.fault(Operation::Delete, self.inner.delete(name));
+        let create =
+            |name, value| self.run_with_faults(Operation::Create, self.inner.create(name, value));
+        let delete = |name| self.run_with_faults(Operation::Delete, self.inner.delete(name));
         command.create_or_delete(self, create, delete)
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.fault(Operation::Get, async move {
+        Box::pin(self.run_with_faults(Operation::Get, async move {
             self.check_read(Some(name))?;
             self.inner.get(name).await
         }))
@@ -237,24 +240,24 @@ impl KeyStore for FaultStore {
         start: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Page> {
-        let listed = async move {
+        let listing = async move {
             self.check_read(None)?;
             let mut page = self.inner.list(prefix, start, limit).await?;
-            let late = self.listing_faults();
-            if let Some((name, until)) = &late.lacks
+            let listing_faults = self.listing_faults();
+            if let Some((name, until)) = &listing_faults.hidden_name
                 && Instant::now() < *until
             {
                 page.names.retain(|listed| listed != name);
             }
             // Tests list only one page, so the name can simply be appended.
-            page.names.extend(late.has.clone());
+            page.names.extend(listing_faults.phantom_name.clone());
             Ok(page)
         };
-        Box::pin(self.fault(Operation::List, listed))
+        Box::pin(self.run_with_faults(Operation::List, listing))
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {
-        Box::pin(self.fault(Operation::Close, self.inner.close()))
+        Box::pin(self.run_with_faults(Operation::Close, self.inner.close()))
     }
 
     fn extension(&self) -> Extension<'_> {

@@ -61,21 +61,20 @@ impl MemoryStore {
 
     /// Returns the spelling under which the key `name` is stored, or `name` if there is no such
     /// key.
-    fn spelling(&self, name: KeyName<'_>) -> String {
+    fn stored_spelling(&self, name: KeyName<'_>) -> String {
         let name = name.as_str();
         if !self.ignores_case {
             return name.to_owned();
         }
         let entries = self.entries();
-        let is_it = |known: &&String| known.eq_ignore_ascii_case(name);
         entries
             .keys()
-            .find(is_it)
+            .find(|stored_name| stored_name.eq_ignore_ascii_case(name))
             .map_or(name, String::as_str)
             .to_owned()
     }
 
-    /// Returns the number of entries, including internal metadata entries (notes).
+    /// Returns the number of entries, including internal metadata entries.
     pub fn entry_count(&self) -> usize {
         self.entries().len()
     }
@@ -86,7 +85,7 @@ impl MemoryStore {
     }
 
     fn insert(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
-        let name = self.spelling(name);
+        let name = self.stored_spelling(name);
         let mut entries = self.entries();
         if entries.contains_key(&name) {
             return Err(StoreError::Exists);
@@ -96,7 +95,7 @@ impl MemoryStore {
     }
 
     fn add_version(&self, name: KeyName<'_>, value: SecretBytes) -> Result<u32, StoreError> {
-        let name = self.spelling(name);
+        let name = self.stored_spelling(name);
         let mut entries = self.entries();
         let key = entries.get_mut(&name).ok_or(StoreError::NotFound)?;
         let latest = key.later.last().map_or(FIRST_VERSION, |last| last.number);
@@ -164,7 +163,7 @@ impl KeyStore for MemoryStore {
         }
         let create = |name, value| async move { self.insert(name, value) };
         let delete = |name| async move {
-            let name = self.spelling(name);
+            let name = self.stored_spelling(name);
             let removed = self.entries().remove(&name);
             removed.map(drop).ok_or(StoreError::NotFound)
         };
@@ -173,7 +172,7 @@ impl KeyStore for MemoryStore {
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
-            let name = self.spelling(name);
+            let name = self.stored_spelling(name);
             let entries = self.entries();
             let key = entries.get(&name);
             key.map(|key| key.value.clone()).ok_or(StoreError::NotFound)
@@ -221,7 +220,7 @@ impl VersionedStore for MemoryStore {
 
     fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
         Box::pin(async move {
-            let name = self.spelling(name);
+            let name = self.stored_spelling(name);
             let key = self.entries().get(&name).cloned();
             key.ok_or(StoreError::NotFound)
         })
@@ -282,13 +281,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tells_an_absent_key_from_a_deleted_one_by_neither() {
+    async fn deleting_an_absent_key_fails() {
         let store = MemoryStore::new();
         let name = KeyName::parse("absent").expect("a name");
         assert!(matches!(
             store.delete(name).await,
             Err(StoreError::NotFound)
         ));
+    }
+
+    #[tokio::test]
+    async fn reports_its_kind_and_latency_but_no_password() {
+        let store = MemoryStore::new();
         assert_eq!(store.describe().to_string(), "In Memory");
         let with_password = StoreDescription {
             location: "https://user:se'cret@host".to_owned(),
@@ -299,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn versions_go_with_their_key() {
+    async fn versions_are_deleted_with_their_key() {
         let store = MemoryStore::new();
         let name = KeyName::parse("key").expect("a name");
         let value = |text: &str| SecretBytes::new(text.into());
@@ -308,10 +312,12 @@ mod tests {
         store.create(name, value("1")).await.expect("created");
         assert_eq!(store.rotate(name, value("2")).await.expect("rotated"), 2);
         assert_eq!(store.rotate(name, value("3")).await.expect("rotated"), 3);
+
         let key = store.get_all(name, 1).await.expect("a key");
         assert!(key.value == value("1") && store.get(name).await.expect("a key") == key.value);
-        let later = key.later.iter().map(|one| one.number);
+        let later = key.later.iter().map(|version| version.number);
         assert!(later.eq([2, 3]) && key.later[1].value == Some(value("3")));
+
         store.delete(name).await.expect("deleted");
         store.create(name, value("new")).await.expect("created");
         let key = store.get_all(name, 3).await.expect("a key");

@@ -155,12 +155,11 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
         Some(_) => {}
     }
 
-    let (old, new) = tokio::try_join!(all_names(from), all_names(to))?;
+    let (old_names, new_names) = tokio::try_join!(all_names(from), all_names(to))?;
     let is_extra =
         |key: &KeyComparison| matches!(key, KeyComparison::OnlyInNew(_) | KeyComparison::Differs);
-    if let Some(names) =
-        find_names(from, to, new.difference(&old).cloned().collect(), is_extra).await?
-    {
+    let only_in_new = new_names.difference(&old_names).cloned().collect();
+    if let Some(names) = find_names(from, to, only_in_new, is_extra).await? {
         return Err(MigrationStartError::OnlyInNew {
             from: from_text,
             to: to_text,
@@ -168,15 +167,13 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
         });
     }
 
-    if marker.is_some()
-        && let Some(names) = find_names(
-            from,
-            to,
-            old.difference(&new).cloned().collect(),
-            KeyComparison::is_difference,
-        )
-        .await?
-    {
+    if marker.is_none() {
+        return Ok(());
+    }
+
+    // The new keystore had all keys once, so a key that it lacks now may have been deleted there.
+    let only_in_old = old_names.difference(&new_names).cloned().collect();
+    if let Some(names) = find_names(from, to, only_in_old, KeyComparison::is_difference).await? {
         return Err(MigrationStartError::OnlyInOld {
             from: from_text,
             to: to_text,
@@ -219,22 +216,22 @@ async fn find_names(
 impl LiveMigration {
     /// Marks the new keystore as incomplete. Must be called before a key is copied to it.
     pub(super) async fn ensure_incomplete_marker(&self) -> Result<(), StoreError> {
-        if self.is_noted.load(Ordering::Acquire) {
+        if self.is_marker_written.load(Ordering::Acquire) {
             return Ok(());
         }
 
-        let mut note = self.note.lock().await;
+        let mut incomplete_marker = self.incomplete_marker.lock().await;
         let has_ended = self.is_cut_over() || self.is_stopped.load(Ordering::Acquire);
-        if has_ended || self.is_noted.load(Ordering::Acquire) {
+        if has_ended || self.is_marker_written.load(Ordering::Acquire) {
             return Ok(());
         }
 
         let text = markers::marker_text(&*self.from, SuccessorStatus::Certain)?;
         match self.to.create(KeyName::INCOMPLETE, text.clone()).await {
-            Ok(()) => *note = Some(text),
+            Ok(()) => *incomplete_marker = Some(text),
             // The marker already exists. An earlier process or an abandoned call wrote it.
             Err(StoreError::Exists) => {
-                *note = markers::read(&*self.to, KeyName::INCOMPLETE).await?;
+                *incomplete_marker = markers::read(&*self.to, KeyName::INCOMPLETE).await?;
             }
             // The previous marker is still being deleted. Copy nothing until a new one can be
             // written.
@@ -254,7 +251,7 @@ impl LiveMigration {
 
         // The new keystore is marked as moved if the keys are migrating back to it.
         markers::remove(&*self.to, KeyName::MOVED).await?;
-        self.is_noted.store(true, Ordering::Release);
+        self.is_marker_written.store(true, Ordering::Release);
         Ok(())
     }
 }

@@ -29,7 +29,7 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
     // By this time, the old keystore lists all keys created before the migration. Later keys are
     // created in both keystores.
     let listed_at = settled_at + lag;
-    let mut attempts = RetrySchedule::new(settled_at, COPY_PAUSE_MAX);
+    let mut schedule = RetrySchedule::new(settled_at, COPY_PAUSE_MAX);
 
     loop {
         let Some(migration) = migration
@@ -44,20 +44,20 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
         }
         migration.recheck_suspects().await;
 
-        if migration.is_complete.load(Ordering::Acquire) || !attempts.is_due() {
+        if migration.is_complete.load(Ordering::Acquire) || !schedule.is_due() {
             drop(migration);
             sleep(CLAIMS_INTERVAL).await;
             continue;
         }
 
-        let is_certain = Instant::now() >= listed_at;
-        match migration.copy_all(is_certain).await {
-            Ok(()) if is_certain => attempts.record_success(),
-            Ok(()) => attempts.postpone(listed_at.saturating_duration_since(Instant::now())),
+        let is_listing_complete = Instant::now() >= listed_at;
+        match migration.copy_all(is_listing_complete).await {
+            Ok(()) if is_listing_complete => schedule.record_success(),
+            Ok(()) => schedule.postpone(listed_at.saturating_duration_since(Instant::now())),
             Err(error) => {
                 tracing::warn!(%error, "key migration failed; will retry");
                 migration.progress.record_problem(error.to_string());
-                attempts.record_failure();
+                schedule.record_failure();
             }
         }
 
@@ -70,9 +70,9 @@ impl LiveMigration {
     /// Compares all keys and copies the missing ones. Concurrent changes are made in both
     /// keystores.
     ///
-    /// If the keystores then match and the listing is known to include every key (`is_certain`),
-    /// the migration is marked as complete.
-    async fn copy_all(&self, is_certain: bool) -> Result<(), StoreError> {
+    /// If the keystores then match and the listing is known to include every key, the migration is
+    /// marked as complete.
+    async fn copy_all(&self, is_listing_complete: bool) -> Result<(), StoreError> {
         tracing::info!(
             from = %self.from.describe(),
             to = %self.to.describe(),
@@ -80,20 +80,20 @@ impl LiveMigration {
         );
 
         self.progress.begin(0);
-        self.was_missed.store(false, Ordering::Release);
+        self.may_have_missed_key.store(false, Ordering::Release);
         let state = compare_all(self, &self.progress).await?;
 
-        if !is_certain {
+        if !is_listing_complete {
             self.progress
                 .record_problem(report_listing_lag(&*self.from));
             return Ok(());
         }
 
         self.progress.record_problem(String::new());
-        // Set the flag before checking `was_missed`, so that a concurrent `mark_incomplete` call is
-        // never lost.
+        // Set the flag before checking `may_have_missed_key`, so that a concurrent
+        // `mark_incomplete` call is never lost.
         self.is_complete.store(true, Ordering::Release);
-        if self.was_missed.load(Ordering::Acquire) {
+        if self.may_have_missed_key.load(Ordering::Acquire) {
             self.is_complete.store(false, Ordering::Release);
         } else {
             log_skipped(&state.skipped);
@@ -142,19 +142,19 @@ impl LiveMigration {
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<ReconcileOutcome, StoreError> {
-        let (doubt, is_known) = self.suspects.begin_change(name, Fingerprint::of(value));
-        if !is_known {
+        let (guard, is_tracked) = self.suspects.begin_change(name, Fingerprint::of(value));
+        if !is_tracked {
             return Err(StoreError::Overloaded { store: "migration" });
         }
 
         match self.write_copy(name, value).await {
             Ok(()) => {
-                doubt.end();
+                guard.end();
                 Ok(ReconcileOutcome::Copied)
             }
             Err(error) => {
                 if super::is_refusal(&error) || Conflict::of(&error).is_some() {
-                    doubt.end();
+                    guard.end();
                 }
                 Err(error)
             }
@@ -164,26 +164,25 @@ impl LiveMigration {
     /// Makes the new keystore match the old one for the key `name`. The caller must hold the lock
     /// on `name`.
     async fn reconcile(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
-        let (wanted, found) = tokio::join!(read_key(&*self.from, name), read_key(&*self.to, name));
+        let (old, new) = tokio::join!(read_key(&*self.from, name), read_key(&*self.to, name));
         // A keystore that deletes in the background may report a recreated key as deleted. Keep the
         // copy, and compare the name again later.
         if let Err(StoreError::Deleted {
             frees_itself: true, ..
-        }) = &wanted
-            && let Ok(left) = &found
-            && self.suspects.may_have_written(name, left)
+        }) = &old
+            && let Ok(copy) = &new
+            && self.suspects.may_have_written(name, copy)
         {
-            return wanted.map(|_| ReconcileOutcome::Skipped(SkipReason::Deleted));
+            return old.map(|_| ReconcileOutcome::Skipped(SkipReason::Deleted));
         }
 
-        let compared = KeyComparison::of(wanted, found)?;
-        match ReconcileStep::of(compared, |found| {
-            self.suspects.may_have_written(name, found)
-        })? {
+        let comparison = KeyComparison::of(old, new)?;
+        let is_own_copy = |value: &SecretBytes| self.suspects.may_have_written(name, value);
+        match ReconcileStep::of(comparison, is_own_copy)? {
             ReconcileStep::None(outcome) => Ok(outcome),
             ReconcileStep::Copy(value) => self.copy(name, &value).await,
-            ReconcileStep::Remove(found) => {
-                self.remove_copy(name, |again| *again == found).await?;
+            ReconcileStep::Remove(value) => {
+                self.remove_copy(name, |current| *current == value).await?;
                 Ok(ReconcileOutcome::Copied)
             }
         }
@@ -200,13 +199,13 @@ impl KeyCopier for LiveMigration {
     }
 
     async fn copy_one(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
-        let _turn = self.turn.read().await;
+        let _gate = self.change_gate.read().await;
         self.ensure_in_progress()?;
 
-        let _name = self.locks.lock(name).await;
-        let reconciled = self.reconcile(name).await?;
+        let _name_lock = self.locks.lock(name).await;
+        let outcome = self.reconcile(name).await?;
         self.uses.record_compared(name);
-        Ok(reconciled)
+        Ok(outcome)
     }
 
     fn unlisted(&self) -> Vec<String> {

@@ -66,7 +66,7 @@ async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError
             );
             Ok(())
         }
-        answer => answer,
+        result => result,
     }
 }
 
@@ -77,6 +77,7 @@ async fn mark_moved(
     other: &dyn KeyStore,
     successor: SuccessorStatus,
 ) -> bool {
+    // Returns `Ok(false)` after a timeout.
     let create = || async move {
         let text = markers::marker_text(other, successor)?;
         match timeout(LIVE_COPY_TIMEOUT, store.create(KeyName::MOVED, text)).await {
@@ -108,12 +109,14 @@ async fn run_step<F>(step: impl Fn() -> F) -> Result<(), CutOverError>
 where
     F: Future<Output = Result<(), CutOverError>>,
 {
+    // Keystore errors go into the outer `Result`, where the waiter checks them for throttling.
     let attempt = || {
         let step = step();
         async move {
             match timeout(LIVE_CUT_OVER_TIMEOUT, step).await {
                 Ok(Err(CutOverError::Store(error))) => Err(error),
-                ended => Ok(ended.unwrap_or(Err(CutOverError::Busy))),
+                Ok(result) => Ok(result),
+                Err(_elapsed) => Ok(Err(CutOverError::Busy)),
             }
         }
     };
@@ -131,7 +134,7 @@ impl LiveMigration {
     /// authoritative.
     pub async fn cut_over(&self, next: &dyn KeyStore) -> Result<(), CutOverError> {
         run_step(|| async move {
-            self.check_cut_over(next, self.note.lock().await.as_ref())
+            self.check_cut_over(next, self.incomplete_marker.lock().await.as_ref())
                 .await
         })
         .await?;
@@ -172,12 +175,12 @@ impl LiveMigration {
         names: Vec<String>,
         skipped: &mut SkippedEntries,
     ) -> Result<Vec<String>, StoreError> {
-        let mut compared = compare_keys(&*self.from, next, names, self.progress.waiter());
+        let mut comparisons = compare_keys(&*self.from, next, names, self.progress.waiter());
         let mut differing = Vec::new();
         while differing.len() < RECHECKED_KEYS_MAX
-            && let Some((name, key)) = compared.try_next().await?
+            && let Some((name, comparison)) = comparisons.try_next().await?
         {
-            match key {
+            match comparison {
                 KeyComparison::Same => {}
                 KeyComparison::Absent => skipped.add(&name, SkipReason::Deleted),
                 KeyComparison::Skipped(reason) => skipped.add(&name, reason),
@@ -199,23 +202,24 @@ impl LiveMigration {
         next: &dyn KeyStore,
         doubtful: Vec<String>,
     ) -> Result<(), CutOverError> {
-        let _no_change = self.turn.write().await;
+        let _gate = self.change_gate.write().await;
         // Hold the lock, so that the "incomplete" marker can't be written again during the
         // cut-over.
-        let note = self.note.lock().await;
-        self.check_cut_over(next, note.as_ref()).await?;
+        let incomplete_marker = self.incomplete_marker.lock().await;
+        self.check_cut_over(next, incomplete_marker.as_ref())
+            .await?;
 
-        let mut found =
+        let mut differences =
             find_keys(&*self.from, next, doubtful, KeyComparison::is_difference, 1).await?;
-        if let Some((name, _)) = found.pop() {
+        if let Some((name, _)) = differences.pop() {
             // Another program has changed one of the keystores.
             self.mark_incomplete();
             return Err(CutOverError::Differs(name));
         }
 
         // If the cut-over is interrupted from here on, the marker must be written again.
-        self.is_noted.store(false, Ordering::Release);
-        if note.is_some() {
+        self.is_marker_written.store(false, Ordering::Release);
+        if incomplete_marker.is_some() {
             remove_incomplete_marker(next).await?;
         }
         self.is_cut_over.store(true, Ordering::Release);
@@ -238,7 +242,7 @@ impl LiveMigration {
     /// Stops all key changes at shutdown. If the keystores match, writes markers that allow the
     /// next start to use the new one, or to resume the migration.
     pub async fn stop(&self) {
-        let _no_change = self.turn.write().await;
+        let _gate = self.change_gate.write().await;
         if self.is_cut_over() {
             return;
         }
@@ -246,16 +250,16 @@ impl LiveMigration {
         self.is_stopped.store(true, Ordering::Release);
         self.stop_copying();
 
-        let note = self.note.lock().await;
+        let incomplete_marker = self.incomplete_marker.lock().await;
         if !self.is_complete() {
             return;
         }
 
-        let erased = match *note {
+        let removal = match *incomplete_marker {
             Some(_) => remove_incomplete_marker(&*self.to).await,
             None => Ok(()),
         };
-        match erased {
+        match removal {
             Ok(()) => {
                 // Mark the new keystore first, because the old keystore's marker records whether
                 // that succeeded.

@@ -39,15 +39,15 @@ impl FallbackKeyStore {
 
     /// Copies the key `name` from the old keystore if the listings omitted it. Fails if the old
     /// keystore can't report whether it has the key.
-    async fn fetch(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+    async fn copy_if_unlisted(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         if self.uses.is_compared(name) {
             return Ok(());
         }
 
-        let Ok(answer) = timeout(LIVE_COPY_TIMEOUT, self.old.get_newest(name)).await else {
+        let Ok(result) = timeout(LIVE_COPY_TIMEOUT, self.old.get_newest(name)).await else {
             return Err(old_keystore_error("timed out"));
         };
-        match answer {
+        match result {
             Ok(value) if KeyVersion::decode(value.expose()).is_ok() => {
                 match self.new.create(name, value).await {
                     Ok(()) => {
@@ -110,11 +110,11 @@ impl KeyStore for FallbackKeyStore {
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         let create = |name, value| async move {
-            self.fetch(name).await?;
+            self.copy_if_unlisted(name).await?;
             self.new.create(name, value).await
         };
         let delete = |name| async move {
-            self.fetch(name).await?;
+            self.copy_if_unlisted(name).await?;
             self.uses.record_deleted(name);
             self.new.delete(name).await
         };
@@ -126,10 +126,10 @@ impl KeyStore for FallbackKeyStore {
         Box::pin(async move {
             match self.new.get(name).await {
                 Err(StoreError::NotFound) if !self.uses.is_compared(name) => {
-                    self.fetch(name).await?;
+                    self.copy_if_unlisted(name).await?;
                     self.new.get(name).await
                 }
-                answer => answer,
+                result => result,
             }
         })
     }

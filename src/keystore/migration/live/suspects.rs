@@ -105,13 +105,13 @@ impl UnsettledKeys {
             map.insert(name.as_str().to_owned(), suspect);
         }
 
-        let doubt = ChangeGuard {
+        let guard = ChangeGuard {
             suspects: self,
             name: name.as_str().to_owned(),
             is_first: !is_known,
             has_ended: false,
         };
-        (doubt, has_room)
+        (guard, has_room)
     }
 
     /// Returns whether this process may have written the value `found` to the new keystore under
@@ -124,11 +124,11 @@ impl UnsettledKeys {
     /// Returns the key names that are ready to be compared again, because their abandoned calls can
     /// no longer be in flight.
     pub(super) fn due_for_recheck(&self) -> Vec<String> {
-        let map = self.map();
-        let settled = map
+        self.map()
             .iter()
-            .filter(|(_, suspect)| suspect.since.elapsed() >= RECHECK_DELAY);
-        settled.map(|(name, _)| name.clone()).collect()
+            .filter(|(_, suspect)| suspect.since.elapsed() >= RECHECK_DELAY)
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// Stops tracking `name` after a comparison, unless a new call for it has started in the

@@ -23,11 +23,11 @@ struct LiveMigrationFixture {
     migration: Arc<LiveMigration>,
 }
 
-fn bench() -> LiveMigrationFixture {
-    bench_with_stores(FaultStore::new(), FaultStore::new())
+fn start_migration() -> LiveMigrationFixture {
+    start_migration_between(FaultStore::new(), FaultStore::new())
 }
 
-fn bench_with_stores(old: Arc<FaultStore>, new: Arc<FaultStore>) -> LiveMigrationFixture {
+fn start_migration_between(old: Arc<FaultStore>, new: Arc<FaultStore>) -> LiveMigrationFixture {
     let migration = LiveMigration::open(
         Arc::clone(&old) as Arc<dyn KeyStore>,
         Arc::clone(&new) as Arc<dyn KeyStore>,
@@ -60,73 +60,78 @@ async fn has(store: &dyn KeyStore, key: &str, text: &str) -> bool {
 }
 
 impl LiveMigrationFixture {
-    /// Waits until the migration reports a problem that contains `problem`, or until it is complete
-    /// if `problem` is empty.
-    async fn until(&self, problem: &str) {
-        let seen = async {
-            loop {
-                let view = self.migration.view().expect("a migration");
-                let is_seen = match problem {
-                    "" => view.is_complete,
-                    problem => view.problem.contains(problem),
-                };
-                if is_seen {
-                    return;
-                }
+    async fn wait_until_complete(&self) {
+        self.wait_until(|view| view.is_complete).await;
+    }
+
+    /// Waits until the migration reports a problem that contains `text`.
+    async fn wait_for_problem(&self, text: &str) {
+        self.wait_until(|view| view.problem.contains(text)).await;
+    }
+
+    async fn wait_until(&self, condition: impl Fn(&super::MigrationView) -> bool) {
+        let polling = async {
+            while !condition(&self.migration.view().expect("a migration")) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
         let limit = Duration::from_secs(600);
-        tokio::time::timeout(limit, seen).await.expect("in time");
+        tokio::time::timeout(limit, polling).await.expect("in time");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn existing_keys_are_copied_and_changes_reach_both_keystores() {
-    let bench = bench();
+    let fixture = start_migration();
     let LiveMigrationFixture {
         old,
         new,
         migration,
-    } = &bench;
+    } = &fixture;
 
     put(&**old, "before", "1").await;
-    let early = migration.cut_over(&**new).await;
-    assert!(matches!(early, Err(CutOverError::Incomplete)), "{early:?}");
+    let early_cut_over = migration.cut_over(&**new).await;
+    assert!(
+        matches!(early_cut_over, Err(CutOverError::Incomplete)),
+        "{early_cut_over:?}"
+    );
 
     put(&**migration, "during", "2").await;
     let again = migration.create(name("during"), value("3")).await;
     assert!(matches!(again, Err(StoreError::Exists)));
     assert!(has(&**old, "during", "2").await && has(&**new, "during", "2").await);
 
-    bench.until("").await;
+    fixture.wait_until_complete().await;
     assert!(has(&**new, "before", "1").await);
 
     migration.delete(name("during")).await.expect("deleted");
     for store in [old, new] {
-        let gone = store.get(name("during")).await;
-        assert!(matches!(gone, Err(StoreError::NotFound)));
+        let read = store.get(name("during")).await;
+        assert!(matches!(read, Err(StoreError::NotFound)));
     }
 
     migration.cut_over(&**new).await.expect("cut over");
     put(&**migration, "after", "4").await;
     assert!(has(&**new, "after", "4").await && has(&**migration, "after", "4").await);
-    assert!(!has(&**old, "after", "4").await, "the new one counts alone");
+    assert!(
+        !has(&**old, "after", "4").await,
+        "only the new keystore changes"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cut_over_compares_the_values_again() {
-    let bench = bench();
-    put(&*bench.old, "key", "1").await;
-    bench.until("").await;
-    bench.new.delete(name("key")).await.expect("deleted");
-    put(&*bench.new, "key", "restored from a backup").await;
-    let refused = bench.migration.cut_over(&*bench.new).await;
+    let fixture = start_migration();
+    put(&*fixture.old, "key", "1").await;
+    fixture.wait_until_complete().await;
+    fixture.new.delete(name("key")).await.expect("deleted");
+    put(&*fixture.new, "key", "restored from a backup").await;
+    let refused = fixture.migration.cut_over(&*fixture.new).await;
     assert!(
         matches!(&refused, Err(CutOverError::Differs(name)) if name == "key"),
         "{refused:?}"
     );
-    assert!(has(&*bench.migration, "key", "1").await);
+    assert!(has(&*fixture.migration, "key", "1").await);
 }
 
 #[tokio::test]
@@ -139,9 +144,11 @@ async fn keys_do_not_migrate_to_the_keystore_that_they_are_in() {
         [directory("one"), directory("one"), directory("other")],
         [Arc::clone(&service) as _, service, FaultStore::new()],
     ];
-    for [one, same, other] in stores {
-        ensure_distinct(&*one, &other).await.expect("two keystores");
-        let refused = ensure_distinct(&*one, &same).await;
+    for [store, same, other] in stores {
+        ensure_distinct(&*store, &other)
+            .await
+            .expect("two keystores");
+        let refused = ensure_distinct(&*store, &same).await;
         assert!(
             matches!(refused, Err(MigrationStartError::SameKeystore(_))),
             "{refused:?}"
@@ -151,176 +158,189 @@ async fn keys_do_not_migrate_to_the_keystore_that_they_are_in() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unreachable_new_keystore_fails_no_creation_and_catches_up() {
-    let bench = bench();
-    bench.new.set_failing(true);
-    put(&*bench.migration, "key", "1").await;
+    let fixture = start_migration();
+    fixture.new.set_failing(true);
+    put(&*fixture.migration, "key", "1").await;
     // The deletion fails, because the unreachable new keystore may have the key.
-    let refused = bench.migration.delete(name("key")).await;
+    let refused = fixture.migration.delete(name("key")).await;
     assert!(matches!(refused, Err(StoreError::Unreachable { .. })));
-    assert!(has(&*bench.migration, "key", "1").await);
-    bench.until("injected").await;
-    bench.new.set_failing(false);
-    bench.until("").await;
-    assert!(has(&*bench.new, "key", "1").await);
+    assert!(has(&*fixture.migration, "key", "1").await);
+    fixture.wait_for_problem("injected").await;
+    fixture.new.set_failing(false);
+    fixture.wait_until_complete().await;
+    assert!(has(&*fixture.new, "key", "1").await);
 }
 
 /// An abandoned creation may have taken effect in either keystore. The key is compared again before
 /// the migration is complete.
 #[tokio::test(start_paused = true)]
 async fn a_key_is_compared_again_after_an_abandoned_call() {
-    let bench = bench();
-    bench.until("").await;
-    bench.old.hold_responses(Some(Operation::Create));
-    let create = bench.migration.create(name("lost"), value("1"));
-    let answer = tokio::time::timeout(STORE_CALL_TIMEOUT, create).await;
-    assert!(answer.is_err(), "no answer");
-    bench.old.hold_responses(None);
-    let view = bench.migration.view().expect("one");
+    let fixture = start_migration();
+    fixture.wait_until_complete().await;
+    fixture.old.hold_responses(Some(Operation::Create));
+    let create = fixture.migration.create(name("lost"), value("1"));
+    let result = tokio::time::timeout(STORE_CALL_TIMEOUT, create).await;
+    assert!(result.is_err(), "no answer");
+    fixture.old.hold_responses(None);
+    let view = fixture.migration.view().expect("a migration");
     assert!(
         !view.is_complete && view.problem.contains("unknown outcome"),
         "{view:?}"
     );
-    let early = bench.migration.cut_over(&*bench.new).await;
-    assert!(matches!(early, Err(CutOverError::Incomplete)), "{early:?}");
-    assert!(!has(&*bench.new, "lost", "1").await);
-    bench.until("").await;
-    assert!(has(&*bench.new, "lost", "1").await);
+    let early_cut_over = fixture.migration.cut_over(&*fixture.new).await;
+    assert!(
+        matches!(early_cut_over, Err(CutOverError::Incomplete)),
+        "{early_cut_over:?}"
+    );
+    assert!(!has(&*fixture.new, "lost", "1").await);
+    fixture.wait_until_complete().await;
+    assert!(has(&*fixture.new, "lost", "1").await);
 
     // The key is deleted from the new keystore, and the call is abandoned before it reaches the old
     // one.
-    bench.new.hold_responses(Some(Operation::Delete));
-    let delete = bench.migration.delete(name("lost"));
+    fixture.new.hold_responses(Some(Operation::Delete));
+    let delete = fixture.migration.delete(name("lost"));
     assert!(
         tokio::time::timeout(STORE_CALL_TIMEOUT, delete)
             .await
             .is_err()
     );
-    bench.new.hold_responses(None);
-    bench.until("").await;
-    assert!(has(&*bench.old, "lost", "1").await && has(&*bench.new, "lost", "1").await);
+    fixture.new.hold_responses(None);
+    fixture.wait_until_complete().await;
+    assert!(has(&*fixture.old, "lost", "1").await && has(&*fixture.new, "lost", "1").await);
 }
 
 /// The migration removes its own copy if the copy arrives after the key was deleted.
 #[tokio::test(start_paused = true)]
 async fn a_late_copy_does_not_restore_a_deleted_key() {
-    let bench = bench();
-    bench.until("").await;
-    bench.new.set_failing(true);
-    put(&*bench.migration, "late", "1").await;
-    bench.new.set_failing(false);
-    bench.migration.delete(name("late")).await.expect("deleted");
-    put(&*bench.new, "late", "1").await;
-    bench.until("").await;
-    let gone = bench.new.get(name("late")).await;
-    assert!(matches!(gone, Err(StoreError::NotFound)));
+    let fixture = start_migration();
+    fixture.wait_until_complete().await;
+    fixture.new.set_failing(true);
+    put(&*fixture.migration, "late", "1").await;
+    fixture.new.set_failing(false);
+    fixture
+        .migration
+        .delete(name("late"))
+        .await
+        .expect("deleted");
+    put(&*fixture.new, "late", "1").await;
+    fixture.wait_until_complete().await;
+    let read = fixture.new.get(name("late")).await;
+    assert!(matches!(read, Err(StoreError::NotFound)));
 }
 
 /// No other program may change the keystores, and the migration detects it if one does.
 #[tokio::test(start_paused = true)]
 async fn external_changes_are_kept_and_block_the_cut_over() {
-    let bench = bench();
-    bench.until("").await;
-    put(&*bench.new, "foreign", "1").await;
-    let differs = bench.migration.cut_over(&*bench.new).await;
+    let fixture = start_migration();
+    fixture.wait_until_complete().await;
+    put(&*fixture.new, "foreign", "1").await;
+    let differs = fixture.migration.cut_over(&*fixture.new).await;
     assert!(matches!(differs, Err(CutOverError::Differs(name)) if name == "foreign"));
-    bench.until("foreign").await;
-    assert!(has(&*bench.new, "foreign", "1").await);
-    bench.new.delete(name("foreign")).await.expect("deleted");
-    put(&*bench.old, "foreign-too", "1").await;
-    bench.until("").await;
-    bench
+    fixture.wait_for_problem("foreign").await;
+    assert!(has(&*fixture.new, "foreign", "1").await);
+    fixture.new.delete(name("foreign")).await.expect("deleted");
+    put(&*fixture.old, "foreign-too", "1").await;
+    fixture.wait_until_complete().await;
+    fixture
         .migration
-        .cut_over(&*bench.new)
+        .cut_over(&*fixture.new)
         .await
         .expect("cut over");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cut_over_waits_for_a_change_in_progress() {
-    let bench = bench();
-    bench.until("").await;
-    bench.old.hold_responses(Some(Operation::Create));
+    let fixture = start_migration();
+    fixture.wait_until_complete().await;
+    fixture.old.hold_responses(Some(Operation::Create));
     let release = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert!(bench.migration.view().expect("a migration").is_complete);
-        bench.old.hold_responses(None);
+        assert!(fixture.migration.view().expect("a migration").is_complete);
+        fixture.old.hold_responses(None);
     };
     let ((), cut_over, ()) = tokio::join!(
         biased;
-        put(&*bench.migration, "key", "1"),
-        bench.migration.cut_over(&*bench.new),
+        put(&*fixture.migration, "key", "1"),
+        fixture.migration.cut_over(&*fixture.new),
         release
     );
     cut_over.expect("cut over");
-    assert!(has(&*bench.new, "key", "1").await);
+    assert!(has(&*fixture.new, "key", "1").await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cut_over_ends_in_time_and_changes_nothing_if_it_fails() {
-    let bench = bench();
-    bench.until("").await;
-    bench.new.hold_responses(Some(Operation::Delete));
-    let cut_over = bench.migration.cut_over(&*bench.new);
+    let fixture = start_migration();
+    fixture.wait_until_complete().await;
+    fixture.new.hold_responses(Some(Operation::Delete));
+    let cut_over = fixture.migration.cut_over(&*fixture.new);
     let limit = LIVE_CUT_OVER_TIMEOUT + Duration::from_secs(1);
     let busy = tokio::time::timeout(limit, cut_over)
         .await
         .expect("in time");
     assert!(matches!(busy, Err(CutOverError::Busy)));
-    bench.new.hold_responses(None);
-    assert!(!bench.migration.is_cut_over());
-    put(&*bench.migration, "key", "1").await;
-    assert!(has(&*bench.old, "key", "1").await);
+    fixture.new.hold_responses(None);
+    assert!(!fixture.migration.is_cut_over());
+    put(&*fixture.migration, "key", "1").await;
+    assert!(has(&*fixture.old, "key", "1").await);
 }
 
 /// A listing of a large keystore takes longer than key changes may wait.
 #[tokio::test(start_paused = true)]
 async fn a_slow_listing_delays_the_cut_over_but_no_change() {
-    let bench = bench();
-    bench.until("").await;
-    bench.new.hold_responses(Some(Operation::List));
+    let fixture = start_migration();
+    fixture.wait_until_complete().await;
+    fixture.new.hold_responses(Some(Operation::List));
     let change = async {
         tokio::time::sleep(LIVE_CUT_OVER_TIMEOUT / 2).await;
-        put(&*bench.migration, "key", "1").await;
+        put(&*fixture.migration, "key", "1").await;
         tokio::time::sleep(2 * LIVE_CUT_OVER_TIMEOUT).await;
-        bench.new.hold_responses(None);
+        fixture.new.hold_responses(None);
     };
-    let (cut_over, ()) = tokio::join!(bench.migration.cut_over(&*bench.new), change);
+    let (cut_over, ()) = tokio::join!(fixture.migration.cut_over(&*fixture.new), change);
     cut_over.expect("cut over");
-    assert!(has(&*bench.new, "key", "1").await);
+    assert!(has(&*fixture.new, "key", "1").await);
 }
 
 /// The markers keep any later configuration from serving the wrong keystore.
 #[tokio::test(start_paused = true)]
 async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
-    let bench = bench();
+    let fixture = start_migration();
     let LiveMigrationFixture {
         old,
         new,
         migration,
-    } = &bench;
+    } = &fixture;
     put(&**old, "before", "1").await;
     put(&**migration, "during", "2").await;
-    let alone = check_in_use(&**new).await;
+    let check = check_in_use(&**new).await;
     assert!(
-        matches!(alone, Err(KeystoreUnusable::Incomplete { .. })),
-        "{alone:?}"
+        matches!(check, Err(KeystoreUnusable::Incomplete { .. })),
+        "{check:?}"
     );
     // An interrupted migration can resume, or the old keystore can be served alone again.
-    ensure_pair(&**old, &**new, false).await.expect("goes on");
-    check_in_use(&**old).await.expect("the old one counts");
-    bench.until("").await;
-    let alone = check_in_use(&**new).await;
+    ensure_pair(&**old, &**new, false)
+        .await
+        .expect("can resume");
+    check_in_use(&**old)
+        .await
+        .expect("the old keystore is usable");
+    fixture.wait_until_complete().await;
+    let check = check_in_use(&**new).await;
     assert!(
-        matches!(alone, Err(KeystoreUnusable::Incomplete { .. })),
-        "{alone:?}"
+        matches!(check, Err(KeystoreUnusable::Incomplete { .. })),
+        "{check:?}"
     );
 
     migration.cut_over(&**new).await.expect("cut over");
-    check_in_use(&**new).await.expect("the new one counts");
-    let alone = check_in_use(&**old).await;
+    check_in_use(&**new)
+        .await
+        .expect("the new keystore is usable");
+    let check = check_in_use(&**old).await;
     assert!(
-        matches!(alone, Err(KeystoreUnusable::Moved { .. })),
-        "{alone:?}"
+        matches!(check, Err(KeystoreUnusable::Moved { .. })),
+        "{check:?}"
     );
     // The migration can't start again even if the names still match: a key may have been deleted
     // and created again.
@@ -361,30 +381,30 @@ async fn keys_that_only_the_new_keystore_has_are_refused() {
 /// A process that stops can't know which keystore will be configured next.
 #[tokio::test(start_paused = true)]
 async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_served() {
-    let unfinished = bench();
+    let unfinished = start_migration();
     put(&*unfinished.migration, "key", "1").await;
     unfinished.migration.stop().await;
-    let alone = check_in_use(&*unfinished.new).await;
-    assert!(matches!(alone, Err(KeystoreUnusable::Incomplete { .. })));
+    let check = check_in_use(&*unfinished.new).await;
+    assert!(matches!(check, Err(KeystoreUnusable::Incomplete { .. })));
 
     let LiveMigrationFixture { old, new, .. } = &unfinished;
-    let bench = bench_with_stores(Arc::clone(old), Arc::clone(new));
-    bench.until("").await;
-    bench.migration.stop().await;
-    let late = bench.migration.create(name("late"), value("1")).await;
+    let fixture = start_migration_between(Arc::clone(old), Arc::clone(new));
+    fixture.wait_until_complete().await;
+    fixture.migration.stop().await;
+    let late = fixture.migration.create(name("late"), value("1")).await;
     assert!(matches!(late, Err(StoreError::Unavailable { .. })));
     check_in_use(&**new).await.expect("complete");
-    let alone = check_in_use(&**old).await;
-    assert!(matches!(alone, Err(KeystoreUnusable::PerhapsMoved { .. })));
+    let check = check_in_use(&**old).await;
+    assert!(matches!(check, Err(KeystoreUnusable::PerhapsMoved { .. })));
     ensure_pair(&**old, &**new, false)
         .await
         .expect("nothing has changed");
 
     // The new keystore is served alone, and then the configuration with the migration is used
     // again.
-    let bench = bench_with_stores(Arc::clone(old), Arc::clone(new));
-    bench.until("").await;
-    bench.migration.stop().await;
+    let fixture = start_migration_between(Arc::clone(old), Arc::clone(new));
+    fixture.wait_until_complete().await;
+    fixture.migration.stop().await;
     new.delete(name("key")).await.expect("deleted");
     let refused = ensure_pair(&**old, &**new, false).await;
     assert!(
@@ -397,11 +417,11 @@ async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_serv
 /// names match.
 #[tokio::test(start_paused = true)]
 async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_old_one() {
-    let bench = bench();
-    put(&*bench.migration, "key", "1").await;
-    bench.until("").await;
-    bench.migration.stop().await;
-    let LiveMigrationFixture { old, new, .. } = &bench;
+    let fixture = start_migration();
+    put(&*fixture.migration, "key", "1").await;
+    fixture.wait_until_complete().await;
+    fixture.migration.stop().await;
+    let LiveMigrationFixture { old, new, .. } = &fixture;
     ensure_in_use(&**new, false).await.expect("served alone");
     new.delete(name("key")).await.expect("deleted");
     put(&**new, "key", "2").await;
@@ -422,63 +442,65 @@ async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_ol
 /// migration then succeeds.
 #[tokio::test(start_paused = true)]
 async fn keys_migrate_again_after_the_old_keystore_was_served_alone() {
-    let bench = bench();
-    put(&*bench.migration, "key", "1").await;
-    bench.until("").await;
-    bench.migration.stop().await;
-    let LiveMigrationFixture { old, new, .. } = &bench;
+    let fixture = start_migration();
+    put(&*fixture.migration, "key", "1").await;
+    fixture.wait_until_complete().await;
+    fixture.migration.stop().await;
+    let LiveMigrationFixture { old, new, .. } = &fixture;
     ensure_in_use(&**old, true).await.expect("served alone");
     put(&**old, "later", "2").await;
     ensure_pair(&**old, &**new, false).await.expect("again");
-    let again = bench_with_stores(Arc::clone(old), Arc::clone(new));
-    again.until("").await;
+    let again = start_migration_between(Arc::clone(old), Arc::clone(new));
+    again.wait_until_complete().await;
     assert!(has(&**new, "later", "2").await);
     again.migration.cut_over(&**new).await.expect("cut over");
-    check_in_use(&**new).await.expect("the new one counts");
+    check_in_use(&**new)
+        .await
+        .expect("the new keystore is usable");
 }
 
 /// A secret that was deleted manually is still listed, but has no key to copy.
 #[tokio::test(start_paused = true)]
 async fn a_name_without_a_key_does_not_stop_the_cut_over() {
-    let bench = bench();
-    put(&*bench.old, "key", "1").await;
-    bench.old.add_to_listings("deleted");
-    bench.until("").await;
-    bench
+    let fixture = start_migration();
+    put(&*fixture.old, "key", "1").await;
+    fixture.old.add_to_listings("deleted");
+    fixture.wait_until_complete().await;
+    fixture
         .migration
-        .cut_over(&*bench.new)
+        .cut_over(&*fixture.new)
         .await
         .expect("cut over");
-    assert!(has(&*bench.new, "key", "1").await);
+    assert!(has(&*fixture.new, "key", "1").await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_the_stores_of_a_migration_can_end_it() {
-    let bench = bench();
-    put(&*bench.old, "key", "1").await;
-    bench.until("").await;
+    let fixture = start_migration();
+    put(&*fixture.old, "key", "1").await;
+    fixture.wait_until_complete().await;
     let third = FaultStore::new();
     put(&*third, "key", "another").await;
-    let refused = bench.migration.cut_over(&*third).await;
+    let refused = fixture.migration.cut_over(&*third).await;
     assert!(matches!(refused, Err(CutOverError::Another)), "{refused:?}");
-    assert!(has(&*bench.migration, "key", "1").await);
+    assert!(has(&*fixture.migration, "key", "1").await);
 }
 
 /// A damaged key is reported by name. It is not copied, and must not displace a key in the new
 /// keystore.
 #[tokio::test(start_paused = true)]
 async fn a_damaged_key_is_reported_and_not_copied() {
-    let bench = bench();
+    let fixture = start_migration();
     let truncated = SecretBytes::new(value("1").expose()[..30].to_vec());
-    bench
+    fixture
         .old
         .create(name("damaged"), truncated)
         .await
         .expect("created");
-    put(&*bench.old, "good", "1").await;
-    bench.until("damaged").await;
-    assert!(has(&*bench.new, "good", "1").await);
-    let absent = bench.new.get(name("damaged")).await;
+    put(&*fixture.old, "good", "1").await;
+    fixture.wait_for_problem("damaged").await;
+    assert!(has(&*fixture.new, "good", "1").await);
+    let absent = fixture.new.get(name("damaged")).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
 }
 
@@ -492,13 +514,16 @@ async fn a_key_that_is_listed_late_is_copied() {
     put(&*old, "old", "1").await;
     put(&*old, "fresh", "2").await;
     old.hide_from_listings("fresh", LAG);
-    let bench = bench_with_stores(old, FaultStore::new());
-    bench.until("late").await;
-    assert!(has(&*bench.new, "old", "1").await);
-    let early = bench.migration.cut_over(&*bench.new).await;
-    assert!(matches!(early, Err(CutOverError::Incomplete)), "{early:?}");
-    bench.until("").await;
-    assert!(has(&*bench.new, "fresh", "2").await);
+    let fixture = start_migration_between(old, FaultStore::new());
+    fixture.wait_for_problem("late").await;
+    assert!(has(&*fixture.new, "old", "1").await);
+    let early_cut_over = fixture.migration.cut_over(&*fixture.new).await;
+    assert!(
+        matches!(early_cut_over, Err(CutOverError::Incomplete)),
+        "{early_cut_over:?}"
+    );
+    fixture.wait_until_complete().await;
+    assert!(has(&*fixture.new, "fresh", "2").await);
 }
 
 /// A key that the old keystore never lists is copied when a client uses it, during or after the
@@ -509,18 +534,18 @@ async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
     put(&*old, "hidden", "1").await;
     old.hide_from_listings("hidden", 1000 * LAG);
     old.set_lag(LAG);
-    let bench = bench_with_stores(Arc::clone(&old), FaultStore::new());
-    bench.until("").await;
-    assert!(!has(&*bench.new, "hidden", "1").await);
-    assert!(has(&*bench.migration, "hidden", "1").await);
-    bench.until("").await;
-    assert!(has(&*bench.new, "hidden", "1").await);
+    let fixture = start_migration_between(Arc::clone(&old), FaultStore::new());
+    fixture.wait_until_complete().await;
+    assert!(!has(&*fixture.new, "hidden", "1").await);
+    assert!(has(&*fixture.migration, "hidden", "1").await);
+    fixture.wait_until_complete().await;
+    assert!(has(&*fixture.new, "hidden", "1").await);
 
     put(&*old, "later", "2").await;
     old.hide_from_listings("later", 1000 * LAG);
-    let new = Arc::clone(&bench.new) as Arc<dyn KeyStore>;
-    bench.migration.cut_over(&*new).await.expect("cut over");
-    let new = bench.migration.store_after_cut_over(new);
+    let new = Arc::clone(&fixture.new) as Arc<dyn KeyStore>;
+    fixture.migration.cut_over(&*new).await.expect("cut over");
+    let new = fixture.migration.store_after_cut_over(new);
     old.set_failing(true);
     assert!(
         new.get(name("later"))
@@ -547,19 +572,25 @@ async fn every_used_spelling_is_copied_and_a_deletion_removes_all() {
     for (key, text) in [("kept", "1"), ("gone", "2"), ("late", "3"), ("end", "4")] {
         put(&*old, key, text).await;
     }
-    let bench = bench_with_stores(Arc::clone(&old), FaultStore::new());
-    bench.until("").await;
-    assert!(has(&*bench.migration, "KEPT", "1").await && has(&*bench.migration, "GONE", "2").await);
-    bench.until("").await;
-    assert!(has(&*bench.new, "kept", "1").await && has(&*bench.new, "KEPT", "1").await);
-    assert!(has(&*bench.new, "GONE", "2").await);
-    bench.migration.delete(name("Gone")).await.expect("deleted");
-    assert!(!has(&*bench.new, "gone", "2").await && !has(&*bench.new, "GONE", "2").await);
-    bench.until("").await;
+    let fixture = start_migration_between(Arc::clone(&old), FaultStore::new());
+    fixture.wait_until_complete().await;
+    assert!(
+        has(&*fixture.migration, "KEPT", "1").await && has(&*fixture.migration, "GONE", "2").await
+    );
+    fixture.wait_until_complete().await;
+    assert!(has(&*fixture.new, "kept", "1").await && has(&*fixture.new, "KEPT", "1").await);
+    assert!(has(&*fixture.new, "GONE", "2").await);
+    fixture
+        .migration
+        .delete(name("Gone"))
+        .await
+        .expect("deleted");
+    assert!(!has(&*fixture.new, "gone", "2").await && !has(&*fixture.new, "GONE", "2").await);
+    fixture.wait_until_complete().await;
 
-    let new = Arc::clone(&bench.new) as Arc<dyn KeyStore>;
-    bench.migration.cut_over(&*new).await.expect("cut over");
-    let new = bench.migration.store_after_cut_over(new);
+    let new = Arc::clone(&fixture.new) as Arc<dyn KeyStore>;
+    fixture.migration.cut_over(&*new).await.expect("cut over");
+    let new = fixture.migration.store_after_cut_over(new);
     assert!(has(&*new, "LATE", "3").await, "used for the first time");
     new.delete(name("end")).await.expect("deleted");
     let deleted = new.get(name("END")).await;

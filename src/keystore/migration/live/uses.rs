@@ -18,7 +18,7 @@ use crate::limits::LIVE_UNCONFIRMED_KEYS_MAX;
 /// Tracks which key names were used, compared or deleted, to find keys that listings omit.
 pub(super) struct KeyUseTracker {
     /// Whether key uses are tracked. This is only necessary if listings may omit keys.
-    are_noted: bool,
+    is_enabled: bool,
     state: Mutex<State>,
 }
 
@@ -36,9 +36,10 @@ struct State {
 impl KeyUseTracker {
     /// Creates the tracker for a migration from `from` to `to`.
     pub(super) fn of(from: &dyn KeyStore, to: &dyn KeyStore) -> Self {
-        let has_spellings = from.properties().ignores_case && !to.properties().ignores_case;
+        let has_unlisted_spellings =
+            from.properties().ignores_case && !to.properties().ignores_case;
         Self {
-            are_noted: has_spellings || !from.properties().listing_lag.is_zero(),
+            is_enabled: has_unlisted_spellings || !from.properties().listing_lag.is_zero(),
             state: Mutex::default(),
         }
     }
@@ -46,12 +47,12 @@ impl KeyUseTracker {
     /// Returns whether key uses are tracked. Tracking is off if the old keystore lists all its
     /// keys.
     pub(super) fn is_enabled(&self) -> bool {
-        self.are_noted
+        self.is_enabled
     }
 
     /// Records a use of the key `name`. Returns whether the key still has to be compared.
     pub(super) fn record_use(&self, name: KeyName<'_>) -> bool {
-        if !self.are_noted || self.is_compared(name) {
+        if !self.is_enabled || self.is_compared(name) {
             return false;
         }
 
@@ -64,7 +65,7 @@ impl KeyUseTracker {
 
     /// Records that both keystores agree on the key `name`.
     pub(super) fn record_compared(&self, name: KeyName<'_>) {
-        if !self.are_noted {
+        if !self.is_enabled {
             return;
         }
 
@@ -80,11 +81,14 @@ impl KeyUseTracker {
     pub(super) fn is_compared(&self, name: KeyName<'_>) -> bool {
         let state = self.state();
         let hash = |name: &str| state.hasher.hash_one(name);
-        state.compared.contains(&hash(name.as_str()))
-            || !state.deleted.is_empty()
-                && state
-                    .deleted
-                    .contains(&hash(&name.as_str().to_ascii_lowercase()))
+        if state.compared.contains(&hash(name.as_str())) {
+            return true;
+        }
+
+        !state.deleted.is_empty()
+            && state
+                .deleted
+                .contains(&hash(&name.as_str().to_ascii_lowercase()))
     }
 
     /// Records that the key `name` was deleted from the new keystore, so that it isn't copied again
