@@ -72,15 +72,15 @@ impl Pkcs11WrappingKey {
         work: impl FnOnce(&Session, ObjectHandle) -> Result<Vec<u8>, Error> + Send + 'static,
     ) -> Result<Vec<u8>, StoreError> {
         let key = self.clone();
-        let done = async move {
+        let call = async move {
             let mut modules = MODULES.lock().await;
-            let done = task::spawn_blocking(move || key.in_module(&mut modules, work));
-            done.await
+            let job = task::spawn_blocking(move || key.run_in_module(&mut modules, work));
+            job.await
                 .unwrap_or_else(|_| Err(failed("the module has crashed")))
         };
 
-        match timeout(CALL_TIMEOUT, done).await {
-            Ok(done) => done,
+        match timeout(CALL_TIMEOUT, call).await {
+            Ok(result) => result,
             Err(_) => Err(StoreError::Unreachable {
                 store: STORE,
                 source: "the module did not return in time".into(),
@@ -88,7 +88,7 @@ impl Pkcs11WrappingKey {
         }
     }
 
-    fn in_module(
+    fn run_in_module(
         &self,
         modules: &mut BTreeMap<PathBuf, Pkcs11>,
         work: impl FnOnce(&Session, ObjectHandle) -> Result<Vec<u8>, Error>,
@@ -110,19 +110,19 @@ impl Pkcs11WrappingKey {
             error => unavailable(error),
         })?;
 
-        let done = self.in_session(&module, work);
+        let result = self.run_in_session(&module, work);
         // Ignore the error: it doesn't affect the result of the operation.
         let _ = module.finalize();
-        done
+        result
     }
 
-    fn in_session(
+    fn run_in_session(
         &self,
         module: &Pkcs11,
         work: impl FnOnce(&Session, ObjectHandle) -> Result<Vec<u8>, Error>,
     ) -> Result<Vec<u8>, StoreError> {
-        let slot = self.slot(module)?;
-        // Some devices have no read-only sessions, and write-protected ones have no others.
+        let slot = self.find_slot(module)?;
+        // Some devices have no read-only sessions, and write-protected ones have only those.
         let session = module
             .open_rw_session(slot)
             .or_else(|_| module.open_ro_session(slot))
@@ -136,15 +136,15 @@ impl Pkcs11WrappingKey {
             self.log_in(&session)?;
         }
 
-        let wanted = [
+        let template = [
             Attribute::Class(ObjectClass::SECRET_KEY),
             Attribute::KeyType(KeyType::AES),
             Attribute::Label(self.config.key.as_bytes().to_vec()),
         ];
-        let found = session.find_objects(&wanted).map_err(unavailable)?;
+        let keys = session.find_objects(&template).map_err(unavailable)?;
 
         let name = &self.config.key;
-        match found.as_slice() {
+        match keys.as_slice() {
             [key] => work(&session, *key).map_err(|error| match error {
                 Error::Pkcs11(RvError::EncryptedDataInvalid, _) => {
                     failed(format!("key '{name}' has not wrapped this"))
@@ -158,7 +158,7 @@ impl Pkcs11WrappingKey {
         }
     }
 
-    fn slot(&self, module: &Pkcs11) -> Result<Slot, StoreError> {
+    fn find_slot(&self, module: &Pkcs11) -> Result<Slot, StoreError> {
         let slots = module.get_slots_with_initialized_token();
         for slot in slots.map_err(unavailable)? {
             let token = module.get_token_info(slot).map_err(unavailable)?;
@@ -179,7 +179,7 @@ impl Pkcs11WrappingKey {
 
     fn log_in(&self, session: &Session) -> Result<(), StoreError> {
         const REJECTED: &str = "the token has rejected the PIN";
-        let wrong = || {
+        let wrong_pin_error = || {
             failed(format!(
                 "{REJECTED}; it is not sent again, as that could lock the token: correct it"
             ))
@@ -196,7 +196,7 @@ impl Pkcs11WrappingKey {
 
         let mut wrong_pins = WRONG_PINS.lock().unwrap_or_else(PoisonError::into_inner);
         if wrong_pins.contains(record.id()) {
-            return Err(wrong());
+            return Err(wrong_pin_error());
         }
 
         let pin = AuthPin::from(self.config.pin.expose());
@@ -209,7 +209,7 @@ impl Pkcs11WrappingKey {
                 if !record.record_rejection(REJECTED) {
                     wrong_pins.insert(record.id().to_owned());
                 }
-                Err(wrong())
+                Err(wrong_pin_error())
             }
             Err(Error::Pkcs11(RvError::PinLocked, _)) => {
                 Err(failed("the PIN of the token is locked; unlock it"))
@@ -226,12 +226,12 @@ impl WrappingKey for Pkcs11WrappingKey {
             let iv = random::array::<IV_BYTES>().map_err(|error| failed(error.to_string()))?;
 
             let encrypt = move |session: &Session, key| {
-                let mut used = iv;
-                let parameters = GcmParams::new(&mut used, &[], Ulong::new(TAG_BITS))?;
+                let mut used_iv = iv;
+                let parameters = GcmParams::new(&mut used_iv, &[], Ulong::new(TAG_BITS))?;
                 let encrypted =
                     session.encrypt(&Mechanism::AesGcm(parameters), key, secret.expose())?;
                 // Some devices replace the IV with one of their own.
-                Ok([&used[..], &encrypted].concat())
+                Ok([&used_iv[..], &encrypted].concat())
             };
             self.with_key(encrypt).await
         })

@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 /// Prefix of the files of rejected logins, whose cause may be fixed at the service.
 const LOGIN_PREFIX: &str = "login-";
 
-/// Directory with the files. Not set in commands, because a person runs those, once.
+/// Directory with the files. Only a server sets it, because other commands don't restart in a loop.
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
 /// Makes this process remember rejected credentials below the directory `cache`.
@@ -26,10 +26,11 @@ pub fn remember_in(cache: &Path) {
 
 /// Allows all rejected logins to be sent again. Rejected PINs stay blocked.
 pub fn forget_logins() {
-    let files = DIRECTORY
-        .get()
-        .and_then(|directory| std::fs::read_dir(directory).ok());
-    for file in files.into_iter().flatten().flatten() {
+    let Some(Ok(files)) = DIRECTORY.get().map(std::fs::read_dir) else {
+        return;
+    };
+
+    for file in files.flatten() {
         if file
             .file_name()
             .as_encoded_bytes()
@@ -87,13 +88,13 @@ impl CredentialRecord {
             return false;
         };
 
-        let written = self.write(directory, reason);
-        if let Err(error) = &written {
+        let result = self.write(directory, reason);
+        if let Err(error) = &result {
             let directory = directory.display();
             tracing::warn!(%error, "failed to write to '{directory}'; a restart sends the rejected \
                                     credentials again");
         }
-        written.is_ok()
+        result.is_ok()
     }
 
     fn write(&self, directory: &Path, reason: &str) -> std::io::Result<()> {
@@ -109,9 +110,10 @@ impl CredentialRecord {
             Some(pause) => {
                 // A record from the future counts as expired, so that a wrong clock doesn't block
                 // logins for long.
-                let left =
-                    pause.checked_sub(path.metadata().ok()?.modified().ok()?.elapsed().ok()?)?;
-                format!(" for {} minutes", left.as_secs().div_ceil(60))
+                let rejected_at = path.metadata().ok()?.modified().ok()?;
+                let age = rejected_at.elapsed().ok()?;
+                let remaining = pause.checked_sub(age)?;
+                format!(" for {} minutes", remaining.as_secs().div_ceil(60))
             }
             None => String::new(),
         };

@@ -119,15 +119,15 @@ pub(super) fn request_token() -> Result<String, StoreError> {
 
 /// Converts an error response to a `StoreError`. The message names the setting that probably caused
 /// the error, if known.
-pub(super) fn error_from_response(answer: &RemoteResponse, what: &str) -> StoreError {
-    answer
-        .refused(what, |answer| {
-            let said = explain(answer)?;
-            Some(match hint(answer) {
+pub(super) fn error_from_response(response: &RemoteResponse, operation: &str) -> StoreError {
+    response
+        .refused(operation, |response| {
+            let message = explain(response)?;
+            Some(match hint(response) {
                 Some(setting) => {
-                    format!("{said} (check keystore.aws.secretsmanager.{setting})")
+                    format!("{message} (check keystore.aws.secretsmanager.{setting})")
                 }
-                None => said,
+                None => message,
             })
         })
         .into_store(STORE)

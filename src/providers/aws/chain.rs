@@ -27,7 +27,7 @@ use zeroize::Zeroizing;
 
 use super::sdk_http::CredentialsHttp;
 
-/// Time limit of a lookup, which is that of a `credential_process` in the SDK for Go.
+/// Time limit of a lookup. The SDK for Go has the same limit for a `credential_process`.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time to wait for the exit status of a killed `credential_process`.
@@ -48,7 +48,8 @@ pub(super) fn start(region: &str) -> Lookup {
             .enable_all()
             .build()
         {
-            drop(sender.send(runtime.block_on(within(LOOKUP_TIMEOUT, look_up(region)))));
+            let result = runtime.block_on(run_with_timeout(LOOKUP_TIMEOUT, look_up(region)));
+            drop(sender.send(result));
         }
     };
 
@@ -61,13 +62,13 @@ pub(super) fn start(region: &str) -> Lookup {
 
 /// Awaits `lookup`. After the time `limit`, kills the processes that the current thread has
 /// started, because the SDK would leave them running.
-async fn within<T>(
+async fn run_with_timeout<T>(
     limit: Duration,
     lookup: impl Future<Output = Result<T, RemoteError>>,
 ) -> Result<T, RemoteError> {
     let mut lookup = pin!(lookup);
-    if let Ok(found) = timeout(limit, &mut lookup).await {
-        return found;
+    if let Ok(result) = timeout(limit, &mut lookup).await {
+        return result;
     }
 
     if !system::kill_children_of_thread() {
@@ -88,16 +89,17 @@ async fn within<T>(
 /// credentials.
 async fn look_up(region: Region) -> Result<Credentials, RemoteError> {
     let http = CredentialsHttp::default();
-    // The SDK rejects these variants together with an explicit endpoint.
+    // The SDK rejects the FIPS and dual-stack flags together with an explicit endpoint.
     let has_endpoint = variable("AWS_ENDPOINT_URL")
         .or(variable("AWS_ENDPOINT_URL_STS"))
         .is_some();
-    let variant = |name| Some(!has_endpoint && variable(name)?.eq_ignore_ascii_case("true"));
+    let endpoint_flag =
+        |name| variable(name).map(|value| !has_endpoint && value.eq_ignore_ascii_case("true"));
     let config = ProviderConfig::default()
         .with_http_client(http.clone())
         .with_region(Some(region))
-        .with_use_fips(variant("AWS_USE_FIPS_ENDPOINT"))
-        .with_use_dual_stack(variant("AWS_USE_DUALSTACK_ENDPOINT"));
+        .with_use_fips(endpoint_flag("AWS_USE_FIPS_ENDPOINT"))
+        .with_use_dual_stack(endpoint_flag("AWS_USE_DUALSTACK_ENDPOINT"));
 
     let files = EnvConfigFiles::builder()
         .with_contents(
@@ -138,7 +140,7 @@ async fn look_up(region: Region) -> Result<Credentials, RemoteError> {
     chain
         .provide_credentials()
         .await
-        .map_err(|error| lookup_error(&error, http.latest.load().as_deref()))
+        .map_err(|error| lookup_error(&error, http.last_result.load().as_deref()))
 }
 
 /// Returns the value of an environment variable, or `None` if it is missing or empty.
@@ -151,7 +153,7 @@ fn variable(name: &str) -> Option<String> {
 fn profile_file(path_variable: &str, name: &str) -> String {
     let path = variable(path_variable).unwrap_or_else(|| format!("~/.aws/{name}"));
     let path = match (path.strip_prefix("~/"), variable(system::HOME_VARIABLE)) {
-        (Some(below), Some(home)) => PathBuf::from(home).join(below),
+        (Some(relative_path), Some(home)) => PathBuf::from(home).join(relative_path),
         _ => PathBuf::from(path),
     };
 
@@ -159,23 +161,26 @@ fn profile_file(path_variable: &str, name: &str) -> String {
     String::from_utf8_lossy(&decoding::utf8(&content)).into_owned()
 }
 
-/// Converts the `error` of a lookup, with its chain of causes. `latest` is the status or error of
-/// its last HTTP request.
+/// Converts the `error` of a lookup, with its chain of causes. `last_result` is the status or
+/// error of its last HTTP request.
 fn lookup_error(
     error: &CredentialsError,
-    latest: Option<&Result<u16, RemoteError>>,
+    last_result: Option<&Result<u16, RemoteError>>,
 ) -> RemoteError {
-    let mut reason = std::iter::successors(error.source(), |&cause| cause.source())
-        .fold(error.to_string(), |reason, cause| {
-            format!("{reason}: {cause}")
-        });
-    let is_tls_mismatch = matches!(latest, Some(Err(cause)) if cause.is_tls_mismatch());
+    let mut reason = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        reason = format!("{reason}: {cause}");
+        source = cause.source();
+    }
+
+    let is_tls_mismatch = matches!(last_result, Some(Err(cause)) if cause.is_tls_mismatch());
     if is_tls_mismatch {
         reason.push_str(" (AWS_CA_BUNDLE is not used to look up credentials; set SSL_CERT_FILE)");
     }
 
     let origin = ORIGIN.to_owned();
-    match (error, latest) {
+    match (error, last_result) {
         // The instance metadata service is the last source. It may be unreachable while the machine
         // starts.
         (CredentialsError::CredentialsNotLoaded(_), Some(Err(cause))) if cause.is_transient() => {
@@ -233,18 +238,22 @@ mod tests {
                 text: String::new(),
                 is_tls_mismatch,
             };
-            let latest = Err(RemoteError::Connect {
+            let last_result = Err(RemoteError::Connect {
                 origin: String::new(),
                 reason,
             });
-            lookup_error(&CredentialsError::provider_error("failed"), Some(&latest)).to_string()
+            lookup_error(
+                &CredentialsError::provider_error("failed"),
+                Some(&last_result),
+            )
+            .to_string()
         };
         assert!(text(true).contains("set SSL_CERT_FILE"));
         assert!(!text(false).contains("SSL_CERT_FILE"));
     }
 
     #[test]
-    fn only_a_final_rejection_ends_the_start() {
+    fn throttling_and_server_errors_are_outages_but_a_denial_is_not() {
         let is_outage = |reason: &str, status| {
             lookup_error(&CredentialsError::provider_error(reason), Some(&Ok(status))).is_outage()
         };
@@ -263,7 +272,7 @@ mod tests {
                     .enable_all()
                     .build(),
             );
-            let result = runtime.expect("a runtime").block_on(within(
+            let result = runtime.expect("a runtime").block_on(run_with_timeout(
                 Duration::ZERO,
                 std::future::pending::<Result<(), _>>(),
             ));

@@ -46,7 +46,8 @@ impl Credentials {
     /// Converts to the SDK's credentials type, which is also wiped on drop and redacted in output.
     pub(super) fn for_sdk(&self) -> SdkCredentials {
         let text = |secret: &SecretString| secret.expose().to_owned();
-        let token = Some(text(&self.0.session_token)).filter(|token| !token.is_empty());
+        let has_token = !self.0.session_token.expose().is_empty();
+        let token = has_token.then(|| text(&self.0.session_token));
         let access_key = text(&self.0.access_key);
         let secret_key = text(&self.0.secret_key);
         SdkCredentials::new(access_key, secret_key, token, None, "keswick")
@@ -81,30 +82,31 @@ impl AwsAuthenticator {
         }
 
         let mut lookup = self.lookup.lock().await;
-        let found = lookup
+        let result = lookup
             .get_or_insert_with(|| chain::start(&self.region))
             .await;
         *lookup = None;
 
-        let found = found.map_err(|_| {
+        let result = result.map_err(|_| {
             RemoteError::Unusable("failed to start the lookup of AWS credentials".to_owned())
         })?;
-        Ok(to_session_token(&found?))
+        Ok(to_session_token(&result?))
     }
 }
 
-fn to_session_token(found: &SdkCredentials) -> IssuedToken<Credentials> {
+fn to_session_token(sdk_credentials: &SdkCredentials) -> IssuedToken<Credentials> {
     let secret = |text: &str| SecretString::new(text.to_owned());
     let parts = StaticCredentials {
-        access_key: secret(found.access_key_id()),
-        secret_key: secret(found.secret_access_key()),
-        session_token: secret(found.session_token().unwrap_or_default()),
+        access_key: secret(sdk_credentials.access_key_id()),
+        secret_key: secret(sdk_credentials.secret_access_key()),
+        session_token: secret(sdk_credentials.session_token().unwrap_or_default()),
     };
 
-    let left = |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
+    let time_until =
+        |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
     IssuedToken {
         secret: Credentials::new(&parts),
-        lifetime: found.expiry().map(left),
+        lifetime: sdk_credentials.expiry().map(time_until),
         renewable: false,
     }
 }
@@ -116,10 +118,10 @@ impl Authenticator for AwsAuthenticator {
         Box::pin(self.look_up())
     }
 
-    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
-        let s3_code = || xml::field(&answer.body, "Error", "Code");
+    fn is_token_rejection(&self, response: &RemoteResponse) -> bool {
+        let s3_code = || xml::field(&response.body, "Error", "Code");
         matches!(
-            code(answer),
+            code(response),
             Some(AwsErrorCode::Credentials | AwsErrorCode::Signature)
         ) || matches!(
             s3_code().as_deref(),

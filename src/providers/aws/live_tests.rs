@@ -65,8 +65,8 @@ impl Moto {
         let began = Instant::now();
         let root = Request::new(Method::GET, "/");
         while self.client.probe_addresses(&root, |_| true).await.is_err() {
-            let ended = self.server.try_wait().expect("a process");
-            assert!(ended.is_none(), "the server ended: {ended:?}");
+            let exit_status = self.server.try_wait().expect("a process");
+            assert!(exit_status.is_none(), "the server ended: {exit_status:?}");
             assert!(began.elapsed() < MOTO_TIMEOUT, "the server does not answer");
             polling::pause().await;
         }
@@ -75,8 +75,8 @@ impl Moto {
     /// Deletes all state in moto.
     async fn reset(&self) {
         let request = Request::new(Method::POST, "/moto-api/reset");
-        let answer = self.client.send(&request).await.expect("an answer");
-        assert_eq!(answer.status, 200);
+        let response = self.client.send(&request).await.expect("a response");
+        assert_eq!(response.status, 200);
     }
 
     /// Calls Secrets Manager directly, bypassing the keystore.
@@ -105,9 +105,9 @@ impl Moto {
                 ),
             )
             .expect("a header");
-        let answer = self.client.send(&request).await.expect("an answer");
-        let text = String::from_utf8_lossy(&answer.body).into_owned();
-        assert_eq!(answer.status, 200, "{operation}: {text}");
+        let response = self.client.send(&request).await.expect("a response");
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        assert_eq!(response.status, 200, "{operation}: {text}");
         serde_json::from_str(&text).expect("JSON")
     }
 
@@ -173,7 +173,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
     let vectors = include_str!("../../crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
 
-    let mut read = 0;
+    let mut valid_count = 0;
     for (number, vector) in vectors.iter().enumerate() {
         let stored = vector["file_base64"].as_str().expect("base64");
         let stored = base64::decode(stored.as_bytes()).expect("base64");
@@ -184,7 +184,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
             continue;
         }
 
-        let (own, as_text) = (format!("own-{number}"), format!("text-{number}"));
+        let (created_name, as_text) = (format!("own-{number}"), format!("text-{number}"));
         let as_binary = format!("binary-{number}");
         let entry = json!({ "Name": as_text, "SecretString": text });
         moto.call_secrets_manager("CreateSecret", &entry).await;
@@ -193,32 +193,32 @@ async fn stored_keys_are_compatible_with_minio_kes() {
         moto.call_secrets_manager("CreateSecret", &entry).await;
 
         for key in [&as_text, &as_binary] {
-            let found = store.get(name(key)).await.expect("a value");
-            assert!(found.expose() == text.as_bytes(), "{key}");
+            let stored_value = store.get(name(key)).await.expect("a value");
+            assert!(stored_value.expose() == text.as_bytes(), "{key}");
             let is_valid = vector["ok"] == true;
             assert_eq!(
-                KeyVersion::decode(found.expose()).is_ok(),
+                KeyVersion::decode(stored_value.expose()).is_ok(),
                 is_valid,
                 "{key}"
             );
-            read += usize::from(is_valid);
+            valid_count += usize::from(is_valid);
         }
 
         store
-            .create(name(&own), value(&text))
+            .create(name(&created_name), value(&text))
             .await
             .expect("created");
         let raw = moto
-            .call_secrets_manager("GetSecretValue", &json!({ "SecretId": own }))
+            .call_secrets_manager("GetSecretValue", &json!({ "SecretId": created_name }))
             .await;
-        assert_eq!(raw["SecretString"], text, "{own}");
+        assert_eq!(raw["SecretString"], text, "{created_name}");
         let raw = moto
-            .call_secrets_manager("DescribeSecret", &json!({ "SecretId": own }))
+            .call_secrets_manager("DescribeSecret", &json!({ "SecretId": created_name }))
             .await;
-        assert_eq!(raw["KmsKeyId"], "alias/kes", "{own}");
+        assert_eq!(raw["KmsKeyId"], "alias/kes", "{created_name}");
     }
 
-    assert!(read > 10, "{read} keys");
+    assert!(valid_count > 10, "{valid_count} keys");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -256,12 +256,12 @@ async fn pages_of_keys_are_listed() {
             .await
             .expect("created");
     }
-    let created = began.elapsed();
+    let create_time = began.elapsed();
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names, names);
-    let listed = began.elapsed().saturating_sub(created);
+    let list_time = began.elapsed().saturating_sub(create_time);
     let count = names.len();
-    println!("{count} keys created in {created:?}, listed in {listed:?}");
+    println!("{count} keys created in {create_time:?}, listed in {list_time:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -298,13 +298,13 @@ async fn a_stopped_server_is_unreachable() {
     println!("status took {latency:?}");
     moto.server.kill().expect("killed");
     moto.server.wait().expect("ended");
-    let gone = [
+    let results = [
         store.get(name("key")).await.map(drop),
         store.create(name("key"), value("v")).await,
         store.list("", None, 1).await.map(drop),
         store.status().await.map(drop),
     ];
-    for gone in gone {
-        assert!(matches!(gone, Err(StoreError::Unreachable { .. })));
+    for result in results {
+        assert!(matches!(result, Err(StoreError::Unreachable { .. })));
     }
 }

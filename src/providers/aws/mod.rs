@@ -126,17 +126,17 @@ impl AwsStore {
             secret_id: name.as_str(),
         };
         let request = api::request(&body)?.read_only();
-        let answer = self.call(Operation::GetSecretValue, request).await?;
-        match (answer.status, code(&answer)) {
+        let response = self.call(Operation::GetSecretValue, request).await?;
+        match (response.status, code(&response)) {
             (200, _) => {}
             (_, Some(AwsErrorCode::NotFound)) => return Err(StoreError::NotFound),
-            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&answer) => {
-                return Err(being_deleted_error(name, &answer));
+            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&response) => {
+                return Err(being_deleted_error(name, &response));
             }
-            _ => return Err(error_from_response(&answer, "read a key")),
+            _ => return Err(error_from_response(&response, "read a key")),
         }
 
-        let value: SecretValue = answer.json().map_err(|error| error.into_store(STORE))?;
+        let value: SecretValue = response.json().map_err(|error| error.into_store(STORE))?;
         if value.name != name.as_str() {
             return Err(failed(format!(
                 "requested the secret '{name}', but the service returned '{}'",
@@ -167,49 +167,48 @@ impl AwsStore {
         // token.
         let request = api::request(&body)?.retry_policy(RetryPolicy::Always);
 
-        let answer = match self.api.call(Operation::CreateSecret, request).await {
-            Ok(answer) => answer,
+        let response = match self.api.call(Operation::CreateSecret, request).await {
+            Ok(response) => response,
             Err(error) => {
-                let looks = error.may_have_been_done();
+                let may_have_been_done = error.may_have_been_done();
                 return self
-                    .resolve_failed_create(name, value, error.into_store(STORE), looks)
+                    .resolve_failed_create(name, value, error.into_store(STORE), may_have_been_done)
                     .await;
             }
         };
 
-        match (answer.status, code(&answer)) {
+        match (response.status, code(&response)) {
             (200, _) => Ok(CreateOutcome::Done),
             (_, Some(AwsErrorCode::Exists)) => {
-                let looks = answer.may_have_been_done;
-                self.resolve_failed_create(name, value, StoreError::Exists, looks)
+                let may_have_been_done = response.may_have_been_done;
+                self.resolve_failed_create(name, value, StoreError::Exists, may_have_been_done)
                     .await
             }
-            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&answer) => {
-                Ok(CreateOutcome::BeingDeleted(answer))
+            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&response) => {
+                Ok(CreateOutcome::BeingDeleted(response))
             }
             (status, _) => {
-                let looks = status >= 500 || answer.may_have_been_done;
-                let outcome = error_from_response(&answer, "create a key");
-                self.resolve_failed_create(name, value, outcome, looks)
+                let may_have_been_done = status >= 500 || response.may_have_been_done;
+                let error = error_from_response(&response, "create a key");
+                self.resolve_failed_create(name, value, error, may_have_been_done)
                     .await
             }
         }
     }
 
     /// Checks whether a failed create request has taken effect anyway, by comparing the stored
-    /// secret with `value`. If `looks` is `false`, skips the check and returns the original error,
-    /// `outcome`.
+    /// secret with `value`. Without `may_have_been_done`, skips the check and returns `error`.
     async fn resolve_failed_create(
         &self,
         name: KeyName<'_>,
         value: &SecretBytes,
-        outcome: StoreError,
-        looks: bool,
+        error: StoreError,
+        may_have_been_done: bool,
     ) -> Result<CreateOutcome, StoreError> {
-        if !looks {
-            return Err(outcome);
+        if !may_have_been_done {
+            return Err(error);
         }
-        resolve_uncertain_create(value.expose(), outcome, self.value(name))
+        resolve_uncertain_create(value.expose(), error, self.value(name))
             .await
             .map(|()| CreateOutcome::Done)
     }
@@ -217,13 +216,13 @@ impl AwsStore {
 
 /// Returns the error for a secret that is being deleted. AWS doesn't reveal whether the deletion is
 /// immediate or has a recovery window.
-fn being_deleted_error(name: KeyName<'_>, answer: &RemoteResponse) -> StoreError {
+fn being_deleted_error(name: KeyName<'_>, response: &RemoteResponse) -> StoreError {
     StoreError::Deleted {
         store: STORE,
         source: format!(
             "the secret '{name}' is being deleted: AWS frees the name within minutes, or at the \
              end of the recovery window; to keep the secret, restore it ({})",
-            explain(answer).unwrap_or_default()
+            explain(response).unwrap_or_default()
         )
         .into(),
         frees_itself: true,
@@ -256,8 +255,8 @@ impl RemoteStore for AwsStore {
                 CreateOutcome::BeingDeleted(_) if Instant::now() < deadline => {
                     sleep(with_jitter(DELETION_POLL_INTERVAL, 0.5)).await;
                 }
-                CreateOutcome::BeingDeleted(answer) => {
-                    return Err(being_deleted_error(name, &answer));
+                CreateOutcome::BeingDeleted(response) => {
+                    return Err(being_deleted_error(name, &response));
                 }
             }
         }
@@ -271,7 +270,7 @@ impl RemoteStore for AwsStore {
                 sleep(self.reread_delay).await;
                 self.read_secret(name).await
             }
-            answer => answer,
+            result => result,
         }
     }
 
@@ -280,7 +279,7 @@ impl RemoteStore for AwsStore {
         // Delete in any case, because the read may be denied, or miss a new secret.
         let is_absent = match self.value(name).await {
             Err(error) if error.is_transient() => return Err(error),
-            read => matches!(read, Err(StoreError::NotFound)),
+            result => matches!(result, Err(StoreError::NotFound)),
         };
 
         let body = DeleteSecret {
@@ -288,41 +287,41 @@ impl RemoteStore for AwsStore {
             force_delete_without_recovery: true,
         };
         let request = api::request(&body)?.retry_policy(RetryPolicy::Always);
-        let answer = self.call(Operation::DeleteSecret, request).await?;
+        let response = self.call(Operation::DeleteSecret, request).await?;
 
-        match (answer.status, code(&answer)) {
+        match (response.status, code(&response)) {
             (200, _) if is_absent => Err(StoreError::NotFound),
             (200, _) => Ok(()),
             // An earlier attempt of this request deleted the secret.
-            (_, Some(AwsErrorCode::NotFound)) if answer.may_have_been_done => Ok(()),
+            (_, Some(AwsErrorCode::NotFound)) if response.may_have_been_done => Ok(()),
             (_, Some(AwsErrorCode::NotFound)) => Err(StoreError::NotFound),
-            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&answer) => {
-                if answer.may_have_been_done {
+            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&response) => {
+                if response.may_have_been_done {
                     Ok(())
                 } else {
-                    Err(being_deleted_error(name, &answer))
+                    Err(being_deleted_error(name, &response))
                 }
             }
-            _ => Err(error_from_response(&answer, "delete a key")),
+            _ => Err(error_from_response(&response, "delete a key")),
         }
     }
 
     async fn names(&self, enough: usize) -> Result<Vec<String>, StoreError> {
-        all_pages(STORE, enough, |mark: Option<String>| async move {
+        all_pages(STORE, enough, |page_token: Option<String>| async move {
             let request = api::request(&ListSecrets {
-                next_token: mark.as_deref(),
+                next_token: page_token.as_deref(),
                 max_results: wire::PAGE_MAX,
             })?
             .read_only();
             // Allow a large response, because each secret has a description and up to 50 tags.
             let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
 
-            let answer = self.call(Operation::ListSecrets, request).await?;
-            if answer.status != 200 {
-                return Err(error_from_response(&answer, "list keys"));
+            let response = self.call(Operation::ListSecrets, request).await?;
+            if response.status != 200 {
+                return Err(error_from_response(&response, "list keys"));
             }
 
-            let page: SecretList = answer.json().map_err(|error| error.into_store(STORE))?;
+            let page: SecretList = response.json().map_err(|error| error.into_store(STORE))?;
             Ok(page.into_names())
         })
         .await

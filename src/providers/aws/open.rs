@@ -38,7 +38,7 @@ impl AwsStore {
     pub fn new(settings: &AwsSettings) -> Result<Self, RestOpenError> {
         Ok(Self {
             endpoint: settings.endpoint.clone(),
-            kms_key: Some(settings.kms_key.clone()).filter(|key| !key.is_empty()),
+            kms_key: (!settings.kms_key.is_empty()).then(|| settings.kms_key.clone()),
             api: Api::new(SECRETS, settings)?,
             startup_timeout: settings.startup_timeout,
             deletion_timeout: AWS_DELETION_TIME_MAX,
@@ -87,7 +87,7 @@ impl AwsStore {
         };
         let request = request(&body).map_err(|error| invalid_setting("endpoint", error))?;
 
-        let answer = self
+        let response = self
             .api
             .call(Operation::ListSecrets, request)
             .await
@@ -96,14 +96,14 @@ impl AwsStore {
                 _ => invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself()),
             })?;
 
-        let problem = || error_from_response(&answer, "check the credentials");
-        match (answer.status, code(&answer)) {
-            (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
+        let problem = || error_from_response(&response, "check the credentials");
+        match (response.status, code(&response)) {
+            (200, _) if response.json::<SecretList>().is_ok() => Ok(()),
             (_, Some(AwsErrorCode::Credentials)) => Err(invalid_setting("credentials", problem())),
             (_, Some(AwsErrorCode::Signature)) => Err(invalid_setting("region", problem())),
             // Any other AWS error at least confirms that the endpoint is the right service.
-            (400..500, _) if explain(&answer).is_some() => Ok(()),
-            _ => Err(invalid_setting("endpoint", problem()).transient_if(answer.status >= 500)),
+            (400..500, _) if explain(&response).is_some() => Ok(()),
+            _ => Err(invalid_setting("endpoint", problem()).transient_if(response.status >= 500)),
         }
     }
 }
@@ -125,11 +125,11 @@ impl Api {
         })
         .map_err(|error| invalid_setting("endpoint", error))?;
 
-        let log_in = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
+        let authenticator = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
         Ok(Self {
             service,
             client: Arc::new(client),
-            session: Session::new(STORE, log_in),
+            session: Session::new(STORE, authenticator),
             url,
             region: settings.region.clone(),
         })
@@ -180,7 +180,7 @@ pub(super) fn url(endpoint: &str) -> Result<Url, RestOpenError> {
     });
 
     // Don't quote an endpoint that may contain a password.
-    let shown = if text.contains('@') {
+    let printable_endpoint = if text.contains('@') {
         "<redacted>"
     } else {
         endpoint
@@ -188,7 +188,7 @@ pub(super) fn url(endpoint: &str) -> Result<Url, RestOpenError> {
     url.ok_or_else(|| {
         invalid_setting(
             "endpoint",
-            format!("'{shown}' is not a valid server address"),
+            format!("'{printable_endpoint}' is not a valid server address"),
         )
     })
 }

@@ -104,8 +104,9 @@ impl S3Bucket {
             })
             .map_err(|error| RemoteError::Unusable(error.to_string()))?;
 
-            let log_in = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
-            Ok::<_, RemoteError>((client, Session::new(STORE, log_in)))
+            let authenticator =
+                AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
+            Ok::<_, RemoteError>((client, Session::new(STORE, authenticator)))
         };
 
         self.client.get_or_try_init(create).await
@@ -125,17 +126,17 @@ impl S3Bucket {
         )
     }
 
-    /// Signs and sends a request, which `complete` may extend, and repeats it while the store is
+    /// Signs and sends a request, which `customize` may extend, and repeats it while the store is
     /// busy. Returns the response with any status.
     async fn send(
         &self,
         method: Method,
         path: String,
-        complete: impl FnOnce(Request) -> Result<Request, RemoteError>,
+        customize: impl FnOnce(Request) -> Result<Request, RemoteError>,
     ) -> Result<RemoteResponse, RemoteError> {
         let url = format!("{}{path}", self.endpoint.as_str().trim_end_matches('/'));
         let request = Request::new(method.clone(), path).retry_policy(RetryPolicy::Always);
-        let request = complete(request)?;
+        let request = customize(request)?;
 
         let (client, session) = self.client().await?;
         let send = |token: Arc<Token<Credentials>>| {
@@ -154,9 +155,9 @@ impl S3Bucket {
         loop {
             let response = session.call(send).await?;
             // Always repeat once, because a store may take all of the time to report a timeout.
-            if !is_temporary_error(&response)
-                || (pause > FIRST_RETRY_PAUSE && Instant::now() + pause > deadline)
-            {
+            let has_retried = pause > FIRST_RETRY_PAUSE;
+            let is_out_of_time = has_retried && Instant::now() + pause > deadline;
+            if !is_temporary_error(&response) || is_out_of_time {
                 return Ok(response);
             }
 
@@ -178,7 +179,7 @@ impl S3Bucket {
                 .header(CONTENT_LENGTH, &content.len().to_string())?;
             Ok(request.body(content).with_long_timeout())
         });
-        successful(response.await?, "write an object")
+        check_success(response.await?, "write an object")
     }
 
     fn encryption_of(&self, response: &RemoteResponse) -> ObjectEncryption {
@@ -199,17 +200,17 @@ impl Bucket for S3Bucket {
 
     fn list<'a>(&'a self, prefix: &'a str) -> BucketFuture<'a, Vec<ListedObject>> {
         Box::pin(async move {
-            let first = format!(
+            let first_page_path = format!(
                 "{}?list-type=2&delimiter=%2F&prefix={}",
                 Request::path_of([self.bucket.as_str()]),
                 encode(&format!("{}{prefix}", self.folder))
             );
-            let mut path = first.clone();
+            let mut path = first_page_path.clone();
             let mut objects = Vec::new();
 
             for _ in 0..PAGES_MAX {
                 let response = self.send(Method::GET, path, Ok).await?;
-                let page = xml::object_page(&successful(response, "list the objects")?.body)
+                let page = xml::object_page(&check_success(response, "list the objects")?.body)
                     .ok_or_else(|| malformed("is not a listing of objects"))?;
 
                 objects.extend(page.objects.into_iter().filter_map(|object| {
@@ -218,7 +219,9 @@ impl Bucket for S3Bucket {
                 }));
 
                 match page.next {
-                    Some(next) => path = format!("{first}&continuation-token={}", encode(&next)),
+                    Some(next) => {
+                        path = format!("{first_page_path}&continuation-token={}", encode(&next));
+                    }
                     None => return Ok(objects),
                 }
             }
@@ -270,7 +273,7 @@ impl Bucket for S3Bucket {
             let response = self.send(Method::DELETE, self.path(name), Ok).await?;
             match xml::field(&response.body, "Error", "Code").as_deref() {
                 Some("NoSuchKey") => Ok(()),
-                _ => successful(response, "delete an object").map(drop),
+                _ => check_success(response, "delete an object").map(drop),
             }
         })
     }
@@ -281,7 +284,7 @@ impl Bucket for S3Bucket {
             let response = self.send(Method::POST, path, |request| {
                 request.header(CONTENT_LENGTH, "0")
             });
-            let response = successful(response.await?, "begin an upload")?;
+            let response = check_success(response.await?, "begin an upload")?;
             xml::field(&response.body, "InitiateMultipartUploadResult", "UploadId")
                 .ok_or_else(|| malformed("has no upload ID"))
         })
@@ -319,14 +322,14 @@ impl Bucket for S3Bucket {
             let response = self.send(Method::POST, self.upload_path(upload), |request| {
                 Ok(request.body(body.into_bytes().into()).with_long_timeout())
             });
-            successful(response.await?, "complete an upload").map(drop)
+            check_success(response.await?, "complete an upload").map(drop)
         })
     }
 
     fn abort_upload<'a>(&'a self, upload: &'a Upload) -> BucketFuture<'a, ()> {
         Box::pin(async move {
             let response = self.send(Method::DELETE, self.upload_path(upload), Ok);
-            successful(response.await?, "abort an upload").map(drop)
+            check_success(response.await?, "abort an upload").map(drop)
         })
     }
 }
@@ -367,6 +370,7 @@ pub(super) fn key_name(id: &str) -> String {
 
 /// Percent-encodes the value of a query parameter.
 pub(super) fn encode(value: &str) -> String {
+    // Encode it as a path segment, and strip the leading slash.
     Request::path_of([value]).split_off(1)
 }
 
@@ -376,11 +380,11 @@ pub(super) fn header<'a>(response: &'a RemoteResponse, name: &HeaderName) -> Opt
 
 /// Returns `response` unless it reports an error. S3 may send an error with status 200 if it has
 /// begun to respond.
-fn successful(response: RemoteResponse, what: &str) -> Result<RemoteResponse, RemoteError> {
+fn check_success(response: RemoteResponse, operation: &str) -> Result<RemoteResponse, RemoteError> {
     if (200..300).contains(&response.status) && explain(&response).is_none() {
         Ok(response)
     } else {
-        Err(response.refused(what, explain))
+        Err(response.refused(operation, explain))
     }
 }
 

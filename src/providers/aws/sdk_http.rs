@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 pub(super) struct CredentialsHttp {
     /// Status or error of the latest request, or `None` before the first one. The errors of the
     /// chain don't reveal either.
-    pub(super) latest: Arc<ArcSwapOption<Result<u16, RemoteError>>>,
+    pub(super) last_result: Arc<ArcSwapOption<Result<u16, RemoteError>>>,
 }
 
 impl SdkHttpClient for CredentialsHttp {
@@ -55,14 +55,14 @@ impl HttpConnector for Connector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let connector = self.clone();
         HttpConnectorFuture::new(async move {
-            let answer = connector.exchange(request).await;
-            let status = answer.as_ref().map(|response| response.status().as_u16());
+            let result = connector.exchange(request).await;
+            let status = result.as_ref().map(|response| response.status().as_u16());
             connector
                 .client
-                .latest
+                .last_result
                 .store(Some(Arc::new(status.map_err(Clone::clone))));
 
-            answer.map_err(|error| match error {
+            result.map_err(|error| match error {
                 RemoteError::TimedOut { .. } => ConnectorError::timeout(error.into()),
                 error if error.is_transport_error() => ConnectorError::io(error.into()),
                 error => ConnectorError::other(error.into(), None),
@@ -91,17 +91,17 @@ impl Connector {
         })
         .map_err(unusable)?;
 
-        let answer = client
+        let response = client
             .probe_addresses(&convert_sdk_request(request)?, |_| true)
             .await?;
 
-        let mut response = http::Response::builder().status(answer.status);
-        if let Some(headers) = response.headers_mut() {
-            *headers = answer.headers;
+        let mut builder = http::Response::builder().status(response.status);
+        if let Some(headers) = builder.headers_mut() {
+            *headers = response.headers;
         }
-        let body = SdkBody::from(Bytes::from_owner(answer.body));
-        let response = response.body(body).map_err(unusable)?;
-        HttpResponse::try_from(response).map_err(unusable)
+        let body = SdkBody::from(Bytes::from_owner(response.body));
+        let http_response = builder.body(body).map_err(unusable)?;
+        HttpResponse::try_from(http_response).map_err(unusable)
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
     const TOKEN: &str = "x-aws-ec2-metadata-token";
 
     /// Metadata service of an EC2 instance with the role `storage`.
-    fn instance(request: &FakeRequest) -> FakeResponse {
+    fn instance_metadata_service(request: &FakeRequest) -> FakeResponse {
         let text = |text: &str| FakeResponse {
             body: text.as_bytes().to_vec(),
             ..FakeResponse::empty(200)
@@ -182,7 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_sdk_gets_the_credentials_of_an_instance() {
-        let server = FakeServer::start(instance);
+        let server = FakeServer::start(instance_metadata_service);
         let config = ProviderConfig::default().with_http_client(CredentialsHttp::default());
         let client = imds::Client::builder()
             .configure(&config)
@@ -193,9 +193,9 @@ mod tests {
             .configure(&config)
             .imds_client(client)
             .build();
-        let found = provider.provide_credentials().await.expect("credentials");
-        assert_eq!(found.access_key_id(), "AKID");
-        assert_eq!(found.session_token(), Some("session"));
+        let credentials = provider.provide_credentials().await.expect("credentials");
+        assert_eq!(credentials.access_key_id(), "AKID");
+        assert_eq!(credentials.session_token(), Some("session"));
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(super) struct State {
     pub(super) unlisted: Vec<&'static str>,
     /// Number of upcoming reads that miss an existing secret, as if another node had just created
     /// it.
-    pub(super) unread: usize,
+    pub(super) missed_reads: usize,
     /// Size in bytes of the metadata that listings include for each secret.
     pub(super) listed_bytes: usize,
     /// Number of upcoming requests for a deleted secret that fail because its deletion is still in
@@ -141,15 +141,15 @@ impl State {
         }
         let operation = target.trim_start_matches("secretsmanager.");
         if self.forbidden.contains(&operation) {
-            let said = format!("User is not authorized to perform: secretsmanager:{operation}");
-            return error(400, "AccessDeniedException", &said);
+            let message = format!("User is not authorized to perform: secretsmanager:{operation}");
+            return error(400, "AccessDeniedException", &message);
         }
-        let allowed = match operation {
+        let quota_result = match operation {
             "CreateSecret" => self.create_quota.take(),
             "GetSecretValue" => self.read_quota.take(),
             _ => Ok(()),
         };
-        if allowed.is_err() {
+        if quota_result.is_err() {
             return error(400, "ThrottlingException", "Rate exceeded");
         }
         let body = request.json();
@@ -165,9 +165,9 @@ impl State {
     fn create(&mut self, body: &Value) -> FakeResponse {
         self.creates.push(body.clone());
         let name = body["Name"].as_str().unwrap_or_default().to_owned();
-        let said = "You can't create this secret because a secret with this name is already \
+        let message = "You can't create this secret because a secret with this name is already \
                     scheduled for deletion.";
-        if let Some(refusal) = self.being_deleted_response(&name, said) {
+        if let Some(refusal) = self.being_deleted_response(&name, message) {
             return refusal;
         }
         let token = &body["ClientRequestToken"];
@@ -176,9 +176,9 @@ impl State {
             // This is a retry of the request that created the secret.
             Some(secret) if secret["VersionId"] == *token => {}
             Some(_) => {
-                let said =
+                let message =
                     format!("The operation failed because the secret {name} already exists.");
-                return error(400, "ResourceExistsException", &said);
+                return error(400, "ResourceExistsException", &message);
             }
             None => {
                 let mut secret = json!({ "Name": name, "VersionId": token });
@@ -195,29 +195,29 @@ impl State {
     }
 
     /// Returns an error response if the named secret is being deleted. AWS uses two messages for
-    /// this, so the fake alternates between `said` and the other one.
-    fn being_deleted_response(&mut self, name: &str, said: &str) -> Option<FakeResponse> {
+    /// this, so the fake alternates between `message` and the other one.
+    fn being_deleted_response(&mut self, name: &str, message: &str) -> Option<FakeResponse> {
         let has = |names: &[String]| names.iter().any(|other| other == name);
         let is_slow = has(&self.deleted) && self.slow_deletions > 0;
         self.slow_deletions -= usize::from(is_slow);
-        let said = match self.slow_deletions % 2 {
-            0 => said,
+        let message = match self.slow_deletions % 2 {
+            0 => message,
             _ => "You can't perform this operation on the secret because it was deleted.",
         };
         let is_being_deleted = is_slow || has(&self.scheduled);
-        is_being_deleted.then(|| error(400, "InvalidRequestException", said))
+        is_being_deleted.then(|| error(400, "InvalidRequestException", message))
     }
 
     fn get(&mut self, name: &str) -> FakeResponse {
-        let said = "You can't perform this operation on the secret because it was marked for \
+        let message = "You can't perform this operation on the secret because it was marked for \
                     deletion.";
-        if let Some(refusal) = self.being_deleted_response(name, said) {
+        if let Some(refusal) = self.being_deleted_response(name, message) {
             return refusal;
         }
-        let is_late = self.unread > 0;
-        self.unread -= usize::from(is_late);
+        let misses_secret = self.missed_reads > 0;
+        self.missed_reads -= usize::from(misses_secret);
         match self.secrets.get(name) {
-            Some(secret) if !is_late => FakeResponse::json(200, secret),
+            Some(secret) if !misses_secret => FakeResponse::json(200, secret),
             _ => error(
                 400,
                 "ResourceNotFoundException",
@@ -230,28 +230,28 @@ impl State {
         assert_eq!(body["ForceDeleteWithoutRecovery"], true);
         let name = body["SecretId"].as_str().unwrap_or_default().to_owned();
         self.secrets.remove(&name);
-        let answer = FakeResponse::json(200, &json!({ "Name": name, "DeletionDate": 1.7e9 }));
+        let response = FakeResponse::json(200, &json!({ "Name": name, "DeletionDate": 1.7e9 }));
         self.deleted.push(name);
-        answer
+        response
     }
 
     /// Lists secrets. The first page is always empty, because AWS may return empty pages before the
     /// last one.
     fn list(&self, body: &Value) -> FakeResponse {
-        let Some(mark) = body["NextToken"].as_str() else {
+        let Some(page_token) = body["NextToken"].as_str() else {
             return FakeResponse::json(200, &json!({ "SecretList": [], "NextToken": "0" }));
         };
-        let start: usize = mark.parse().expect("a mark");
+        let start: usize = page_token.parse().expect("a page token");
         let count = body["MaxResults"]
             .as_u64()
-            .map_or(100, |most| most.min(100));
+            .map_or(100, |max_results| max_results.min(100));
         let count = usize::try_from(count).expect("small");
         let is_listed = |name: &&String| {
             !self.unlisted.contains(&name.as_str()) && !self.listing_lag.is_pending(name)
         };
-        let taken = self.deleted.iter().filter(|_| self.slow_deletions > 0);
-        let known: BTreeSet<&String> = self.secrets.keys().chain(taken).collect();
-        let listed: Vec<&String> = known.into_iter().filter(is_listed).collect();
+        let being_deleted = self.deleted.iter().filter(|_| self.slow_deletions > 0);
+        let all_names: BTreeSet<&String> = self.secrets.keys().chain(being_deleted).collect();
+        let listed: Vec<&String> = all_names.into_iter().filter(is_listed).collect();
         let names: Vec<&String> = listed.iter().copied().skip(start).take(count).collect();
         let description = "x".repeat(self.listed_bytes);
         let entries: Vec<Value> = names

@@ -132,10 +132,10 @@ struct AwsErrorBody {
     capitalized_message: Option<String>,
 }
 
-fn parse_error_body(answer: &RemoteResponse) -> Option<AwsErrorBody> {
+fn parse_error_body(response: &RemoteResponse) -> Option<AwsErrorBody> {
     // A response that isn't JSON comes from an intermediary, not from the service.
-    let failure: AwsErrorBody = answer.json().ok()?;
-    let header = answer.headers.get("x-amzn-errortype");
+    let failure: AwsErrorBody = response.json().ok()?;
+    let header = response.headers.get("x-amzn-errortype");
     let kind = failure
         .kind
         .or_else(|| Some(header?.to_str().ok()?.to_owned()))?;
@@ -152,12 +152,12 @@ fn parse_error_body(answer: &RemoteResponse) -> Option<AwsErrorBody> {
 
 /// Classifies an error response by its error type, because the HTTP status is unreliable. Returns
 /// `None` for other error types and for responses that are not AWS errors.
-pub(super) fn code(answer: &RemoteResponse) -> Option<AwsErrorCode> {
-    if answer.status < 400 {
+pub(super) fn code(response: &RemoteResponse) -> Option<AwsErrorCode> {
+    if response.status < 400 {
         return None;
     }
 
-    let kind = parse_error_body(answer)?.kind?;
+    let kind = parse_error_body(response)?.kind?;
     Some(match kind.as_str() {
         "ResourceExistsException" => AwsErrorCode::Exists,
         "ResourceNotFoundException" => AwsErrorCode::NotFound,
@@ -185,18 +185,18 @@ pub(super) fn code(answer: &RemoteResponse) -> Option<AwsErrorCode> {
     })
 }
 
-/// Returns the HTTP status of `answer`. Maps throttling errors, which AWS reports as 400, to 429.
-pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
-    match code(answer) {
+/// Returns the HTTP status of `response`. Maps throttling errors, which AWS reports as 400, to 429.
+pub(super) fn status_of(response: &RemoteResponse) -> u16 {
+    match code(response) {
         Some(AwsErrorCode::Throttled) => 429,
-        _ => answer.status,
+        _ => response.status,
     }
 }
 
 /// Returns whether the error says that the secret is being deleted, now or at the end of its
 /// recovery window.
-pub(super) fn is_being_deleted(answer: &RemoteResponse) -> bool {
-    let message = parse_error_body(answer).and_then(|failure| failure.message);
+pub(super) fn is_being_deleted(response: &RemoteResponse) -> bool {
+    let message = parse_error_body(response).and_then(|failure| failure.message);
     message.is_some_and(|message| {
         let message = message.to_lowercase();
         let texts = [
@@ -210,8 +210,8 @@ pub(super) fn is_being_deleted(answer: &RemoteResponse) -> bool {
 }
 
 /// Returns the code and message of an error response.
-pub(super) fn explain(answer: &RemoteResponse) -> Option<String> {
-    let failure = parse_error_body(answer)?;
+pub(super) fn explain(response: &RemoteResponse) -> Option<String> {
+    let failure = parse_error_body(response)?;
     Some(match (failure.kind, failure.message) {
         (Some(kind), Some(message)) => format!("{kind}: {message}"),
         (kind, message) => kind.or(message)?,
@@ -219,8 +219,8 @@ pub(super) fn explain(answer: &RemoteResponse) -> Option<String> {
 }
 
 /// Returns the setting under `keystore.aws.secretsmanager` that probably caused an error.
-pub(super) fn hint(answer: &RemoteResponse) -> Option<&'static str> {
-    Some(match code(answer)? {
+pub(super) fn hint(response: &RemoteResponse) -> Option<&'static str> {
+    Some(match code(response)? {
         AwsErrorCode::Credentials => "credentials",
         AwsErrorCode::Signature => "region, credentials and the clock of this host",
         AwsErrorCode::Permission => "credentials: they lack the permission",

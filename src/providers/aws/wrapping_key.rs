@@ -80,21 +80,21 @@ impl AwsWrappingKey {
         &self,
         operation: Operation,
         body: &impl Serialize,
-        what: &str,
+        action: &str,
     ) -> Result<T, StoreError> {
         let request =
             RequiredRootKeys::ask(request(body)?).map_err(|error| error.into_store(STORE))?;
 
-        let answer = self
+        let response = self
             .api
             .call(operation, request)
             .await
             .map_err(|error| error.into_store(STORE))?;
-        self.required.record(&answer);
+        self.required.record(&response);
 
-        match answer.status {
-            200 => answer.json().map_err(|error| error.into_store(STORE)),
-            _ => Err(answer.refused(what, explain).into_store(STORE)),
+        match response.status {
+            200 => response.json().map_err(|error| error.into_store(STORE)),
+            _ => Err(response.refused(action, explain).into_store(STORE)),
         }
     }
 }
@@ -106,8 +106,8 @@ impl WrappingKey for AwsWrappingKey {
                 key_id: &self.key,
                 plaintext: secret,
             };
-            let what = format!("encrypt with the KMS key '{}'", self.key);
-            let reply: EncryptResponse = self.call_kms(Operation::Encrypt, &body, &what).await?;
+            let action = format!("encrypt with the KMS key '{}'", self.key);
+            let reply: EncryptResponse = self.call_kms(Operation::Encrypt, &body, &action).await?;
 
             base64::decode(reply.ciphertext_blob.as_bytes())
                 .map_err(|_| failed("the response of KMS contains no ciphertext"))
@@ -121,8 +121,8 @@ impl WrappingKey for AwsWrappingKey {
             let body = Decrypt {
                 ciphertext_blob: wrapped,
             };
-            let what = format!("decrypt with the KMS key '{}'", self.key);
-            let reply: DecryptResponse = self.call_kms(Operation::Decrypt, &body, &what).await?;
+            let action = format!("decrypt with the KMS key '{}'", self.key);
+            let reply: DecryptResponse = self.call_kms(Operation::Decrypt, &body, &action).await?;
 
             let secret = base64::decode(reply.plaintext.0.expose().as_bytes())
                 .map_err(|_| failed("the response of KMS contains no plaintext"))?;

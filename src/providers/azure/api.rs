@@ -32,7 +32,7 @@ pub(super) struct Api {
 pub(super) struct Listing {
     pub(super) items: Vec<Item>,
     /// Server time from the response's `Date` header, if present.
-    pub(super) at: Option<Timestamp>,
+    pub(super) server_time: Option<Timestamp>,
 }
 
 impl Listing {
@@ -67,30 +67,32 @@ impl Api {
     ) -> Result<Option<Listing>, StoreError> {
         let mut listing = Listing {
             items: Vec::new(),
-            at: None,
+            server_time: None,
         };
         let mut path = path;
 
         for _ in 0..REMOTE_PAGES_MAX {
-            let answer = self
+            let response = self
                 .call(Request::new(Method::GET, path.clone()))
                 .await
                 .map_err(|error| error.into_store(STORE))?;
-            match answer.status {
+            match response.status {
                 200 => {}
-                404 if is_secret_not_found(&answer) && listing.items.is_empty() => return Ok(None),
-                _ => return Err(error_from_response(&answer, "list secrets")),
+                404 if is_secret_not_found(&response) && listing.items.is_empty() => {
+                    return Ok(None);
+                }
+                _ => return Err(error_from_response(&response, "list secrets")),
             }
 
-            let page: SecretListPage = answer.json().map_err(|error| error.into_store(STORE))?;
+            let page: SecretListPage = response.json().map_err(|error| error.into_store(STORE))?;
             listing.items.extend(page.value);
-            listing.at = date(&answer);
+            listing.server_time = date(&response);
 
-            let next = page.next.filter(|next| !next.is_empty());
-            let Some(next) = next.filter(|_| !listing.has_keys(enough)) else {
+            let next_link = page.next.unwrap_or_default();
+            if next_link.is_empty() || listing.has_keys(enough) {
                 return Ok(Some(listing));
-            };
-            let next = self.path_of_link(&next)?;
+            }
+            let next = self.path_of_link(&next_link)?;
             if next == path {
                 break;
             }
@@ -129,18 +131,18 @@ pub(super) fn versions_path(name: KeyName<'_>) -> String {
 
 /// Returns whether Key Vault itself reports that the secret doesn't exist. A 404 from an
 /// intermediary such as a proxy doesn't count.
-pub(super) fn is_secret_not_found(answer: &RemoteResponse) -> bool {
-    answer.status == 404
-        && KeyVaultError::of(answer).is_some_and(|problem| problem.code == "SecretNotFound")
+pub(super) fn is_secret_not_found(response: &RemoteResponse) -> bool {
+    response.status == 404
+        && KeyVaultError::of(response).is_some_and(|problem| problem.code == "SecretNotFound")
 }
 
-fn date(answer: &RemoteResponse) -> Option<Timestamp> {
-    let date = answer.headers.get(DATE)?.to_str().ok()?;
+fn date(response: &RemoteResponse) -> Option<Timestamp> {
+    let date = response.headers.get(DATE)?.to_str().ok()?;
     Timestamp::parse_http_date(date)
 }
 
-pub(super) fn error_from_response(answer: &RemoteResponse, what: &str) -> StoreError {
-    answer.refused(what, explain).into_store(STORE)
+pub(super) fn error_from_response(response: &RemoteResponse, operation: &str) -> StoreError {
+    response.refused(operation, explain).into_store(STORE)
 }
 
 pub(super) fn failed(problem: impl Into<String>) -> StoreError {

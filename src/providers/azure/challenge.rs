@@ -57,9 +57,9 @@ impl Challenge {
         let host = authority.host_str()?;
         let is_known = authority.scheme() == "https" && AUTHORITIES.contains(&host);
         is_known.then(|| {
-            let mut host = authority.clone();
-            host.set_path("/");
-            host
+            let mut base_url = authority.clone();
+            base_url.set_path("/");
+            base_url
         })
     }
 }
@@ -73,8 +73,8 @@ fn vault_matches_resource(vault: &Url, resource: &str) -> bool {
         return false;
     };
 
-    let above = vault.strip_suffix(service);
-    above.is_some_and(|above| above.is_empty() || above.ends_with('.'))
+    let subdomain = vault.strip_suffix(service);
+    subdomain.is_some_and(|subdomain| subdomain.is_empty() || subdomain.ends_with('.'))
 }
 
 #[cfg(test)]

@@ -106,7 +106,7 @@ pub(super) struct AzureInternalSettings {
     pub(super) environment: AzureEnvironment,
     /// How long to wait after a write, so that no later write can get the same creation time. See
     /// [`AZURE_CREATE_SETTLE_TIME`].
-    pub(super) settles: Duration,
+    pub(super) settle_time: Duration,
     /// How long to wait for the service to finish a deletion.
     pub(super) deletion_timeout: Duration,
     /// Pause between background attempts to purge a deleted secret.
@@ -120,7 +120,7 @@ impl AzureInternalSettings {
         Self {
             tls: TlsOptions::default(),
             environment,
-            settles: AZURE_CREATE_SETTLE_TIME,
+            settle_time: AZURE_CREATE_SETTLE_TIME,
             deletion_timeout: AZURE_DELETION_TIME_MAX,
             purge_pause: AZURE_PURGE_PAUSE,
             startup_timeout: AZURE_METADATA_STARTUP_TIMEOUT,

@@ -176,12 +176,14 @@ impl Credential {
                 let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
                 Ok(request.header(CONTENT_TYPE, FORM)?.body(form.0))
             }
-            Self::Managed { client_id, source } => managed(client_id.as_deref(), source, resource),
+            Self::Managed { client_id, source } => {
+                managed_token_request(client_id.as_deref(), source, resource)
+            }
         }
     }
 }
 
-fn managed(
+fn managed_token_request(
     client_id: Option<&str>,
     source: &ManagedTokenSource,
     resource: &str,

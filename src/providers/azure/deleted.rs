@@ -49,15 +49,19 @@ impl Api {
 
         // An update replaces all tags.
         let mut tags = latest.tags.unwrap_or_default();
-        let now = listing.at.unwrap_or_else(Timestamp::now);
+        let now = listing.server_time.unwrap_or_else(Timestamp::now);
         tags.insert(DELETION_TAG.to_owned(), now.seconds.to_string());
 
-        let request = Request::new(Method::PATCH, path(["secrets", name.as_str(), ""]));
-        let answer = async { self.call(request.json(&SecretUpdate { tags })?).await };
-        let answer = answer.await.map_err(|error| error.into_store(STORE))?;
-        match answer.status {
+        let request = Request::new(Method::PATCH, path(["secrets", name.as_str(), ""]))
+            .json(&SecretUpdate { tags })
+            .map_err(|error| error.into_store(STORE))?;
+        let response = self
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
+        match response.status {
             200 => Ok(()),
-            _ => Err(error_from_response(&answer, "tag a key for its deletion")),
+            _ => Err(error_from_response(&response, "tag a key for its deletion")),
         }
     }
 
@@ -68,40 +72,39 @@ impl Api {
         name: KeyName<'_>,
     ) -> Result<Option<DeletionOrigin>, StoreError> {
         let request = Request::new(Method::GET, path(["deletedsecrets", name.as_str()]));
-        let answer = self
+        let response = self
             .call(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
-        match answer.status {
+        match response.status {
             200 => {}
-            404 if is_secret_not_found(&answer) => return Ok(None),
-            _ => return Err(error_from_response(&answer, "read a deleted key")),
+            404 if is_secret_not_found(&response) => return Ok(None),
+            _ => return Err(error_from_response(&response, "read a deleted key")),
         }
 
-        let secret: DeletedSecret = answer.json().map_err(|error| error.into_store(STORE))?;
-        let requested = secret
+        let secret: DeletedSecret = response.json().map_err(|error| error.into_store(STORE))?;
+        let requested_at = secret
             .tags
-            .and_then(|tags| tags.get(DELETION_TAG)?.parse().ok());
-        let times = secret.deleted_at.zip(requested);
-        Ok(Some(
-            match times.map(|(deleted, requested)| deleted.saturating_sub(requested)) {
-                Some(delay) if DELETION_DELAY.contains(&delay) => DeletionOrigin::Keswick,
-                _ => DeletionOrigin::Unknown,
-            },
-        ))
+            .and_then(|tags| tags.get(DELETION_TAG)?.parse::<i64>().ok());
+        if let (Some(deleted_at), Some(requested_at)) = (secret.deleted_at, requested_at)
+            && DELETION_DELAY.contains(&deleted_at.saturating_sub(requested_at))
+        {
+            return Ok(Some(DeletionOrigin::Keswick));
+        }
+        Ok(Some(DeletionOrigin::Unknown))
     }
 }
 
 /// Returns the error for a secret whose deletion has an unknown origin.
-pub(super) fn recoverable(name: KeyName<'_>) -> StoreError {
-    deleted(format!(
+pub(super) fn recoverable_error(name: KeyName<'_>) -> StoreError {
+    deleted_error(format!(
         "the secret '{name}' is deleted, but can be recovered: to keep the key, run 'az keyvault \
          secret recover'. To destroy the key and free its name, run 'az keyvault secret purge'"
     ))
 }
 
 /// Returns the error for a deleted secret that occupies its name, with `advice` for the operator.
-pub(super) fn deleted(advice: String) -> StoreError {
+pub(super) fn deleted_error(advice: String) -> StoreError {
     StoreError::Deleted {
         store: STORE,
         source: advice.into(),

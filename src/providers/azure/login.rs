@@ -28,13 +28,13 @@ pub(super) struct AzureAuthenticator {
     tls: TlsOptions,
     /// Login host for applications, if `AZURE_AUTHORITY_HOST` is set.
     authority: Option<String>,
-    entrance: OnceCell<TokenEndpoint>,
+    token_endpoint: OnceCell<TokenEndpoint>,
 }
 
 /// HTTP client for the token service, and the Azure resource that tokens are requested for.
 struct TokenEndpoint {
     resource: String,
-    tokens: HttpClient,
+    client: HttpClient,
 }
 
 impl AzureAuthenticator {
@@ -42,15 +42,15 @@ impl AzureAuthenticator {
         vault: Url,
         client: Arc<HttpClient>,
         credential: Credential,
-        circumstances: &AzureInternalSettings,
+        internal_settings: &AzureInternalSettings,
     ) -> Self {
         Self {
             vault,
             client,
             credential,
-            tls: circumstances.tls.clone(),
-            authority: circumstances.environment.authority_host.clone(),
-            entrance: OnceCell::new(),
+            tls: internal_settings.tls.clone(),
+            authority: internal_settings.environment.authority_host.clone(),
+            token_endpoint: OnceCell::new(),
         }
     }
 
@@ -61,11 +61,11 @@ impl AzureAuthenticator {
             Credential::Managed {
                 source: ManagedTokenSource::Metadata(host),
                 ..
-            } => parse(host, "the address of the metadata service")?,
+            } => parse_url(host, "the address of the metadata service")?,
             Credential::Managed {
                 source: ManagedTokenSource::Service { url, .. },
                 ..
-            } => parse(url, "IDENTITY_ENDPOINT")?,
+            } => parse_url(url, "IDENTITY_ENDPOINT")?,
         };
 
         let settings = ClientSettings {
@@ -75,30 +75,30 @@ impl AzureAuthenticator {
                     source: ManagedTokenSource::Metadata(_),
                     ..
                 } => status_of_metadata,
-                _ => |answer| answer.status,
+                _ => |response| response.status,
             },
             // Bypass the proxy for managed identities, whose tokens come from the host itself.
             uses_proxy: matches!(self.credential, Credential::Application { .. }),
             ..ClientSettings::new(STORE, vec![address])
         };
-        let tokens =
+        let client =
             HttpClient::new(settings).map_err(|error| RemoteError::Unusable(error.to_string()))?;
 
         Ok(TokenEndpoint {
             resource: challenge.resource,
-            tokens,
+            client,
         })
     }
 
     /// Sends a request without a token to get the vault's authentication challenge.
     async fn challenge(&self) -> Result<Challenge, RemoteError> {
         let path = format!("/secrets?{VERSION}&maxresults=1");
-        let answer = self.client.send(&Request::new(Method::GET, path)).await?;
-        if answer.status >= 500 || answer.status == 429 {
-            return Err(answer.refused("look up the login authority", |_| None));
+        let response = self.client.send(&Request::new(Method::GET, path)).await?;
+        if response.status >= 500 || response.status == 429 {
+            return Err(response.refused("look up the login authority", |_| None));
         }
 
-        let headers = answer.headers.get_all(WWW_AUTHENTICATE);
+        let headers = response.headers.get_all(WWW_AUTHENTICATE);
         headers
             .iter()
             .filter_map(|header| header.to_str().ok())
@@ -106,39 +106,39 @@ impl AzureAuthenticator {
             .ok_or_else(|| {
                 RemoteError::Malformed(format!(
                     "the server does not name a login authority as a Key Vault would (HTTP {})",
-                    answer.status
+                    response.status
                 ))
             })
     }
 
     fn authority(&self, challenge: &Challenge) -> Result<Url, RemoteError> {
         if let Some(host) = &self.authority {
-            return parse(host, "AZURE_AUTHORITY_HOST");
+            return parse_url(host, "AZURE_AUTHORITY_HOST");
         }
 
         challenge.known_authority().ok_or_else(|| {
-            let named = challenge.authority.as_ref().and_then(Url::host_str);
+            let host = challenge.authority.as_ref().and_then(Url::host_str);
             RemoteError::Malformed(format!(
                 "the vault requests login at '{}', which is not a known Azure authority; set \
                  AZURE_AUTHORITY_HOST if this is correct",
-                named.unwrap_or_default()
+                host.unwrap_or_default()
             ))
         })
     }
 
     async fn request_token(&self) -> Result<IssuedToken, RemoteError> {
-        let entrance = self
-            .entrance
+        let token_endpoint = self
+            .token_endpoint
             .get_or_try_init(|| self.discover_token_endpoint())
             .await?;
 
-        let request = self.credential.request(&entrance.resource).await?;
-        let answer = entrance.tokens.send(&request).await?;
-        if answer.status != 200 {
-            return Err(answer.refused("log in to Azure", explain_login));
+        let request = self.credential.request(&token_endpoint.resource).await?;
+        let response = token_endpoint.client.send(&request).await?;
+        if response.status != 200 {
+            return Err(response.refused("log in to Azure", explain_login));
         }
 
-        let reply: TokenReply = answer.json()?;
+        let reply: TokenReply = response.json()?;
         let lifetime = reply.expires_in.or_else(|| {
             let now = u64::try_from(Timestamp::now().seconds).ok()?;
             reply.expires_on.map(|at| at.saturating_sub(now))
@@ -153,18 +153,18 @@ impl AzureAuthenticator {
 
 /// Returns the effective HTTP status of a metadata service response. The service sends 404 and 410
 /// while it is being updated, so both are treated as 503.
-fn status_of_metadata(answer: &RemoteResponse) -> u16 {
-    match answer.status {
+fn status_of_metadata(response: &RemoteResponse) -> u16 {
+    match response.status {
         404 | 410 => 503,
         status => status,
     }
 }
 
-fn parse(text: &str, what: &str) -> Result<Url, RemoteError> {
+fn parse_url(text: &str, setting: &str) -> Result<Url, RemoteError> {
     Url::parse(text)
         .ok()
         .filter(Url::has_host)
-        .ok_or_else(|| RemoteError::Unusable(format!("{what} is not a URL: '{text}'")))
+        .ok_or_else(|| RemoteError::Unusable(format!("{setting} is not a URL: '{text}'")))
 }
 
 impl Authenticator for AzureAuthenticator {
@@ -176,7 +176,7 @@ impl Authenticator for AzureAuthenticator {
 
     /// Only 401 means that the token was rejected. With 403, the token is valid but lacks the
     /// permission.
-    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
-        answer.status == 401
+    fn is_token_rejection(&self, response: &RemoteResponse) -> bool {
+        response.status == 401
     }
 }

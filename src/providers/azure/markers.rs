@@ -31,12 +31,19 @@ fn spare_name(name: KeyName<'_>) -> String {
     format!("{name}spare-")
 }
 
+/// The newest version of a spare secret.
+struct SpareVersion {
+    id: String,
+    /// Age by the vault's clock, or 0 if the vault doesn't report its time.
+    age_seconds: i64,
+}
+
 impl AzureStore {
     /// Reads the marker `name` from its own secret, or else from its spare secret.
     pub(super) async fn read_marker(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         match self.first_value(name).await {
             Err(StoreError::NotFound) => self.read_spare(name).await?.ok_or(StoreError::NotFound),
-            read => read,
+            result => result,
         }
     }
 
@@ -54,7 +61,7 @@ impl AzureStore {
             Err(error) if error.is_access_denied() => {
                 self.write_spare(name, rest::text_of(STORE, &value)?).await
             }
-            created => created,
+            result => result,
         }
     }
 
@@ -67,17 +74,16 @@ impl AzureStore {
 
         match self.delete_and_purge(name).await {
             Err(StoreError::NotFound) if was_in_spare => Ok(()),
-            deleted => deleted.map(drop),
+            result => result.map(drop),
         }
     }
 
-    /// Returns the creation time and the ID of the newest version of the spare secret of `name`,
-    /// and the vault's current time. Times are in seconds since 1970. Returns `None` if there is no
-    /// spare secret.
+    /// Returns the newest version of the spare secret of `name`, or `None` if there is no spare
+    /// secret.
     async fn newest_spare_version(
         &self,
         name: KeyName<'_>,
-    ) -> Result<Option<(i64, String, Option<i64>)>, StoreError> {
+    ) -> Result<Option<SpareVersion>, StoreError> {
         let versions = path(["secrets", &spare_name(name), "versions"]);
         let Some(listing) = self.api.listing(versions, usize::MAX).await? else {
             return Ok(None);
@@ -85,23 +91,26 @@ impl AzureStore {
 
         let mut newest = None;
         for item in &listing.items {
-            let version = item.attributes.created.zip(version_in(&item.id));
-            newest =
-                newest.max(Some(version.ok_or_else(|| {
-                    failed("unexpected item in the listing of versions")
-                })?));
+            let (Some(created), Some(id)) = (item.attributes.created, version_in(&item.id)) else {
+                return Err(failed("unexpected item in the listing of versions"));
+            };
+            newest = newest.max(Some((created, id)));
         }
 
-        let now = listing.at.map(|at| at.seconds);
-        Ok(newest.map(|(created, id)| (created, id.to_owned(), now)))
+        Ok(newest.map(|(created, id)| SpareVersion {
+            id: id.to_owned(),
+            age_seconds: listing
+                .server_time
+                .map_or(0, |now| now.seconds.saturating_sub(created)),
+        }))
     }
 
     /// Reads the marker `name` from its spare secret. Returns `None` if the marker is not there.
     async fn read_spare(&self, name: KeyName<'_>) -> Result<Option<SecretBytes>, StoreError> {
-        let Some((_, version, _)) = self.newest_spare_version(name).await? else {
+        let Some(version) = self.newest_spare_version(name).await? else {
             return Ok(None);
         };
-        let value = self.read(&spare_name(name), Some(&version)).await?;
+        let value = self.read(&spare_name(name), Some(&version.id)).await?;
         Ok(value.filter(|value| value.expose() != REMOVED.as_bytes()))
     }
 
@@ -109,23 +118,24 @@ impl AzureStore {
     async fn write_spare(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
         // Wait until the new version gets a later creation time than the last one, because the
         // times decide their order.
-        if let Some((created, _, now)) = self.newest_spare_version(name).await? {
-            let age = now.map_or(0, |now| now.saturating_sub(created));
-            if u64::try_from(age).unwrap_or(0) < self.settles.as_secs() {
-                sleep(self.settles).await;
-            }
+        if let Some(version) = self.newest_spare_version(name).await?
+            && u64::try_from(version.age_seconds).unwrap_or(0) < self.settle_time.as_secs()
+        {
+            sleep(self.settle_time).await;
         }
 
-        let request = Request::new(Method::PUT, path(["secrets", &spare_name(name)]));
-        let answer = async {
-            let request = request.json(&NewSecret { value: text })?;
-            self.api.call(request).await
-        };
-        let answer = answer.await.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::PUT, path(["secrets", &spare_name(name)]))
+            .json(&NewSecret { value: text })
+            .map_err(|error| error.into_store(STORE))?;
+        let response = self
+            .api
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
-        match answer.status {
+        match response.status {
             200 => Ok(()),
-            _ => Err(error_from_response(&answer, "write a marker")),
+            _ => Err(error_from_response(&response, "write a marker")),
         }
     }
 }

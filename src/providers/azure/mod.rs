@@ -46,7 +46,7 @@ use tokio::time::sleep;
 
 use api::{Api, STORE, error_from_response, failed, is_secret_not_found, path, versions_path};
 pub use config::{AzureAuthMethod, AzureConfig, AzureEnvironment};
-use deleted::{DeletionOrigin, recoverable};
+use deleted::{DeletionOrigin, recoverable_error};
 use markers::is_marker;
 use purges::Purges;
 use versions::{FirstVersion, is_within_race_window, name_in, oldest_version, unusable_reason};
@@ -65,7 +65,8 @@ pub struct AzureStore {
     location: String,
     api: Arc<Api>,
     locks: NameLocks,
-    settles: Duration,
+    /// Wait after a write, so that no later write can get the same creation time.
+    settle_time: Duration,
     deletion_timeout: Duration,
     purges: Purges,
 }
@@ -81,7 +82,8 @@ impl AzureStore {
         let listing = self.api.listing(versions_path(name), usize::MAX).await?;
         Ok(listing.and_then(|listing| {
             let first = oldest_version(&listing)?;
-            let is_young = is_within_race_window(&first, listing.at, self.settles.as_secs());
+            let is_young =
+                is_within_race_window(&first, listing.server_time, self.settle_time.as_secs());
             Some((first, is_young))
         }))
     }
@@ -90,12 +92,12 @@ impl AzureStore {
     async fn first_value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         for _ in 0..READ_ATTEMPTS_MAX {
             let Some((first, is_young)) = self.find_first_version(name).await? else {
-                return Err(self.absence(name).await);
+                return Err(self.absence_error(name).await);
             };
             if is_young {
                 // Wait at most a second per attempt, because the service's clocks may differ
                 // permanently.
-                sleep(Duration::from_secs(1).min(self.settles)).await;
+                sleep(Duration::from_secs(1).min(self.settle_time)).await;
                 continue;
             }
 
@@ -112,13 +114,13 @@ impl AzureStore {
     }
 
     /// Returns the error for the secret `name`, which has no versions.
-    async fn absence(&self, name: KeyName<'_>) -> StoreError {
+    async fn absence_error(&self, name: KeyName<'_>) -> StoreError {
         if is_metadata_entry(name.as_str()) {
             return StoreError::NotFound;
         }
 
         match self.api.deletion_origin(name).await {
-            Ok(Some(DeletionOrigin::Unknown)) => recoverable(name),
+            Ok(Some(DeletionOrigin::Unknown)) => recoverable_error(name),
             // Ignore an error: the key is certainly absent, and a create checks the origin again.
             _ => StoreError::NotFound,
         }
@@ -132,18 +134,18 @@ impl AzureStore {
         version: Option<&str>,
     ) -> Result<Option<SecretBytes>, StoreError> {
         let path = path(["secrets", name, version.unwrap_or_default()]);
-        let answer = self
+        let response = self
             .api
             .call(Request::new(Method::GET, path))
             .await
             .map_err(|error| error.into_store(STORE))?;
-        match answer.status {
+        match response.status {
             200 => {}
-            404 if is_secret_not_found(&answer) => return Ok(None),
-            _ => return Err(error_from_response(&answer, "read a key")),
+            404 if is_secret_not_found(&response) => return Ok(None),
+            _ => return Err(error_from_response(&response, "read a key")),
         }
 
-        let secret: Secret = answer.json().map_err(|error| error.into_store(STORE))?;
+        let secret: Secret = response.json().map_err(|error| error.into_store(STORE))?;
         if let Some(seconds) = secret.attributes.expires {
             let end = Timestamp { seconds, nanos: 0 };
             tracing::warn!(
@@ -164,7 +166,7 @@ impl AzureStore {
 }
 
 /// Rejects key names that Key Vault doesn't allow.
-fn ensure_name(name: KeyName<'_>) -> Result<(), StoreError> {
+fn check_name(name: KeyName<'_>) -> Result<(), StoreError> {
     if name.as_str().contains('_') {
         return Err(StoreError::InvalidName {
             store: INVALID_NAME_PREFIX,
@@ -193,7 +195,7 @@ impl RemoteStore for AzureStore {
     }
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        ensure_name(name)?;
+        check_name(name)?;
         if is_marker(name) {
             self.read_marker(name).await
         } else {
@@ -218,7 +220,7 @@ impl RemoteStore for AzureStore {
     }
 
     async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
-        ensure_name(name)?;
+        check_name(name)?;
         if is_marker(name) {
             self.create_marker(name, value).await
         } else {
@@ -231,7 +233,7 @@ impl RemoteStore for AzureStore {
     }
 
     async fn remove_with_outcome(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
-        ensure_name(name)?;
+        check_name(name)?;
         if is_marker(name) {
             self.remove_marker(name).await.map(Into::into)
         } else {

@@ -34,17 +34,17 @@ impl AzureStore {
 
     pub(super) async fn open_with_settings(
         config: AzureConfig,
-        circumstances: AzureInternalSettings,
+        internal_settings: AzureInternalSettings,
     ) -> Result<Self, RestOpenError> {
-        let credential = credential(config.login, &circumstances)?;
+        let credential = credential(config.login, &internal_settings)?;
         let setting = credential.setting();
         let is_managed = matches!(credential, Credential::Managed { .. });
-        let api = Api::new(&config.endpoint, credential, &circumstances)?;
+        let api = Api::new(&config.endpoint, credential, &internal_settings)?;
 
         // Wait for a managed identity token only if the vault is reachable.
         let startup_timeout =
             if is_managed && rest::check_reachable(STORE, &api.client).await.is_ok() {
-                circumstances.startup_timeout
+                internal_settings.startup_timeout
             } else {
                 Duration::ZERO
             };
@@ -58,9 +58,9 @@ impl AzureStore {
             location: config.endpoint,
             api: Arc::new(api),
             locks: NameLocks::new(),
-            settles: circumstances.settles,
-            deletion_timeout: circumstances.deletion_timeout,
-            purges: Purges::new(circumstances.purge_pause),
+            settle_time: internal_settings.settle_time,
+            deletion_timeout: internal_settings.deletion_timeout,
+            purges: Purges::new(internal_settings.purge_pause),
         })
     }
 }
@@ -72,9 +72,9 @@ pub(super) fn invalid_setting(setting: &str, problem: impl Into<String>) -> Rest
 /// Selects the credential to log in with.
 pub(super) fn credential(
     login: AzureAuthMethod,
-    circumstances: &AzureInternalSettings,
+    internal_settings: &AzureInternalSettings,
 ) -> Result<Credential, RestOpenError> {
-    Credential::resolve(login, &circumstances.environment)
+    Credential::resolve(login, &internal_settings.environment)
         .map_err(|(setting, problem)| invalid_setting(setting, problem))
 }
 
@@ -84,7 +84,7 @@ impl Api {
     pub(super) fn new(
         endpoint: &str,
         credential: Credential,
-        circumstances: &AzureInternalSettings,
+        internal_settings: &AzureInternalSettings,
     ) -> Result<Self, RestOpenError> {
         let vault = rest::address(SECTION, endpoint)?;
         if vault.path() != "/" {
@@ -93,24 +93,24 @@ impl Api {
         }
 
         let settings = ClientSettings {
-            tls: circumstances.tls.clone(),
+            tls: internal_settings.tls.clone(),
             ..ClientSettings::new(STORE, vec![vault.clone()])
         };
         let client = HttpClient::new(settings)
             .map_err(|error| invalid_setting("endpoint", error.to_string()))?;
         let client = Arc::new(client);
 
-        let log_in = AzureAuthenticator::new(
+        let authenticator = AzureAuthenticator::new(
             vault.clone(),
             Arc::clone(&client),
             credential,
-            circumstances,
+            internal_settings,
         );
 
         Ok(Self {
             vault,
             client,
-            session: Session::new(STORE, log_in),
+            session: Session::new(STORE, authenticator),
         })
     }
 }

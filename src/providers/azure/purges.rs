@@ -70,6 +70,7 @@ impl Purges {
         };
 
         let mut tasks = self.tasks();
+        // Remove the finished tasks.
         while tasks.try_join_next().is_some() {}
         if tasks.len() >= AZURE_PURGES_MAX {
             return warn_not_purged(name.as_str(), &"too many purges in progress");
@@ -83,6 +84,7 @@ impl Purges {
     /// Aborts the remaining purges and logs a warning if there are any.
     pub(super) fn abort_remaining(&self) {
         let mut tasks = self.tasks();
+        // Remove the finished tasks.
         while tasks.try_join_next().is_some() {}
         if !tasks.is_empty() {
             tracing::warn!(
@@ -105,14 +107,14 @@ async fn purge(api: &Api, name: &str, pause: Duration) {
     let deadline = Instant::now() + AZURE_PURGE_TIME_MAX;
     loop {
         sleep(pause).await;
-        let is_late = Instant::now() >= deadline;
+        let is_past_deadline = Instant::now() >= deadline;
         match api.purge(name).await {
             Ok(PurgeOutcome::Done | PurgeOutcome::Absent) => return,
-            Ok(PurgeOutcome::BeingDeleted) if is_late => {
+            Ok(PurgeOutcome::BeingDeleted) if is_past_deadline => {
                 return warn_not_purged(name, &"Azure is still deleting the secret");
             }
             Ok(PurgeOutcome::BeingDeleted) => {}
-            Err(error) if error.is_transient() && !is_late => {}
+            Err(error) if error.is_transient() && !is_past_deadline => {}
             Err(error) => return warn_not_purged(name, &error),
         }
     }

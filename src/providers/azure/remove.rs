@@ -51,35 +51,35 @@ impl AzureStore {
             }
         }
 
-        let mut pending = self.purges.pending(&self.api, name);
+        let mut pending_purge = self.purges.pending(&self.api, name);
         let request = Request::new(Method::DELETE, path(["secrets", name.as_str()]));
-        let answer = self.api.call(request).await.map_err(|error| {
-            pending.is_needed = error.may_have_been_done();
+        let response = self.api.call(request).await.map_err(|error| {
+            pending_purge.is_needed = error.may_have_been_done();
             error.into_store(STORE)
         })?;
 
-        let was_there = match answer.status {
+        let existed = match response.status {
             200 => true,
-            404 if is_key_vault_error(&answer) => answer.may_have_been_done,
-            409 if is_deletion_conflict(&answer) => true,
+            404 if is_key_vault_error(&response) => response.may_have_been_done,
+            409 if is_deletion_conflict(&response) => true,
             status => {
-                pending.is_needed = status >= 500 || answer.may_have_been_done;
-                return Err(error_from_response(&answer, "delete a key"));
+                pending_purge.is_needed = status >= 500 || response.may_have_been_done;
+                return Err(error_from_response(&response, "delete a key"));
             }
         };
 
-        let purged = self.purge_with_retries(name).await;
-        pending.is_needed = match &purged {
+        let purge_result = self.purge_with_retries(name).await;
+        pending_purge.is_needed = match &purge_result {
             Ok(outcome) => *outcome == PurgeOutcome::BeingDeleted,
             Err(error) => error.is_transient(),
         };
 
-        match purged {
-            Ok(PurgeOutcome::Absent) if !was_there => Err(StoreError::NotFound),
-            Err(error) if !was_there && error.is_access_denied() => Err(StoreError::NotFound),
-            Err(error) if !was_there => Err(error),
+        match purge_result {
+            Ok(PurgeOutcome::Absent) if !existed => Err(StoreError::NotFound),
+            Err(error) if !existed && error.is_access_denied() => Err(StoreError::NotFound),
+            Err(error) if !existed => Err(error),
             Err(error) if is_key && !error.is_transient() => {
-                let warning = not_purged(name);
+                let warning = not_purged_message(name);
                 tracing::warn!(store = STORE, %error, "{warning}");
                 Ok(ChangeOutcome {
                     warning,
@@ -95,9 +95,9 @@ impl AzureStore {
     async fn purge_with_retries(&self, name: KeyName<'_>) -> Result<PurgeOutcome, StoreError> {
         let deadline = Instant::now() + self.deletion_timeout.min(AZURE_PURGE_WAIT_MAX);
         loop {
-            let purged = self.api.purge(name.as_str()).await?;
-            if purged != PurgeOutcome::BeingDeleted || Instant::now() > deadline {
-                return Ok(purged);
+            let outcome = self.api.purge(name.as_str()).await?;
+            if outcome != PurgeOutcome::BeingDeleted || Instant::now() > deadline {
+                return Ok(outcome);
             }
             sleep(deletion_pause()).await;
         }
@@ -108,21 +108,21 @@ impl Api {
     /// Sends one request to purge the deleted secret `name`.
     pub(super) async fn purge(&self, name: &str) -> Result<PurgeOutcome, StoreError> {
         let path = path(["deletedsecrets", name]);
-        let answer = self
+        let response = self
             .call(Request::new(Method::DELETE, path))
             .await
             .map_err(|error| error.into_store(STORE))?;
-        match answer.status {
+        match response.status {
             200 | 204 => Ok(PurgeOutcome::Done),
-            404 if is_key_vault_error(&answer) => Ok(PurgeOutcome::Absent),
-            409 if is_deletion_conflict(&answer) => Ok(PurgeOutcome::BeingDeleted),
-            _ => Err(error_from_response(&answer, "purge a deleted key")),
+            404 if is_key_vault_error(&response) => Ok(PurgeOutcome::Absent),
+            409 if is_deletion_conflict(&response) => Ok(PurgeOutcome::BeingDeleted),
+            _ => Err(error_from_response(&response, "purge a deleted key")),
         }
     }
 }
 
 /// Describes the deleted secret `name`, which Azure has refused to purge.
-pub(super) fn not_purged(name: KeyName<'_>) -> String {
+pub(super) fn not_purged_message(name: KeyName<'_>) -> String {
     format!(
         "the secret '{name}' is deleted but not purged (purge protection, or no permission): it \
          can be recovered in Azure, and its name stays reserved until it is purged"
@@ -130,8 +130,8 @@ pub(super) fn not_purged(name: KeyName<'_>) -> String {
 }
 
 /// Returns whether the error response comes from Key Vault itself, not from an intermediary.
-fn is_key_vault_error(answer: &RemoteResponse) -> bool {
-    KeyVaultError::of(answer).is_some()
+fn is_key_vault_error(response: &RemoteResponse) -> bool {
+    KeyVaultError::of(response).is_some()
 }
 
 /// Returns the jittered delay between polls for a pending deletion.

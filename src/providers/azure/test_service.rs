@@ -41,7 +41,7 @@ impl FakeVault {
     /// delays short.
     pub(super) fn internal_settings(&self) -> AzureInternalSettings {
         AzureInternalSettings {
-            settles: Duration::ZERO,
+            settle_time: Duration::ZERO,
             deletion_timeout: Duration::from_secs(5),
             startup_timeout: Duration::ZERO,
             ..AzureInternalSettings::new(AzureEnvironment {

@@ -39,14 +39,17 @@ async fn reports_its_description_and_properties() {
         store.describe().to_string(),
         format!("Azure KeyVault: {url}")
     );
-    store.status().await.expect("any answer will do");
+    store
+        .status()
+        .await
+        .expect("any response counts as reachable");
 }
 
 #[tokio::test]
 async fn unsupported_names_are_rejected_without_a_request() {
     let vault = FakeVault::start();
     let store = vault.open().await;
-    let asked = vault.server.log().len();
+    let request_count = vault.server.log().len();
     let refusals = [
         create(&store, "my_key", "v").await.err(),
         get(&store, "my_key").await.err(),
@@ -58,5 +61,5 @@ async fn unsupported_names_are_rejected_without_a_request() {
         let text = error.to_string();
         assert!(text.contains("'_'") && text.starts_with("azure"), "{text}");
     }
-    assert_eq!(vault.server.log().len(), asked);
+    assert_eq!(vault.server.log().len(), request_count);
 }

@@ -41,16 +41,18 @@ pub(super) fn oldest_version(listing: &Listing) -> Option<FirstVersion> {
 }
 
 /// Returns whether a concurrent write could still get the same creation time as the version
-/// `first`. This is the case while the version is less than `settles` seconds old. `at` is Key
-/// Vault's current time.
+/// `first`. This is the case while the version is less than `settle_seconds` old.
+/// `server_time` is Key Vault's current time.
 pub(super) fn is_within_race_window(
     first: &FirstVersion,
-    at: Option<Timestamp>,
-    settles: u64,
+    server_time: Option<Timestamp>,
+    settle_seconds: u64,
 ) -> bool {
-    let settles = i64::try_from(settles).unwrap_or(i64::MAX);
-    match (first.created, at) {
-        (Some(created), Some(at)) => at.seconds.saturating_sub(created) < settles,
+    let settle_seconds = i64::try_from(settle_seconds).unwrap_or(i64::MAX);
+    match (first.created, server_time) {
+        (Some(created), Some(server_time)) => {
+            server_time.seconds.saturating_sub(created) < settle_seconds
+        }
         // Don't wait if the service reports no times.
         (None, _) | (_, None) => false,
     }
@@ -77,15 +79,15 @@ fn parts(id: &str) -> Option<impl Iterator<Item = &str>> {
 /// Returns the reason why a secret must not be used, or `None` if it is usable.
 pub(super) fn unusable_reason(attributes: &Attributes, now: Timestamp) -> Option<&'static str> {
     let is_past = |at: Option<i64>| at.is_some_and(|at| at <= now.seconds);
-    let is_ahead = |at: Option<i64>| at.is_some_and(|at| at > now.seconds);
-    match attributes {
-        Attributes {
-            enabled: Some(false),
-            ..
-        } => Some("disabled"),
-        attributes if is_ahead(attributes.not_before) => Some("not valid yet"),
-        attributes if is_past(attributes.expires) => Some("expired"),
-        _ => None,
+    let is_future = |at: Option<i64>| at.is_some_and(|at| at > now.seconds);
+    if attributes.enabled == Some(false) {
+        Some("disabled")
+    } else if is_future(attributes.not_before) {
+        Some("not valid yet")
+    } else if is_past(attributes.expires) {
+        Some("expired")
+    } else {
+        None
     }
 }
 
@@ -105,10 +107,11 @@ mod tests {
         };
         Listing {
             items: versions.iter().map(item).collect(),
-            at: None,
+            server_time: None,
         }
     }
 
+    /// Returns `None` for an empty listing, and `Some(None)` if the latest version is selected.
     fn version(versions: &[(&str, Option<i64>)]) -> Option<Option<String>> {
         oldest_version(&listing(versions)).map(|first| first.version)
     }
@@ -157,19 +160,19 @@ mod tests {
             seconds: 100,
             nanos: 0,
         };
-        let of = |enabled, not_before, expires| Attributes {
+        let attributes = |enabled, not_before, expires| Attributes {
             enabled,
             created: None,
             not_before,
             expires,
         };
-        assert_eq!(unusable_reason(&of(None, None, None), now), None);
+        assert_eq!(unusable_reason(&attributes(None, None, None), now), None);
         assert_eq!(
-            unusable_reason(&of(Some(true), Some(100), Some(101)), now),
+            unusable_reason(&attributes(Some(true), Some(100), Some(101)), now),
             None
         );
-        assert!(unusable_reason(&of(Some(false), None, None), now).is_some());
-        assert!(unusable_reason(&of(None, Some(101), None), now).is_some());
-        assert!(unusable_reason(&of(None, None, Some(100)), now).is_some());
+        assert!(unusable_reason(&attributes(Some(false), None, None), now).is_some());
+        assert!(unusable_reason(&attributes(None, Some(101), None), now).is_some());
+        assert!(unusable_reason(&attributes(None, None, Some(100)), now).is_some());
     }
 }

@@ -114,13 +114,13 @@ pub(super) struct KeyVaultInnerError {
 }
 
 impl KeyVaultError {
-    /// Parses the error in `answer`. Returns `None` if it is not a Key Vault error.
-    pub(super) fn of(answer: &RemoteResponse) -> Option<Self> {
+    /// Parses the error in `response`. Returns `None` if it is not a Key Vault error.
+    pub(super) fn of(response: &RemoteResponse) -> Option<Self> {
         #[derive(Deserialize)]
         struct Body {
             error: KeyVaultError,
         }
-        answer.json::<Body>().ok().map(|body| body.error)
+        response.json::<Body>().ok().map(|body| body.error)
     }
 
     /// Returns the more specific code of the inner error, or an empty string if there is no inner
@@ -131,8 +131,8 @@ impl KeyVaultError {
 }
 
 /// Extracts a readable error message from a Key Vault response.
-pub(super) fn explain(answer: &RemoteResponse) -> Option<String> {
-    let problem = KeyVaultError::of(answer)?;
+pub(super) fn explain(response: &RemoteResponse) -> Option<String> {
+    let problem = KeyVaultError::of(response)?;
     let code = match problem.inner_code() {
         "" => problem.code.as_str(),
         inner => inner,
@@ -141,7 +141,7 @@ pub(super) fn explain(answer: &RemoteResponse) -> Option<String> {
 }
 
 /// Extracts a readable error message from a login response.
-pub(super) fn explain_login(answer: &RemoteResponse) -> Option<String> {
+pub(super) fn explain_login(response: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
     struct Body {
         error: String,
@@ -149,6 +149,6 @@ pub(super) fn explain_login(answer: &RemoteResponse) -> Option<String> {
         error_description: String,
     }
 
-    let body: Body = answer.json().ok()?;
+    let body: Body = response.json().ok()?;
     Some(format!("{}: {}", body.error, body.error_description))
 }

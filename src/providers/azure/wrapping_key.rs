@@ -68,45 +68,45 @@ impl AzureWrappingKey {
     fn with_settings(
         config: AzureConfig,
         key: &str,
-        circumstances: &AzureInternalSettings,
+        internal_settings: &AzureInternalSettings,
     ) -> Result<Self, RestOpenError> {
-        let is_char = |char: char| char.is_ascii_alphanumeric() || char == '-';
-        if key.is_empty() || !key.chars().all(is_char) {
+        let is_allowed = |char: char| char.is_ascii_alphanumeric() || char == '-';
+        if key.is_empty() || !key.chars().all(is_allowed) {
             return Err(invalid_setting(
                 "key",
                 format!("'{key}' is not the name of a key"),
             ));
         }
 
-        let credential = credential(config.login, circumstances)?;
+        let credential = credential(config.login, internal_settings)?;
         Ok(Self {
-            api: Api::new(&config.endpoint, credential, circumstances)?,
+            api: Api::new(&config.endpoint, credential, internal_settings)?,
             key: key.to_owned(),
         })
     }
 
-    async fn call(&self, request: Request, what: &str) -> Result<RemoteResponse, StoreError> {
-        let answer = self
+    async fn call(&self, request: Request, operation: &str) -> Result<RemoteResponse, StoreError> {
+        let response = self
             .api
             .call(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
-        match answer.status {
-            200 => Ok(answer),
+        match response.status {
+            200 => Ok(response),
             _ => Err(error_from_response(
-                &answer,
-                &format!("{what} the key '{}'", self.key),
+                &response,
+                &format!("{operation} the key '{}'", self.key),
             )),
         }
     }
 
     /// Fetches the current version of the key.
-    async fn version(&self) -> Result<String, StoreError> {
+    async fn current_version(&self) -> Result<String, StoreError> {
         let request = Request::new(Method::GET, path(["keys", &self.key, ""]));
-        let answer = self.call(request, "read").await?;
-        let found: Key = answer.json().map_err(|error| error.into_store(STORE))?;
+        let response = self.call(request, "read").await?;
+        let key_info: Key = response.json().map_err(|error| error.into_store(STORE))?;
 
-        let version = found.key.kid.rsplit('/').next().unwrap_or_default();
+        let version = key_info.key.kid.rsplit('/').next().unwrap_or_default();
         let is_version =
             version != self.key && version.bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_version || version.is_empty() {
@@ -132,9 +132,9 @@ impl AzureWrappingKey {
             .json(&body)
             .map_err(|error| error.into_store(STORE))?;
 
-        let answer = self.call(request, &format!("{action} with")).await?;
+        let response = self.call(request, &format!("{action} with")).await?;
         let outcome: KeyOperationResponse =
-            answer.json().map_err(|error| error.into_store(STORE))?;
+            response.json().map_err(|error| error.into_store(STORE))?;
 
         let value = URL_SAFE_NO_PAD
             .decode(outcome.value.0.expose())
@@ -154,25 +154,25 @@ impl WrappingKey for AzureWrappingKey {
     fn wrap<'a>(&'a self, secret: &'a [u8]) -> StoreFuture<'a, Vec<u8>> {
         Box::pin(async move {
             // Store the key version with the ciphertext, because only that version can unwrap it.
-            let version = self.version().await?;
+            let version = self.current_version().await?;
             let wrapped = self.run_key_operation(&version, "wrapkey", secret).await?;
 
-            let mut all = version.into_bytes();
-            all.push(SEPARATOR);
-            all.extend_from_slice(wrapped.expose());
-            Ok(all)
+            let mut version_and_ciphertext = version.into_bytes();
+            version_and_ciphertext.push(SEPARATOR);
+            version_and_ciphertext.extend_from_slice(wrapped.expose());
+            Ok(version_and_ciphertext)
         })
     }
 
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
-            let unknown = || failed("Key Vault has not wrapped this");
+            let not_wrapped_error = || failed("Key Vault has not wrapped this");
             let separator = wrapped
                 .iter()
                 .position(|byte| *byte == SEPARATOR)
-                .ok_or_else(unknown)?;
+                .ok_or_else(not_wrapped_error)?;
             let (version, wrapped) = wrapped.split_at(separator);
-            let version = std::str::from_utf8(version).map_err(|_| unknown())?;
+            let version = std::str::from_utf8(version).map_err(|_| not_wrapped_error())?;
 
             self.run_key_operation(version, "unwrapkey", &wrapped[1..])
                 .await

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::AzureStore;
 use super::api::{STORE, failed, path};
-use super::deleted::{DeletionOrigin, deleted, recoverable};
-use super::remove::{deletion_pause, not_purged};
+use super::deleted::{DeletionOrigin, deleted_error, recoverable_error};
+use super::remove::{deletion_pause, not_purged_message};
 use super::versions::version_in;
 use super::wire::{KeyVaultError, NewSecret, SetSecretResponse, explain};
 
@@ -42,13 +42,14 @@ impl From<StoreError> for WriteFailure {
 }
 
 impl AzureStore {
+    /// Creates the secret `name`. Succeeds only if `value` becomes its first version.
     pub(super) async fn create_first(
         &self,
         name: KeyName<'_>,
         value: SecretBytes,
     ) -> Result<(), StoreError> {
         let text = rest::text_of(STORE, &value)?;
-        let written = {
+        let write_result = {
             let _lock = self.locks.lock(name).await;
             if self.find_first_version(name).await?.is_some() {
                 return Err(StoreError::Exists);
@@ -56,16 +57,16 @@ impl AzureStore {
             self.write(name, text).await
         };
 
-        match written {
+        match write_result {
             Ok(version) => {
-                sleep(self.settles).await;
+                sleep(self.settle_time).await;
                 self.ensure_first(name, text, &version).await
             }
-            Err(unwritten) if unwritten.may_have_been_done => {
-                sleep(self.settles).await;
-                resolve_uncertain_create(value.expose(), unwritten.error, self.value(name)).await
+            Err(failure) if failure.may_have_been_done => {
+                sleep(self.settle_time).await;
+                resolve_uncertain_create(value.expose(), failure.error, self.value(name)).await
             }
-            Err(unwritten) => Err(unwritten.error),
+            Err(failure) => Err(failure.error),
         }
     }
 
@@ -79,8 +80,12 @@ impl AzureStore {
         text: &str,
         version: &str,
     ) -> Result<(), StoreError> {
-        let gone = || failed(format!("the key '{name}' was deleted while being created"));
-        let (first, _) = self.find_first_version(name).await?.ok_or_else(gone)?;
+        let deleted_meanwhile_error =
+            || failed(format!("the key '{name}' was deleted while being created"));
+        let (first, _) = self
+            .find_first_version(name)
+            .await?
+            .ok_or_else(deleted_meanwhile_error)?;
         if first.version.as_deref() == Some(version) {
             return Ok(());
         }
@@ -95,44 +100,44 @@ impl AzureStore {
                 );
                 Err(StoreError::Exists)
             }
-            None => Err(gone()),
+            None => Err(deleted_meanwhile_error()),
         }
     }
 
     /// Writes a secret version and returns its ID.
     async fn write(&self, name: KeyName<'_>, text: &str) -> Result<String, WriteFailure> {
-        let mut earlier = false;
-        self.write_with_retries(name, text, &mut earlier)
+        let mut may_have_written = false;
+        self.write_with_retries(name, text, &mut may_have_written)
             .await
-            .map_err(|unwritten| WriteFailure {
-                may_have_been_done: unwritten.may_have_been_done || earlier,
-                ..unwritten
+            .map_err(|failure| WriteFailure {
+                may_have_been_done: failure.may_have_been_done || may_have_written,
+                ..failure
             })
     }
 
-    /// Writes a version, retrying while a deleted secret occupies the name. Sets `earlier` if a
-    /// retried attempt may have taken effect.
+    /// Writes a version, retrying while a deleted secret occupies the name. Sets
+    /// `may_have_written` if a retried attempt may have taken effect.
     async fn write_with_retries(
         &self,
         name: KeyName<'_>,
         text: &str,
-        earlier: &mut bool,
+        may_have_written: &mut bool,
     ) -> Result<String, WriteFailure> {
         let deadline = Instant::now() + self.deletion_timeout;
         loop {
             let request = Request::new(Method::PUT, path(["secrets", name.as_str()]))
                 .json(&NewSecret { value: text })?;
-            let answer = self.api.call(request).await?;
-            *earlier |= answer.may_have_been_done;
+            let response = self.api.call(request).await?;
+            *may_have_written |= response.may_have_been_done;
 
-            match answer.status {
-                200 => return version(&answer),
-                409 if is_deletion_conflict(&answer) => {}
-                _ => return Err(answer.refused("create a key", explain).into()),
+            match response.status {
+                200 => return written_version(&response),
+                409 if is_deletion_conflict(&response) => {}
+                _ => return Err(response.refused("create a key", explain).into()),
             }
 
             if Instant::now() > deadline {
-                return Err(being_deleted(name).into());
+                return Err(being_deleted_error(name).into());
             }
 
             // Pause even after a successful purge, because the name only becomes free a moment
@@ -151,25 +156,27 @@ impl AzureStore {
 
         match self.api.deletion_origin(name).await? {
             None => Ok(()),
-            Some(DeletionOrigin::Unknown) => Err(recoverable(name)),
+            Some(DeletionOrigin::Unknown) => Err(recoverable_error(name)),
             Some(DeletionOrigin::Keswick) => match self.api.purge(name.as_str()).await {
-                Err(error) if error.is_access_denied() => Err(deleted(not_purged(name))),
-                purged => purged.map(drop),
+                Err(error) if error.is_access_denied() => {
+                    Err(deleted_error(not_purged_message(name)))
+                }
+                result => result.map(drop),
             },
         }
     }
 }
 
-fn version(answer: &RemoteResponse) -> Result<String, WriteFailure> {
-    let stored: SetSecretResponse = answer.json()?;
+fn written_version(response: &RemoteResponse) -> Result<String, WriteFailure> {
+    let stored: SetSecretResponse = response.json()?;
     let version = version_in(&stored.id).map(str::to_owned);
-    let nameless = "the response does not name the stored version";
-    Ok(version.ok_or_else(|| RemoteError::Malformed(nameless.to_owned()))?)
+    let problem = "the response does not name the stored version";
+    Ok(version.ok_or_else(|| RemoteError::Malformed(problem.to_owned()))?)
 }
 
 /// Returns whether the error says that the secret is being deleted, or is deleted but not purged.
-pub(super) fn is_deletion_conflict(answer: &RemoteResponse) -> bool {
-    KeyVaultError::of(answer).is_some_and(|problem| {
+pub(super) fn is_deletion_conflict(response: &RemoteResponse) -> bool {
+    KeyVaultError::of(response).is_some_and(|problem| {
         matches!(
             problem.inner_code(),
             "ObjectIsDeletedButRecoverable" | "ObjectIsBeingDeleted"
@@ -177,7 +184,7 @@ pub(super) fn is_deletion_conflict(answer: &RemoteResponse) -> bool {
     })
 }
 
-fn being_deleted(name: KeyName<'_>) -> StoreError {
+fn being_deleted_error(name: KeyName<'_>) -> StoreError {
     StoreError::Unavailable {
         store: STORE,
         source: RetryLater(format!("a previous key '{name}' is still being deleted")).into(),

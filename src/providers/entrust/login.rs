@@ -42,20 +42,20 @@ impl EntrustAuthenticator {
 
     async fn request_token(
         &self,
-        what: &str,
+        operation: &str,
         request: Request,
     ) -> Result<IssuedToken, RemoteError> {
-        let answer = self
+        let response = self
             .client
             .send(&request.retry_policy(RetryPolicy::Always))
             .await?;
-        if answer.status != 200 {
-            return Err(answer.refused(what, extract_error_message));
+        if response.status != 200 {
+            return Err(response.refused(operation, extract_error_message));
         }
 
-        let grant: TokenGrant = answer.json()?;
+        let grant: TokenGrant = response.json()?;
         if grant.access_token.0.expose().is_empty() {
-            let problem = format!("{what}: response contains no token");
+            let problem = format!("{operation}: response contains no token");
             return Err(RemoteError::Malformed(problem));
         }
 
@@ -100,11 +100,11 @@ impl Authenticator for EntrustAuthenticator {
                 return Err(RemoteError::Unusable(message));
             }
 
-            let issued = self.request_token("log in", request).await;
-            if let Err(error @ RemoteError::Refused { status: 401, .. }) = &issued {
+            let result = self.request_token("log in", request).await;
+            if let Err(error @ RemoteError::Refused { status: 401, .. }) = &result {
                 record.record_rejection(&error.to_string());
             }
-            issued
+            result
         })
     }
 
@@ -124,11 +124,11 @@ mod tests {
     #[test]
     fn the_token_lifetime_follows_from_its_expiry_time() {
         let now = Timestamp::parse_rfc3339("2026-01-01T00:00:00Z").expect("a time");
-        let of = |text| lifetime(text, now).as_secs();
-        assert_eq!(of(Some("2026-01-01T00:10:00Z")), 600);
-        assert_eq!(of(Some("2026-01-01T01:10:00.5+01:00")), 600);
+        let seconds = |text| lifetime(text, now).as_secs();
+        assert_eq!(seconds(Some("2026-01-01T00:10:00Z")), 600);
+        assert_eq!(seconds(Some("2026-01-01T01:10:00.5+01:00")), 600);
         for unknown in [None, Some(""), Some("soon"), Some("2025-01-01T00:00:00Z")] {
-            assert_eq!(of(unknown), 0, "{unknown:?}");
+            assert_eq!(seconds(unknown), 0, "{unknown:?}");
         }
     }
 }

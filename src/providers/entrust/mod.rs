@@ -38,7 +38,7 @@ use wire::{BoxBody, ListBody, NewSecret, Secret, SecretBody, Secrets, extract_er
 /// Short name of this keystore in errors and logs.
 const STORE: &str = "entrust";
 /// Number of secrets per listing page.
-const PAGE: u32 = 256;
+const PAGE_SIZE: u32 = 256;
 const TOKEN: HeaderName = HeaderName::from_static("x-vault-auth");
 /// Exact error message that KeyControl returns if the name already exists.
 const EXISTS: &str = "Secret already exists";
@@ -109,32 +109,32 @@ impl EntrustStore {
     /// Checks that the box exists and that this user may access it.
     async fn check_box(&self) -> Result<(), RemoteError> {
         let box_id = self.box_id.as_str();
-        let answer = self.call("GetBox", &BoxBody { box_id }).await?;
-        match answer.status {
+        let response = self.call("GetBox", &BoxBody { box_id }).await?;
+        match response.status {
             200 => Ok(()),
-            _ => Err(answer.refused("look up the box", extract_error_message)),
+            _ => Err(response.refused("look up the box", extract_error_message)),
         }
     }
 
     /// Reads the secret that holds the key `name`.
     async fn check_out(&self, name: KeyName<'_>) -> Result<Secret, StoreError> {
-        let answer = self
+        let response = self
             .call_or_store_error("CheckoutSecret", &self.secret(name))
             .await?;
-        match answer.status {
-            200 => answer.json().map_err(|error| error.into_store(STORE)),
-            _ if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
-            _ => Err(answer
+        match response.status {
+            200 => response.json().map_err(|error| error.into_store(STORE)),
+            _ if is_error_response(&response, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(response
                 .refused("read a key", extract_error_message)
                 .into_store(STORE)),
         }
     }
 
-    /// Deletes a newly created key that KeyControl would expire at `end`, and returns the error for
-    /// the client. This is safe because the create has not been acknowledged yet.
-    async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
+    /// Deletes a newly created key that KeyControl would expire at `time`, and returns the
+    /// error for the client. This is safe because the create is not acknowledged yet.
+    async fn roll_back_create(&self, name: KeyName<'_>, time: &str) -> StoreError {
         let problem = format!(
-            "the new key '{name}' would expire at {end}; set the expiration of secrets in the box \
+            "the new key '{name}' would expire at {time}; set the expiration of secrets in the box \
              '{}' to none",
             self.box_id
         );
@@ -160,40 +160,41 @@ impl EntrustStore {
         }
     }
 
-    /// Returns the names on the page `mark`, and the mark of the next page. Adds the names of
-    /// expired secrets to `expired` instead, because they can't be read.
+    /// Returns the names on the page `page_token`, and the token of the next page. Adds the names
+    /// of expired secrets to `expired` instead, because they can't be read.
     async fn page(
         &self,
-        mark: Option<String>,
+        page_token: Option<String>,
         expired: &Mutex<Vec<String>>,
     ) -> Result<(Vec<String>, Option<String>), StoreError> {
         let body = ListBody {
             box_id: &self.box_id,
-            max_items: PAGE,
-            next_token: mark.as_deref(),
+            max_items: PAGE_SIZE,
+            next_token: page_token.as_deref(),
         };
 
-        let is_silent = |answer: &RemoteResponse| answer.status == 404 && answer.body.is_empty();
-        let mut answer = self.call_or_store_error("ListSecretIds", &body).await?;
-        if is_silent(&answer) && mark.is_none() {
+        let is_empty_404 =
+            |response: &RemoteResponse| response.status == 404 && response.body.is_empty();
+        let mut response = self.call_or_store_error("ListSecretIds", &body).await?;
+        if is_empty_404(&response) && page_token.is_none() {
             // KeyControl sends a bodyless 404 for an empty box, but a proxy may send one too. Check
             // that the box exists, then request the listing again.
             self.check_box()
                 .await
                 .map_err(|error| error.into_store(STORE))?;
-            answer = self.call_or_store_error("ListSecretIds", &body).await?;
-            if is_silent(&answer) {
+            response = self.call_or_store_error("ListSecretIds", &body).await?;
+            if is_empty_404(&response) {
                 return Ok((Vec::new(), None));
             }
         }
 
-        if answer.status != 200 {
-            return Err(answer
+        if response.status != 200 {
+            return Err(response
                 .refused("list keys", extract_error_message)
                 .into_store(STORE));
         }
 
-        let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
+        let page: Secrets = response.json().map_err(|error| error.into_store(STORE))?;
         let mut expired = expired.lock().await;
         let mut names = Vec::new();
         for secret in page.secrets {
@@ -217,8 +218,8 @@ fn operation_path(operation: &[&str]) -> String {
 }
 
 /// Returns whether the response has `status` and exactly this error message.
-fn is_error_response(answer: &RemoteResponse, status: u16, error: &str) -> bool {
-    answer.status == status && extract_error_message(answer).is_some_and(|said| said == error)
+fn is_error_response(response: &RemoteResponse, status: u16, error: &str) -> bool {
+    response.status == status && extract_error_message(response).is_some_and(|text| text == error)
 }
 
 impl RemoteStore for EntrustStore {
@@ -244,40 +245,40 @@ impl RemoteStore for EntrustStore {
             secret_data: &text,
             expires_at: (),
         };
-        let answer = self.call("CreateSecret", &secret).await;
+        let result = self.call("CreateSecret", &secret).await;
 
-        let mut expiry = answer
+        let mut expiry = result
             .as_ref()
             .ok()
-            .filter(|answer| answer.status == 200)
-            .and_then(|answer| answer.json::<wire::CreateSecretResponse>().ok())
-            .and_then(|created| created.expires_at.time());
+            .filter(|response| response.status == 200)
+            .and_then(|response| response.json::<wire::CreateSecretResponse>().ok())
+            .and_then(|body| body.expires_at.time());
 
-        let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
-        let created = CreateOutcome::from_response(answer, 200, exists, extract_error_message);
+        let is_conflict = |response: &RemoteResponse| is_error_response(response, 409, EXISTS);
+        let outcome = CreateOutcome::from_response(result, 200, is_conflict, extract_error_message);
         // If the response was lost, the secret is read back, and has the expiry time too.
-        let stored = async {
+        let read_back = async {
             let secret = self.check_out(name).await?;
             expiry = secret.expires_at.time();
             rest::decode_base64_value(STORE, &secret.secret_data)
         };
-        created
-            .into_final_result(STORE, value.expose(), stored)
+        outcome
+            .into_final_result(STORE, value.expose(), read_back)
             .await?;
 
         match expiry {
-            Some(end) => Err(self.roll_back_create(name, &end).await),
+            Some(time) => Err(self.roll_back_create(name, &time).await),
             None => Ok(()),
         }
     }
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let secret = self.check_out(name).await?;
-        if let Some(end) = secret.expires_at.time() {
+        if let Some(time) = secret.expires_at.time() {
             tracing::warn!(
                 store = STORE,
                 key = %name,
-                "this key expires at {end}, and all data encrypted with it will be lost then; \
+                "this key expires at {time}, and all data encrypted with it will be lost then; \
                  remove the expiration of the secret"
             );
         }
@@ -286,14 +287,16 @@ impl RemoteStore for EntrustStore {
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        let answer = self
+        let response = self
             .call_or_store_error("DeleteSecret", &self.secret(name))
             .await?;
-        match answer.status {
+        match response.status {
             200 => Ok(()),
-            404 if is_error_response(&answer, 404, ABSENT) && answer.may_have_been_done => Ok(()),
-            404 if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
-            _ => Err(answer
+            404 if is_error_response(&response, 404, ABSENT) && response.may_have_been_done => {
+                Ok(())
+            }
+            404 if is_error_response(&response, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(response
                 .refused("delete a key", extract_error_message)
                 .into_store(STORE)),
         }
@@ -301,12 +304,15 @@ impl RemoteStore for EntrustStore {
 
     async fn names(&self, enough: usize) -> Result<Vec<String>, StoreError> {
         let expired = Mutex::default();
-        all_pages(STORE, enough, |mark| self.page(mark, &expired)).await
+        all_pages(STORE, enough, |page_token| self.page(page_token, &expired)).await
     }
 
     async fn names_and_expired(&self) -> Result<(Vec<String>, Vec<String>), StoreError> {
         let expired = Mutex::default();
-        let names = all_pages(STORE, usize::MAX, |mark| self.page(mark, &expired)).await?;
+        let names = all_pages(STORE, usize::MAX, |page_token| {
+            self.page(page_token, &expired)
+        })
+        .await?;
         Ok((names, expired.into_inner()))
     }
 

@@ -21,7 +21,7 @@ impl EntrustStore {
     pub fn new(config: EntrustConfig) -> Result<Self, RestOpenError> {
         let roots = config.ca.map_or(Roots::System, Roots::SystemAnd);
         let client = Arc::new(rest::client(STORE, SECTION, &config.endpoint, roots)?);
-        let log_in = EntrustAuthenticator::new(
+        let authenticator = EntrustAuthenticator::new(
             Arc::clone(&client),
             config.vault_id,
             config.username,
@@ -31,7 +31,7 @@ impl EntrustStore {
         Ok(Self {
             location: config.endpoint,
             box_id: config.box_id,
-            session: Session::new(STORE, log_in),
+            session: Session::new(STORE, authenticator),
             client,
         })
     }

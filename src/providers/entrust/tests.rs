@@ -33,7 +33,7 @@ async fn stored_values_match_minio_kes() {
 #[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let control = FakeKeyControl::start();
-    let odd = [
+    let invalid_responses = [
         FakeResponse::empty(404),
         error_response(404, "Box not found"),
         error_response(404, "secret not found"),
@@ -41,14 +41,17 @@ async fn faults_are_classified_correctly() {
         FakeResponse::json(200, &json!({})),
         FakeResponse::json(200, &json!({ "secret_data": "!", "secrets": null })),
     ];
-    fault_checks::check(&control.server, &odd, async || control.open().await).await;
+    fault_checks::check(&control.server, &invalid_responses, async || {
+        control.open().await
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn the_status_check_fails_if_the_box_is_missing() {
     let control = FakeKeyControl::start();
     let store = control.open().await;
-    store.status().await.expect("it is there");
+    store.status().await.expect("the box exists");
     control.state().has_box = false;
     assert!(fault_checks::failure(store.status().await).contains("Box not found"));
     // If the box is missing, its keys must not be reported as not found.

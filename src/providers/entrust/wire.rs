@@ -46,7 +46,8 @@ impl SecretExpiry {
     pub(super) fn time(&self) -> Option<String> {
         match &self.0 {
             Value::Null => None,
-            Value::String(time) => Some(time.clone()).filter(|time| !time.is_empty()),
+            Value::String(time) if time.is_empty() => None,
+            Value::String(time) => Some(time.clone()),
             other => Some(other.to_string()),
         }
     }
@@ -103,10 +104,10 @@ pub(super) struct ListedSecret {
 }
 
 /// Extracts the error message from a response, if it has one.
-pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
+pub(super) fn extract_error_message(response: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
     struct Body {
         error: String,
     }
-    answer.json::<Body>().ok().map(|body| body.error)
+    response.json::<Body>().ok().map(|body| body.error)
 }

@@ -30,7 +30,7 @@ use wire::{ByName, ExportResponse, NewObject, Object, extract_error_message};
 /// Short name of this keystore in errors and logs.
 const STORE: &str = "fortanix";
 /// Number of objects per listing page.
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 /// Exact error message that SDKMS returns if the name already exists.
 const EXISTS: &str = "sobject already exists";
 /// Exact error message that SDKMS returns if the name doesn't exist.
@@ -72,14 +72,14 @@ impl FortanixStore {
             .map_err(|error| error.into_store(STORE))?;
 
         // An export only reads, so the POST is safe to retry.
-        let answer = self
+        let response = self
             .call(request.read_only())
             .await
             .map_err(|error| error.into_store(STORE))?;
-        match answer.status {
-            200 => answer.json().map_err(|error| error.into_store(STORE)),
-            _ if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
-            _ => Err(answer
+        match response.status {
+            200 => response.json().map_err(|error| error.into_store(STORE)),
+            _ if is_error_response(&response, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(response
                 .refused("read a key", extract_error_message)
                 .into_store(STORE)),
         }
@@ -91,7 +91,7 @@ impl FortanixStore {
         &self,
         start: Option<String>,
     ) -> Result<(Vec<String>, Option<String>), StoreError> {
-        let mut path = format!("/crypto/v1/keys?sort=name:asc&limit={PAGE}");
+        let mut path = format!("/crypto/v1/keys?sort=name:asc&limit={PAGE_SIZE}");
         if let Some(start) = &start {
             // Percent-encode the name as a path segment, and strip the leading slash.
             path.push_str("&start=");
@@ -99,18 +99,18 @@ impl FortanixStore {
         }
 
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let answer = self
+        let response = self
             .call(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
-        if answer.status != 200 {
-            return Err(answer
+        if response.status != 200 {
+            return Err(response
                 .refused("list keys", extract_error_message)
                 .into_store(STORE));
         }
 
-        let objects: Vec<Object> = answer.json().map_err(|error| error.into_store(STORE))?;
-        let is_full = objects.len() >= PAGE;
+        let objects: Vec<Object> = response.json().map_err(|error| error.into_store(STORE))?;
+        let is_full = objects.len() >= PAGE_SIZE;
         // Objects may have no name. Each page repeats the last name of the previous page, and
         // `all_pages` stops a listing that makes no progress.
         let names: Vec<String> = objects
@@ -118,23 +118,27 @@ impl FortanixStore {
             .filter_map(|object| object.name)
             .collect();
 
+        if !is_full {
+            return Ok((names, None));
+        }
+
         match names.last().cloned() {
-            None if is_full => Err(StoreError::Failed {
+            None => Err(StoreError::Failed {
                 store: STORE,
                 source: format!(
-                    "the listing cannot continue after {PAGE} objects without a name; name them, \
-                     or use an application for keys only"
+                    "the listing cannot continue after {PAGE_SIZE} objects without a name; name \
+                     them, or use an application for keys only"
                 )
                 .into(),
             }),
-            last => Ok((names, last.filter(|_| is_full))),
+            Some(last) => Ok((names, Some(last))),
         }
     }
 }
 
 /// Returns whether the response has `status` and exactly this `message`.
-fn is_error_response(answer: &RemoteResponse, status: u16, message: &str) -> bool {
-    answer.status == status && extract_error_message(answer).is_some_and(|said| said == message)
+fn is_error_response(response: &RemoteResponse, status: u16, message: &str) -> bool {
+    response.status == status && extract_error_message(response).is_some_and(|text| text == message)
 }
 
 impl RemoteStore for FortanixStore {
@@ -159,13 +163,13 @@ impl RemoteStore for FortanixStore {
         let request = Request::new(Method::PUT, "/crypto/v1/keys")
             .json(&object)
             .map_err(|error| error.into_store(STORE))?;
-        let answer = self.call(request).await;
+        let result = self.call(request).await;
 
-        let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
-        let created = CreateOutcome::from_response(answer, 201, exists, extract_error_message);
-        let stored = self.value(name);
-        created
-            .into_final_result(STORE, value.expose(), stored)
+        let is_conflict = |response: &RemoteResponse| is_error_response(response, 409, EXISTS);
+        let outcome = CreateOutcome::from_response(result, 201, is_conflict, extract_error_message);
+        let read_back = self.value(name);
+        outcome
+            .into_final_result(STORE, value.expose(), read_back)
             .await
     }
 
@@ -183,16 +187,18 @@ impl RemoteStore for FortanixStore {
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let object = self.export(name).await?;
         let path = Request::path_of(["crypto", "v1", "keys", &object.kid]);
-        let answer = self
+        let response = self
             .call(Request::new(Method::DELETE, path))
             .await
             .map_err(|error| error.into_store(STORE))?;
 
-        match answer.status {
+        match response.status {
             204 => Ok(()),
-            404 if is_error_response(&answer, 404, ABSENT) && answer.may_have_been_done => Ok(()),
-            404 if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
-            _ => Err(answer
+            404 if is_error_response(&response, 404, ABSENT) && response.may_have_been_done => {
+                Ok(())
+            }
+            404 if is_error_response(&response, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(response
                 .refused("delete a key", extract_error_message)
                 .into_store(STORE)),
         }

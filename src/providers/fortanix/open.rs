@@ -55,17 +55,17 @@ impl FortanixStore {
     }
 
     async fn check_health(&self) -> Result<(), RemoteError> {
-        let answer = self
+        let response = self
             .call(Request::new(Method::GET, "/sys/v1/health"))
             .await?;
-        match answer.status {
+        match response.status {
             204 => Ok(()),
             // These statuses indicate a wrong endpoint, not a wrong API key.
             400 | 404 | 405 => Err(RemoteError::Malformed(format!(
                 "the server has no SDKMS health endpoint (HTTP {})",
-                answer.status
+                response.status
             ))),
-            _ => Err(answer.refused("health check", extract_error_message)),
+            _ => Err(response.refused("health check", extract_error_message)),
         }
     }
 
@@ -74,23 +74,23 @@ impl FortanixStore {
     async fn check_key(&self) -> Result<(), RemoteError> {
         let request =
             Request::new(Method::POST, "/sys/v1/session/auth").retry_policy(RetryPolicy::Always);
-        let answer = self.call(request).await?;
-        if answer.status != 200 {
-            return Err(answer.refused("create a session", extract_error_message));
+        let response = self.call(request).await?;
+        if response.status != 200 {
+            return Err(response.refused("create a session", extract_error_message));
         }
 
-        let session: LoginResponse = answer.json()?;
+        let session: LoginResponse = response.json()?;
         let bearer = Zeroizing::new(format!("Bearer {}", session.access_token.0.expose()));
         let request = Request::new(Method::POST, "/sys/v1/session/terminate")
             .retry_policy(RetryPolicy::Always)
             .secret_header(AUTHORIZATION, &bearer)?;
 
-        let answer: RemoteResponse = self.client.send(&request).await?;
-        match answer.status {
+        let response: RemoteResponse = self.client.send(&request).await?;
+        match response.status {
             204 => Ok(()),
             // This was a retry, and an earlier attempt has already ended the session.
-            401 | 404 if answer.may_have_been_done => Ok(()),
-            _ => Err(answer.refused("end a session", extract_error_message)),
+            401 | 404 if response.may_have_been_done => Ok(()),
+            _ => Err(response.refused("end a session", extract_error_message)),
         }
     }
 }

@@ -58,7 +58,7 @@ async fn created_objects_match_minio_kes() {
 #[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let sdkms = FakeSdkms::start();
-    let odd = [
+    let invalid_responses = [
         FakeResponse::empty(404),
         error_response(404, "not found"),
         error_response(404, "sobject does not exist."),
@@ -68,15 +68,18 @@ async fn faults_are_classified_correctly() {
         FakeResponse::json(200, &json!({ "value": "!", "enabled": true, "kid": "k" })),
         error_response(403, "forbidden"),
     ];
-    fault_checks::check(&sdkms.server, &odd, async || sdkms.open().await).await;
+    fault_checks::check(&sdkms.server, &invalid_responses, async || {
+        sdkms.open().await
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn an_error_message_may_be_json() {
     let sdkms = FakeSdkms::start();
     let store = sdkms.open().await;
-    let answer = FakeResponse::json(404, &json!({ "message": "sobject does not exist" }));
-    sdkms.server.inject(&Fault::Answer(answer), 1);
+    let response = FakeResponse::json(404, &json!({ "message": "sobject does not exist" }));
+    sdkms.server.inject(&Fault::Answer(response), 1);
     assert!(matches!(
         store.get(name("key")).await,
         Err(StoreError::NotFound)
@@ -115,11 +118,11 @@ async fn thousands_of_keys_are_listed_page_by_page() {
 async fn a_listing_that_makes_no_progress_terminates() {
     let sdkms = FakeSdkms::start();
     let store = sdkms.open().await;
-    let same: Vec<_> = (0..100)
+    let full_page: Vec<_> = (0..100)
         .map(|n| json!({ "name": format!("key-{n:02}") }))
         .collect();
-    let answer = Fault::Answer(FakeResponse::json(200, &json!(same)));
-    sdkms.server.inject(&answer, 100);
+    let response = Fault::Answer(FakeResponse::json(200, &json!(full_page)));
+    sdkms.server.inject(&response, 100);
     fault_checks::failure(store.list("", None, 10).await);
     assert!(sdkms.server.count("GET /crypto/v1/keys?") < 5);
 }

@@ -56,14 +56,14 @@ pub(super) struct LoginResponse {
 }
 
 /// Extracts the error message from a response: the JSON field `message`, or else the body as text.
-pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
+pub(super) fn extract_error_message(response: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
     struct Body {
         message: String,
     }
 
-    match answer.json::<Body>() {
+    match response.json::<Body>() {
         Ok(body) => Some(body.message),
-        Err(_) => String::from_utf8(answer.body.to_vec()).ok(),
+        Err(_) => String::from_utf8(response.body.to_vec()).ok(),
     }
 }

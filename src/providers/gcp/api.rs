@@ -52,17 +52,17 @@ pub(super) fn with_token(request: Request, token: &str) -> Result<Request, Remot
 
 /// Converts an error response into a `StoreError`. For authentication and permission errors, the
 /// message names the setting to check.
-pub(super) fn refused(answer: &RemoteResponse, what: &str) -> StoreError {
-    answer
-        .refused(what, |answer| {
-            let said = extract_error_message(answer)?;
-            let settings = match status(answer)? {
+pub(super) fn error_from_response(response: &RemoteResponse, operation: &str) -> StoreError {
+    response
+        .refused(operation, |response| {
+            let message = extract_error_message(response)?;
+            let settings = match status(response)? {
                 Status::Unauthenticated => "credentials",
                 Status::PermissionDenied => "project_id and the permissions of the credentials",
-                _ => return Some(said),
+                _ => return Some(message),
             };
             Some(format!(
-                "{said} (check keystore.gcp.secretmanager.{settings})"
+                "{message} (check keystore.gcp.secretmanager.{settings})"
             ))
         })
         .into_store(STORE)

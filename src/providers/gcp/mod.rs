@@ -34,7 +34,7 @@ use keswick_keystore::remote::{
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use tokio::time::sleep;
 
-use api::{Api, STORE, failed, refused};
+use api::{Api, STORE, error_from_response, failed};
 use wire::{
     AccessedVersion, AddedVersion, NewPayload, SecretCreationTime, SecretList, Status, status,
 };
@@ -135,27 +135,27 @@ impl GcpStore {
             .map_err(|error| error.into_store(STORE))
     }
 
-    fn secrets(&self) -> String {
+    fn secrets_path(&self) -> String {
         Request::path_of(["v1", "projects", &self.project, "secrets"])
     }
 
-    fn secret(&self, name: KeyName<'_>) -> String {
+    fn secret_path(&self, name: KeyName<'_>) -> String {
         Request::path_of(["v1", "projects", &self.project, "secrets", name.as_str()])
     }
 
     /// Returns whether a secret with no version is old enough to be left over from a failed create.
     /// The age is measured by GCP's clock.
     async fn is_abandoned(&self, name: KeyName<'_>) -> bool {
-        let request = Request::new(Method::GET, self.secret(name));
-        let Ok(answer) = self.call(request).await else {
+        let request = Request::new(Method::GET, self.secret_path(name));
+        let Ok(response) = self.call(request).await else {
             return false;
         };
 
-        let age = answer
+        let age = response
             .json::<SecretCreationTime>()
             .ok()
-            .and_then(|secret| secret.age_at(&answer));
-        answer.status == 200 && age.is_some_and(|age| age >= ABANDONED_AFTER)
+            .and_then(|secret| secret.age_at(&response));
+        response.status == 200 && age.is_some_and(|age| age >= ABANDONED_AFTER)
     }
 
     fn unfinished(&self) -> MutexGuard<'_, HashSet<String>> {
@@ -179,10 +179,11 @@ impl GcpStore {
             }
 
             match self.value(name).await {
+                // No other client is going to add the version.
                 Err(StoreError::NotFound)
                     if is_own || (attempt == 0 && self.is_abandoned(name).await) =>
                 {
-                    return self.complete(name, value, false).await;
+                    return self.complete_create(name, value, false).await;
                 }
                 // Another client has created the secret, and may be about to add the version.
                 Err(StoreError::NotFound) => {}
@@ -201,16 +202,16 @@ impl GcpStore {
     }
 
     /// Runs [`Self::add_first_version`], and records whether the secret may still have no version.
-    async fn complete(
+    async fn complete_create(
         &self,
         name: KeyName<'_>,
         value: &SecretBytes,
         is_new: bool,
     ) -> Result<(), StoreError> {
-        let added = self.add_first_version(name, value, is_new).await;
+        let result = self.add_first_version(name, value, is_new).await;
 
         let mut unfinished = self.unfinished();
-        if added.as_ref().is_err_and(StoreError::is_transient) {
+        if result.as_ref().is_err_and(StoreError::is_transient) {
             if unfinished.len() >= UNFINISHED_NAMES_MAX {
                 unfinished.clear();
             }
@@ -219,7 +220,7 @@ impl GcpStore {
             unfinished.remove(name.as_str());
         }
 
-        added
+        result
     }
 
     /// Adds version 1 to an empty secret. `is_new` is true if the current request created the
@@ -230,7 +231,7 @@ impl GcpStore {
         value: &SecretBytes,
         is_new: bool,
     ) -> Result<(), StoreError> {
-        let path = format!("{}:addVersion", self.secret(name));
+        let path = format!("{}:addVersion", self.secret_path(name));
         // The request is safe to retry: a duplicate adds a second version, and only the first is
         // read.
         let request = Request::new(Method::POST, path)
@@ -238,28 +239,28 @@ impl GcpStore {
             .json(&NewPayload::of(value.expose()))
             .map_err(|error| error.into_store(STORE))?;
 
-        let answer = match self.api.call(request).await {
-            Ok(answer) => answer,
+        let response = match self.api.call(request).await {
+            Ok(response) => response,
             Err(error) => return self.resolve_add_version(name, value, error).await,
         };
 
-        match answer.json::<AddedVersion>() {
-            Ok(added) if answer.status == 200 && added.is_first() => Ok(()),
+        match response.json::<AddedVersion>() {
+            Ok(added) if response.status == 200 && added.is_first() => Ok(()),
             // Version 1 was added by another client, or by an earlier attempt of this request.
-            _ if answer.status == 200 => {
+            _ if response.status == 200 => {
                 resolve_uncertain_create(value.expose(), StoreError::Exists, self.value(name)).await
             }
-            _ if answer.status >= 500 || answer.may_have_been_done => {
-                let error = answer.refused("create a key", wire::extract_error_message);
+            _ if response.status >= 500 || response.may_have_been_done => {
+                let error = response.refused("create a key", wire::extract_error_message);
                 self.resolve_add_version(name, value, error).await
             }
             _ => {
                 // A deletion counts against the same quota, so keep the secret for a retry after
                 // status 429.
-                if is_new && answer.status != 429 {
+                if is_new && response.status != 429 {
                     self.roll_back_create(name).await;
                 }
-                Err(refused(&answer, "create a key"))
+                Err(error_from_response(&response, "create a key"))
             }
         }
     }
@@ -279,8 +280,8 @@ impl GcpStore {
     /// create adds the missing version.
     async fn roll_back_create(&self, name: KeyName<'_>) {
         if matches!(self.value(name).await, Err(StoreError::NotFound)) {
-            let removed = self.remove(name).await;
-            if let Err(error) = removed {
+            let result = self.remove(name).await;
+            if let Err(error) = result {
                 tracing::warn!(
                     store = STORE,
                     key = %name,
@@ -311,41 +312,42 @@ impl RemoteStore for GcpStore {
     }
 
     async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
-        let path = format!("{}?secretId={name}", self.secrets());
+        let path = format!("{}?secretId={name}", self.secrets_path());
         let request = Request::new(Method::POST, path)
             .retry_policy(RetryPolicy::Always)
             .json(&wire::new_secret(&self.locations))
             .map_err(|error| error.into_store(STORE))?;
-        let answer = self.call(request).await?;
+        let response = self.call(request).await?;
 
-        match (answer.status, status(&answer)) {
-            (200, _) => self.complete(name, &value, true).await,
+        match (response.status, status(&response)) {
+            (200, _) => self.complete_create(name, &value, true).await,
             (_, Some(Status::AlreadyExists)) => {
                 // An earlier attempt of this request may have created the secret and lost the
                 // response.
-                let is_own = answer.may_have_been_done || self.unfinished().contains(name.as_str());
+                let is_own =
+                    response.may_have_been_done || self.unfinished().contains(name.as_str());
                 self.create_in_existing_secret(name, &value, is_own).await
             }
-            _ if String::from_utf8_lossy(&answer.body).contains("gcp.resourceLocations") => {
-                Err(refused(
-                    &answer,
+            _ if String::from_utf8_lossy(&response.body).contains("gcp.resourceLocations") => {
+                Err(error_from_response(
+                    &response,
                     "create a key (set `locations` to regions that the organization allows)",
                 ))
             }
-            _ => Err(refused(&answer, "create a key")),
+            _ => Err(error_from_response(&response, "create a key")),
         }
     }
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        let path = format!("{}/versions/1:access", self.secret(name));
-        let answer = self.call(Request::new(Method::GET, path)).await?;
-        match (answer.status, status(&answer)) {
+        let path = format!("{}/versions/1:access", self.secret_path(name));
+        let response = self.call(Request::new(Method::GET, path)).await?;
+        match (response.status, status(&response)) {
             (200, _) => {}
             (_, Some(Status::NotFound)) => return Err(StoreError::NotFound),
-            _ => return Err(refused(&answer, "read a key")),
+            _ => return Err(error_from_response(&response, "read a key")),
         }
 
-        let version: AccessedVersion = answer.json().map_err(|error| error.into_store(STORE))?;
+        let version: AccessedVersion = response.json().map_err(|error| error.into_store(STORE))?;
         if !version
             .name
             .ends_with(&format!("/secrets/{name}/versions/1"))
@@ -364,32 +366,35 @@ impl RemoteStore for GcpStore {
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        let request = Request::new(Method::DELETE, self.secret(name));
-        let answer = self.call(request).await?;
-        match (answer.status, status(&answer)) {
+        let request = Request::new(Method::DELETE, self.secret_path(name));
+        let response = self.call(request).await?;
+        match (response.status, status(&response)) {
             (200, _) => Ok(()),
             // An earlier attempt of this request deleted the secret.
-            (_, Some(Status::NotFound)) if answer.may_have_been_done => Ok(()),
+            (_, Some(Status::NotFound)) if response.may_have_been_done => Ok(()),
             (_, Some(Status::NotFound)) => Err(StoreError::NotFound),
-            _ => Err(refused(&answer, "delete a key")),
+            _ => Err(error_from_response(&response, "delete a key")),
         }
     }
 
     async fn names(&self, enough: usize) -> Result<Vec<String>, StoreError> {
-        all_pages(STORE, enough, |mark: Option<String>| async move {
-            let mark = mark.as_deref().unwrap_or_default();
-            let mark =
-                percent_encoding::utf8_percent_encode(mark, percent_encoding::NON_ALPHANUMERIC);
-            let page = format!("pageSize={PAGE_MAX}&pageToken={mark}&fields={LIST_FIELD_MASK}");
-            let request = Request::new(Method::GET, format!("{}?{page}", self.secrets()))
+        all_pages(STORE, enough, |page_token: Option<String>| async move {
+            let page_token = page_token.as_deref().unwrap_or_default();
+            let page_token = percent_encoding::utf8_percent_encode(
+                page_token,
+                percent_encoding::NON_ALPHANUMERIC,
+            );
+            let query =
+                format!("pageSize={PAGE_MAX}&pageToken={page_token}&fields={LIST_FIELD_MASK}");
+            let request = Request::new(Method::GET, format!("{}?{query}", self.secrets_path()))
                 .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
 
-            let answer = self.call(request).await?;
-            if answer.status != 200 {
-                return Err(refused(&answer, "list keys"));
+            let response = self.call(request).await?;
+            if response.status != 200 {
+                return Err(error_from_response(&response, "list keys"));
             }
 
-            let page: SecretList = answer.json().map_err(|error| error.into_store(STORE))?;
+            let page: SecretList = response.json().map_err(|error| error.into_store(STORE))?;
             page.into_names()
                 .ok_or_else(|| failed("the listing contains a secret without a name"))
         })

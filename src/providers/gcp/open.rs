@@ -9,7 +9,7 @@ use keswick_http_client::{ClientSettings, HttpClient, Request, Session};
 use keswick_keystore::rest::{self, RestOpenError};
 use reqwest::Url;
 
-use super::api::{Api, STORE, refused};
+use super::api::{Api, STORE, error_from_response};
 use super::login::GcpAuthenticator;
 use super::wire::{SecretList, Status, extract_error_message, status};
 use super::{GcpSettings, GcpStore};
@@ -76,8 +76,8 @@ impl GcpStore {
     /// Lists one secret to verify the credentials and the project. A missing list permission is
     /// only logged, because not every deployment needs it.
     async fn check_credentials(&self) -> Result<(), RestOpenError> {
-        let path = format!("{}?pageSize=1", self.secrets());
-        let answer = self
+        let path = format!("{}?pageSize=1", self.secrets_path());
+        let response = self
             .api
             .call(Request::new(Method::GET, path))
             .await
@@ -85,63 +85,65 @@ impl GcpStore {
                 setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
             })?;
 
-        let problem = || refused(&answer, "check the credentials");
-        match (answer.status, status(&answer)) {
-            (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
-            (_, Some(Status::Unauthenticated)) => Err(setting_error("credentials", problem())),
-            (_, Some(Status::NotFound)) => Err(setting_error("project_id", problem())),
+        let check_error = || error_from_response(&response, "check the credentials");
+        match (response.status, status(&response)) {
+            (200, _) if response.json::<SecretList>().is_ok() => Ok(()),
+            (_, Some(Status::Unauthenticated)) => Err(setting_error("credentials", check_error())),
+            (_, Some(Status::NotFound)) => Err(setting_error("project_id", check_error())),
             (_, Some(Status::PermissionDenied)) => {
                 // GCP responds the same way for a wrong project and for a missing permission.
                 tracing::warn!(
                     store = STORE,
-                    error = %problem(),
+                    error = %check_error(),
                     "credentials lack permission to list the project's secrets"
                 );
                 Ok(())
             }
+            // An exhausted quota is temporary, and is no sign of a wrong setting.
             (429, _) => Ok(()),
-            (400..500, _) if extract_error_message(&answer).is_some() => {
-                Err(setting_error("project_id", problem()))
+            // GCP itself has rejected the request, whose only input is the project.
+            (400..500, _) if extract_error_message(&response).is_some() => {
+                Err(setting_error("project_id", check_error()))
             }
-            _ => Err(setting_error("endpoint", problem()).transient_if(answer.status >= 500)),
+            _ => Err(setting_error("endpoint", check_error()).transient_if(response.status >= 500)),
         }
     }
 }
 
 impl Api {
-    /// Creates a client for the configured endpoint, which defaults to `public`. Also returns how
+    /// Creates a client for the configured endpoint, or else for `default_url`. Also returns how
     /// long startup should wait for the first login. Must be called on a Tokio runtime.
     pub(super) fn new(
-        public: &str,
+        default_url: &str,
         settings: &GcpSettings,
     ) -> Result<(Self, Duration), RestOpenError> {
-        let url = url(public, &settings.endpoint)?;
+        let url = parse_endpoint(default_url, &settings.endpoint)?;
         let client = HttpClient::new(ClientSettings::new(STORE, vec![url]))
             .map_err(|error| setting_error("endpoint", error))?;
 
-        let log_in =
+        let authenticator =
             GcpAuthenticator::new(settings).map_err(|error| setting_error("credentials", error))?;
-        let startup_timeout = if log_in.uses_metadata_server() {
+        let startup_timeout = if authenticator.uses_metadata_server() {
             settings.ambient.startup_timeout
         } else {
             Duration::ZERO
         };
 
         let api = Self {
-            quota_project: log_in.quota_project.clone(),
+            quota_project: authenticator.quota_project.clone(),
             client: Arc::new(client),
-            session: Session::new(STORE, log_in),
+            session: Session::new(STORE, authenticator),
         };
         Ok((api, startup_timeout))
     }
 }
 
-/// Parses `endpoint` as a URL. A bare host name implies HTTPS, and an empty string selects the
-/// default URL `public`.
-fn url(public: &str, endpoint: &str) -> Result<Url, RestOpenError> {
+/// Parses `endpoint` as a URL. A bare host name implies HTTPS, and an empty string selects
+/// `default_url`.
+fn parse_endpoint(default_url: &str, endpoint: &str) -> Result<Url, RestOpenError> {
     let endpoint = endpoint.trim();
     let text = match endpoint {
-        "" => public.to_owned(),
+        "" => default_url.to_owned(),
         url if url.contains("://") => url.to_owned(),
         host => format!("https://{host}"),
     };
@@ -151,7 +153,7 @@ fn url(public: &str, endpoint: &str) -> Result<Url, RestOpenError> {
     });
 
     // Don't show an endpoint that may contain a password.
-    let shown = if text.contains('@') {
+    let printable_endpoint = if text.contains('@') {
         "<redacted>"
     } else {
         endpoint
@@ -159,7 +161,7 @@ fn url(public: &str, endpoint: &str) -> Result<Url, RestOpenError> {
     url.ok_or_else(|| {
         setting_error(
             "endpoint",
-            format!("'{shown}' is not a valid server address"),
+            format!("'{printable_endpoint}' is not a valid server address"),
         )
     })
 }

@@ -86,9 +86,9 @@ pub(super) struct SecretCreationTime {
 impl SecretCreationTime {
     /// Returns the secret's age, using the response's `Date` header as the current time. Returns
     /// `None` if either timestamp is missing or invalid.
-    pub(super) fn age_at(&self, answer: &RemoteResponse) -> Option<Duration> {
+    pub(super) fn age_at(&self, response: &RemoteResponse) -> Option<Duration> {
         let created = Timestamp::parse_rfc3339(&self.create_time)?;
-        let date = answer.headers.get(http::header::DATE)?.to_str().ok()?;
+        let date = response.headers.get(http::header::DATE)?.to_str().ok()?;
         let date = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
         let age = date.as_second().checked_sub(created.seconds)?;
         u64::try_from(age).ok().map(Duration::from_secs)
@@ -113,11 +113,11 @@ impl SecretList {
     /// Returns the secret names and the token of the next page, or `None` if a resource name is
     /// malformed.
     pub(super) fn into_names(self) -> Option<(Vec<String>, Option<String>)> {
-        let last = |entry: SecretEntry| {
+        let last_segment = |entry: SecretEntry| {
             let (_, name) = entry.name.rsplit_once('/')?;
             Some(name.to_owned())
         };
-        let names: Option<Vec<String>> = self.secrets.into_iter().map(last).collect();
+        let names: Option<Vec<String>> = self.secrets.into_iter().map(last_segment).collect();
         let next = self.next_page_token.filter(|token| !token.is_empty());
         Some((names?, next))
     }
@@ -143,18 +143,18 @@ struct FailureDetails {
     message: Option<String>,
 }
 
-fn failure(answer: &RemoteResponse) -> Option<FailureDetails> {
-    answer.json::<Failure>().ok().map(|failure| failure.error)
+fn failure(response: &RemoteResponse) -> Option<FailureDetails> {
+    response.json::<Failure>().ok().map(|failure| failure.error)
 }
 
 /// Returns the status of a GCP error response. Returns `None` for statuses that need no special
 /// handling, and for all other responses.
-pub(super) fn status(answer: &RemoteResponse) -> Option<Status> {
-    if answer.status < 400 {
+pub(super) fn status(response: &RemoteResponse) -> Option<Status> {
+    if response.status < 400 {
         return None;
     }
 
-    let failure = failure(answer)?;
+    let failure = failure(response)?;
     let message = failure.message.unwrap_or_default();
     Some(match failure.status?.as_str() {
         "ALREADY_EXISTS" => Status::AlreadyExists,
@@ -170,8 +170,8 @@ pub(super) fn status(answer: &RemoteResponse) -> Option<Status> {
 }
 
 /// Extracts the status and message from a GCP error response.
-pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
-    let failure = failure(answer)?;
+pub(super) fn extract_error_message(response: &RemoteResponse) -> Option<String> {
+    let failure = failure(response)?;
     Some(match (failure.status, failure.message) {
         (Some(status), Some(message)) => format!("{status}: {message}"),
         (status, message) => status.or(message)?,

@@ -59,12 +59,12 @@ impl GcpWrappingKey {
     /// [`RestOpenError`] if a setting is invalid. The error names the setting.
     pub fn new(settings: &GcpSettings, key: &str) -> Result<Self, RestOpenError> {
         let parts: Vec<&str> = key.split('/').collect();
-        let is_word = |part: &str| {
-            let is_char = |char: char| char.is_ascii_alphanumeric() || "-_.:".contains(char);
-            !part.is_empty() && part.chars().all(is_char) && part != ".."
+        let is_valid_segment = |part: &str| {
+            let is_allowed = |char: char| char.is_ascii_alphanumeric() || "-_.:".contains(char);
+            !part.is_empty() && part.chars().all(is_allowed) && part != ".."
         };
         let is_key = parts.len() == 2 * KEY_NAME_SEGMENTS.len()
-            && parts.iter().copied().all(is_word)
+            && parts.iter().copied().all(is_valid_segment)
             && parts.iter().step_by(2).copied().eq(KEY_NAME_SEGMENTS);
         if !is_key {
             let form = KEY_NAME_SEGMENTS.map(|part| format!("{part}/…")).join("/");
@@ -74,7 +74,7 @@ impl GcpWrappingKey {
             ));
         }
 
-        let (api, _patience) = Api::new(PUBLIC_ENDPOINT, settings)?;
+        let (api, _startup_timeout) = Api::new(PUBLIC_ENDPOINT, settings)?;
         Ok(Self {
             api,
             key: key.to_owned(),
@@ -92,16 +92,16 @@ impl GcpWrappingKey {
             .json(body)
             .map_err(|error| error.into_store(STORE))?;
 
-        let answer = self
+        let response = self
             .api
             .call(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
-        let what = || format!("{action} with the key '{}'", self.key);
-        match answer.status {
-            200 => answer.json().map_err(|error| error.into_store(STORE)),
-            _ => Err(answer
-                .refused(&what(), extract_error_message)
+        let operation = || format!("{action} with the key '{}'", self.key);
+        match response.status {
+            200 => response.json().map_err(|error| error.into_store(STORE)),
+            _ => Err(response
+                .refused(&operation(), extract_error_message)
                 .into_store(STORE)),
         }
     }

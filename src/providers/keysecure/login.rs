@@ -39,15 +39,15 @@ impl KeySecureAuthenticator {
             domain: &self.domain,
         })?;
 
-        let answer = self
+        let response = self
             .client
             .send(&request.retry_policy(RetryPolicy::Always))
             .await?;
-        if answer.status != 200 {
-            return Err(answer.refused("log in", extract_error_message));
+        if response.status != 200 {
+            return Err(response.refused("log in", extract_error_message));
         }
 
-        let grant: TokenGrant = answer.json()?;
+        let grant: TokenGrant = response.json()?;
         if grant.token_type != "Bearer" || grant.duration == 0 {
             let problem = "the login response contains no bearer token with a duration";
             return Err(RemoteError::Malformed(problem.to_owned()));
@@ -68,7 +68,7 @@ impl Authenticator for KeySecureAuthenticator {
         Box::pin(self.request_token())
     }
 
-    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
-        answer.status == 401
+    fn is_token_rejection(&self, response: &RemoteResponse) -> bool {
+        response.status == 401
     }
 }

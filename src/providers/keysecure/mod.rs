@@ -33,7 +33,7 @@ use wire::{NewSecret, Secret, Secrets, extract_error_message, is_service_error};
 const STORE: &str = "keysecure";
 const SECTION: &str = "keystore.gemalto.keysecure";
 /// Number of secrets per listing page.
-const PAGE: usize = 200;
+const PAGE_SIZE: usize = 200;
 /// Maximum number of attempts to list the secrets. A concurrent deletion restarts the listing.
 const LIST_ATTEMPTS_MAX: usize = 4;
 
@@ -68,8 +68,9 @@ impl KeySecureStore {
         let client = rest::client(STORE, SECTION, &config.endpoint, roots)?;
         let client = Arc::new(client);
 
-        let log_in = KeySecureAuthenticator::new(Arc::clone(&client), config.token, config.domain);
-        let session = Session::new(STORE, log_in);
+        let authenticator =
+            KeySecureAuthenticator::new(Arc::clone(&client), config.token, config.domain);
+        let session = Session::new(STORE, authenticator);
         Ok(Self {
             location: config.endpoint,
             client,
@@ -114,19 +115,19 @@ impl KeySecureStore {
     /// Fetches the page of secrets that starts at offset `skip`. `filter` is empty, or the rest of
     /// the query string.
     async fn page(&self, skip: usize, filter: &str) -> Result<Secrets, StoreError> {
-        let path = format!("/api/v1/vault/secrets?limit={PAGE}&skip={skip}{filter}");
+        let path = format!("/api/v1/vault/secrets?limit={PAGE_SIZE}&skip={skip}{filter}");
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let answer = self
+        let response = self
             .call(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
-        if answer.status != 200 {
-            return Err(answer
+        if response.status != 200 {
+            return Err(response
                 .refused("list keys", extract_error_message)
                 .into_store(STORE));
         }
 
-        let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
+        let page: Secrets = response.json().map_err(|error| error.into_store(STORE))?;
         if page.skip != skip {
             return Err(failed(
                 "a page of the listing starts at an unexpected offset",
@@ -149,8 +150,11 @@ impl KeySecureStore {
             }
             total = Some(page.total);
 
-            let Some(secrets) = page.resources.or((skip >= page.total).then(Vec::new)) else {
-                return Err(failed("a page of the listing has no secrets"));
+            let secrets = match page.resources {
+                Some(secrets) => secrets,
+                // The service may send `null` instead of an empty page.
+                None if skip >= page.total => Vec::new(),
+                None => return Err(failed("a page of the listing has no secrets")),
             };
             skip += secrets.len();
             let is_last = secrets.is_empty() || skip >= page.total;
@@ -198,32 +202,32 @@ impl RemoteStore for KeySecureStore {
             .map_err(|error| error.into_store(STORE))?;
 
         // The request is safe to retry, because the service refuses a duplicate create.
-        let answer = self.call(request.retry_policy(RetryPolicy::Always)).await;
-        let exists = |answer: &RemoteResponse| answer.status == 409;
-        let created = CreateOutcome::from_response(answer, 201, exists, extract_error_message);
-        let stored = self.value(name);
-        created
-            .into_final_result(STORE, value.expose(), stored)
+        let result = self.call(request.retry_policy(RetryPolicy::Always)).await;
+        let is_conflict = |response: &RemoteResponse| response.status == 409;
+        let outcome = CreateOutcome::from_response(result, 201, is_conflict, extract_error_message);
+        let read_back = self.value(name);
+        outcome
+            .into_final_result(STORE, value.expose(), read_back)
             .await
     }
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let path = format!("{}?type=name", secret_path(name, &["export"]));
         let request = Request::new(Method::POST, path).read_only();
-        let answer = self
+        let response = self
             .call(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
 
-        match answer.status {
+        match response.status {
             200 => {
-                let secret = answer
+                let secret = response
                     .json::<Secret>()
                     .map_err(|error| error.into_store(STORE))?;
                 Ok(secret.material.into_bytes())
             }
-            404 if is_service_error(&answer) => Err(StoreError::NotFound),
-            _ => Err(answer
+            404 if is_service_error(&response) => Err(StoreError::NotFound),
+            _ => Err(response
                 .refused("read a key", extract_error_message)
                 .into_store(STORE)),
         }
@@ -232,16 +236,13 @@ impl RemoteStore for KeySecureStore {
     async fn newest_value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         match self.value(name).await {
             Err(StoreError::NotFound) => {}
-            read => return read,
+            result => return result,
         }
 
         // The service also returns 404 if the export is not permitted, but it lists such a secret.
-        let listed = self.page(0, &format!("&name={name}")).await?.resources;
-        if !listed
-            .iter()
-            .flatten()
-            .any(|secret| secret.name == name.as_str())
-        {
+        let page = self.page(0, &format!("&name={name}")).await?;
+        let secrets = page.resources.unwrap_or_default();
+        if !secrets.iter().any(|secret| secret.name == name.as_str()) {
             return Err(StoreError::NotFound);
         }
 
@@ -250,29 +251,29 @@ impl RemoteStore for KeySecureStore {
             Err(StoreError::NotFound) => Err(failed(&format!(
                 "the secret '{name}' exists, but this user may not export it"
             ))),
-            read => read,
+            result => result,
         }
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let path = format!("{}?type=name", secret_path(name, &[]));
-        let answer = self
+        let response = self
             .call(Request::new(Method::DELETE, path))
             .await
             .map_err(|error| error.into_store(STORE))?;
 
-        match answer.status {
+        match response.status {
             204 => Ok(()),
             // The service also returns 404 if the deletion is not permitted, so check whether the
             // key still exists.
-            404 if is_service_error(&answer) => match self.value(name).await {
-                Err(StoreError::NotFound) if answer.may_have_been_done => Ok(()),
+            404 if is_service_error(&response) => match self.value(name).await {
+                Err(StoreError::NotFound) if response.may_have_been_done => Ok(()),
                 Err(error) => Err(error),
-                Ok(_) => Err(answer
+                Ok(_) => Err(response
                     .refused("delete an existing key", extract_error_message)
                     .into_store(STORE)),
             },
-            _ => Err(answer
+            _ => Err(response
                 .refused("delete a key", extract_error_message)
                 .into_store(STORE)),
         }

@@ -62,7 +62,7 @@ async fn secrets_and_logins_match_minio_kes() {
 #[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let manager = FakeManager::start();
-    let odd = [
+    let invalid_responses = [
         FakeResponse::empty(404),
         FakeResponse::json(404, &json!({ "message": "no route" })),
         error_response(403, "NCERRForbidden: forbidden"),
@@ -72,7 +72,10 @@ async fn faults_are_classified_correctly() {
             &json!({ "material": 7, "skip": 9, "total": 0, "resources": [] }),
         ),
     ];
-    fault_checks::check(&manager.server, &odd, async || manager.open().await).await;
+    fault_checks::check(&manager.server, &invalid_responses, async || {
+        manager.open().await
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -171,14 +174,14 @@ async fn startup_errors_name_the_wrong_setting() {
         "{text}"
     );
 
-    let odd = FakeServer::start(|_| {
+    let other_server = FakeServer::start(|_| {
         FakeResponse::json(
             200,
             &json!({ "token_type": "MAC", "jwt": "geheim", "duration": 1 }),
         )
     });
     for endpoint in [
-        odd.url(),
+        other_server.url(),
         "nonsense".to_owned(),
         "http://127.0.0.1:1".to_owned(),
     ] {

@@ -71,12 +71,12 @@ struct ErrorBody {
 
 /// Returns whether the response is an error from CipherTrust Manager itself, rather than from a
 /// proxy.
-pub(super) fn is_service_error(answer: &RemoteResponse) -> bool {
-    answer.json::<ErrorBody>().is_ok()
+pub(super) fn is_service_error(response: &RemoteResponse) -> bool {
+    response.json::<ErrorBody>().is_ok()
 }
 
 /// Extracts the error message from a response, if it has one.
-pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
-    let problem: ErrorBody = answer.json().ok()?;
+pub(super) fn extract_error_message(response: &RemoteResponse) -> Option<String> {
+    let problem: ErrorBody = response.json().ok()?;
     Some(format!("{} ({})", problem.description, problem.code))
 }

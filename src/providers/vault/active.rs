@@ -10,7 +10,7 @@ use keswick_http_client::{HttpClient, RemoteError, RemoteResponse, Request, Toke
 use reqwest::Url;
 
 use super::api::{Api, health_request, in_namespace, with_token};
-use super::wire::{Health, Leader, extract_error_message};
+use super::wire::{Health, Leader, NodeRole, extract_error_message};
 
 /// Number of health checks used to detect a standby behind the configured address. They run if the
 /// active node can't be reached directly. One is not enough, because a load balancer may pick a
@@ -40,9 +40,10 @@ impl Api {
                 self.client.send_once_to(&request, address).await
             }
         };
-        let answer = self.session.call(send).await?;
+        let response = self.session.call(send).await?;
 
-        active.confirm(&address).await.map(|()| answer)
+        active.confirm(&address).await?;
+        Ok(response)
     }
 }
 
@@ -60,7 +61,8 @@ impl ActiveNode<'_> {
         let leader = match self.leader().await {
             // A proxy may allow only the paths that MinIO KES needs, which exclude `sys/leader`.
             Err(error) if error.is_refusal() => {
-                return self.ensure_no_stale_standby(&error).await.map(|()| None);
+                self.ensure_no_stale_standby(&error).await?;
+                return Ok(None);
             }
             leader => leader?,
         };
@@ -75,25 +77,28 @@ impl ActiveNode<'_> {
 
         match self.active_address(&leader.leader_address).await {
             Ok(address) => Ok(Some(address)),
-            Err(error) => self.ensure_no_stale_standby(&error).await.map(|()| None),
+            Err(error) => {
+                self.ensure_no_stale_standby(&error).await?;
+                Ok(None)
+            }
         }
     }
 
     /// Checks that the node at `address`, which has just responded, is still active.
     pub(super) async fn confirm(&self, address: &Url) -> Result<(), RemoteError> {
-        match self.health(address).await?.may_be_behind() {
-            None => Ok(()),
-            Some(_) => Err(no_active_node("the active node changed during the request")),
+        match self.health(address).await?.role() {
+            NodeRole::Active => Ok(()),
+            _ => Err(no_active_node("the active node changed during the request")),
         }
     }
 
     async fn leader(&self) -> Result<Leader, RemoteError> {
         // This endpoint describes the server, so it takes no namespace.
         let request = in_namespace(Request::new(Method::GET, "/v1/sys/leader"), "")?;
-        let answer = self.client.send(&request).await?;
-        match answer.status {
-            200 => answer.json(),
-            _ => Err(answer.refused("look up the active node", extract_error_message)),
+        let response = self.client.send(&request).await?;
+        match response.status {
+            200 => response.json(),
+            _ => Err(response.refused("look up the active node", extract_error_message)),
         }
     }
 
@@ -117,9 +122,9 @@ impl ActiveNode<'_> {
             return Err(unusable("is not https"));
         }
 
-        let here = self.health(configured).await?;
-        let there = self.health(&address).await?;
-        if here.cluster_id != there.cluster_id {
+        let configured_health = self.health(configured).await?;
+        let advertised_health = self.health(&address).await?;
+        if configured_health.cluster_id != advertised_health.cluster_id {
             return Err(unusable("leads to a different Vault from this server"));
         }
         Ok(address)
@@ -131,10 +136,10 @@ impl ActiveNode<'_> {
         for _ in 0..STANDBY_PROBES {
             let address = self.client.preferred_address();
             let health = self.health(address).await?;
-            match health.may_be_behind() {
-                None => {}
-                Some(false) => return Ok(()),
-                Some(true) => {
+            match health.role() {
+                NodeRole::Active => {}
+                NodeRole::ForwardingStandby => return Ok(()),
+                NodeRole::ReadingStandby => {
                     return Err(no_active_node(&format!(
                         "{error}: a standby that may not have the newest keys yet answers at {}; \
                          let this host reach the active node at its api_addr, or set {} to an \

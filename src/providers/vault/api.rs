@@ -67,9 +67,9 @@ impl Api {
             }
         };
 
-        let answer = self.session.call(send).await?;
-        self.progress.record_index(&answer.headers);
-        Ok(answer)
+        let response = self.session.call(send).await?;
+        self.progress.record_index(&response.headers);
+        Ok(response)
     }
 }
 
@@ -94,21 +94,22 @@ pub(super) fn with_token(request: Request, token: &str) -> Result<Request, Remot
 }
 
 /// Converts an error response into a `StoreError`.
-pub(super) fn refused(answer: &RemoteResponse, what: &str) -> StoreError {
-    refusal(answer, what).into_store(STORE)
+pub(super) fn refused(response: &RemoteResponse, operation: &str) -> StoreError {
+    refusal(response, operation).into_store(STORE)
 }
 
 /// Converts an error response into a `RemoteError`. For a 403, the message names the request that
 /// the policies must allow.
-pub(super) fn refusal(answer: &RemoteResponse, what: &str) -> RemoteError {
-    let asked = &answer.asked;
-    match answer.status {
+pub(super) fn refusal(response: &RemoteResponse, operation: &str) -> RemoteError {
+    let request_line = &response.asked;
+    match response.status {
         403 => {
-            let what =
-                format!("{what} ({asked}, which needs a valid token whose policies allow it)");
-            answer.refused(&what, extract_error_message)
+            let operation = format!(
+                "{operation} ({request_line}, which needs a valid token whose policies allow it)"
+            );
+            response.refused(&operation, extract_error_message)
         }
-        _ => answer.refused(what, extract_error_message),
+        _ => response.refused(operation, extract_error_message),
     }
 }
 

@@ -23,13 +23,13 @@ pub(super) struct Engine {
     version: KvVersion,
     /// Unique ID that the engine had when the keystore was opened. Recreating the engine at the
     /// same path changes its ID. Empty or unset if Vault doesn't report one.
-    opened: OnceLock<String>,
+    original_id: OnceLock<String>,
 }
 
 /// Result of looking up the engine's mount.
 #[derive(Debug)]
 enum MountLookup {
-    Right {
+    Found {
         id: String,
     },
     /// Vault returned no information about the engine. Any misconfiguration will surface in later
@@ -47,7 +47,7 @@ impl Engine {
             name: name.to_owned(),
             path: layout.mount(),
             version: layout.version,
-            opened: OnceLock::new(),
+            original_id: OnceLock::new(),
         }
     }
 
@@ -59,30 +59,30 @@ impl Engine {
             .map_err(|error| setting_error("namespace", error.to_string()))?;
 
         // Don't use `api.call`, which logs in again after a 403. That wouldn't help here.
-        let mut answer = api.client.send(&request).await.map_err(|error| {
+        let mut response = api.client.send(&request).await.map_err(|error| {
             setting_error("endpoint", error.to_string()).transient_if(error.may_end_by_itself())
         })?;
-        api.progress.record_index(&answer.headers);
+        api.progress.record_index(&response.headers);
 
-        if answer.status == 403
+        if response.status == 403
             && api.progress.cluster().is_none()
             && let Ok(newest) = api.call_newest(self.mount_request()).await
         {
             // The 403 may have come from a lagging standby that doesn't know the token yet.
-            answer = newest;
+            response = newest;
         }
 
-        if answer.status == 503 {
-            let problem = answer
+        if response.status == 503 {
+            let problem = response
                 .refused("look up the secrets engine", extract_error_message)
                 .to_string();
             return Err(setting_error("endpoint", problem).transient_if(true));
         }
 
-        match self.parse_mount_response(&answer) {
-            MountLookup::Right { id } => {
+        match self.parse_mount_response(&response) {
+            MountLookup::Found { id } => {
                 // Ignore the error: an earlier attempt to connect has already set the ID.
-                let _ = self.opened.set(id);
+                let _ = self.original_id.set(id);
                 Ok(())
             }
             MountLookup::Unknown => Ok(()),
@@ -93,16 +93,16 @@ impl Engine {
     /// Fails if the engine is missing or was replaced since it was opened, because a new engine
     /// would report the original keys as not found.
     pub(super) async fn check(&self, api: &Api) -> Result<(), StoreError> {
-        let answer = api
+        let response = api
             .call(self.mount_request())
             .await
             .map_err(|error| error.into_store(STORE))?;
-        if answer.status >= 500 || answer.status == 429 {
-            return Err(refused(&answer, "look up the secrets engine"));
+        if response.status >= 500 || response.status == 429 {
+            return Err(refused(&response, "look up the secrets engine"));
         }
 
-        let opened = self.opened.get().map_or("", String::as_str);
-        match self.parse_mount_response(&answer) {
+        let original_id = self.original_id.get().map_or("", String::as_str);
+        match self.parse_mount_response(&response) {
             MountLookup::Wrong {
                 setting: "version",
                 problem,
@@ -111,7 +111,9 @@ impl Engine {
                  its keys were deleted; restore them from a backup of Vault"
             ))),
             MountLookup::Wrong { problem, .. } => Err(failed(problem)),
-            MountLookup::Right { id } if !id.is_empty() && !opened.is_empty() && id != opened => {
+            MountLookup::Found { id }
+                if !id.is_empty() && !original_id.is_empty() && id != original_id =>
+            {
                 Err(failed(format!(
                     "the engine '{}' is not the one that was opened: it was disabled and enabled \
                      again, which deleted its keys; restore them from a backup of Vault, or \
@@ -119,10 +121,10 @@ impl Engine {
                     self.name
                 )))
             }
-            MountLookup::Right { id } => {
+            MountLookup::Found { id } => {
                 // Ignore the error: the ID is already set, unless the lookup failed when the
                 // keystore was opened.
-                let _ = self.opened.set(id);
+                let _ = self.original_id.set(id);
                 Ok(())
             }
             MountLookup::Unknown => Ok(()),
@@ -135,22 +137,22 @@ impl Engine {
         Request::new(Method::GET, self.path.clone())
     }
 
-    fn parse_mount_response(&self, answer: &RemoteResponse) -> MountLookup {
+    fn parse_mount_response(&self, response: &RemoteResponse) -> MountLookup {
         let name = &self.name;
-        if answer.status == 403 {
-            let said = extract_error_message(answer).unwrap_or_default();
+        if response.status == 403 {
+            let message = extract_error_message(response).unwrap_or_default();
             let problem = "secrets engine not found, or access denied by the token's policies";
             return MountLookup::Wrong {
                 setting: "engine",
-                problem: format!("'{name}': {problem} ({said})"),
+                problem: format!("'{name}': {problem} ({message})"),
             };
         }
 
-        let reply = answer.json::<Reply<Mount>>().ok();
-        let Some(mount) = reply
-            .and_then(|reply| reply.data)
-            .filter(|_| answer.status == 200)
-        else {
+        if response.status != 200 {
+            return MountLookup::Unknown;
+        }
+        let reply = response.json::<Reply<Mount>>().ok();
+        let Some(mount) = reply.and_then(|reply| reply.data) else {
             return MountLookup::Unknown;
         };
 
@@ -168,14 +170,14 @@ impl Engine {
         };
         if version != self.version {
             let version = version.as_str();
-            let wanted = self.version.as_str();
+            let expected = self.version.as_str();
             return MountLookup::Wrong {
                 setting: "version",
-                problem: format!("the engine '{name}' has version {version}, not {wanted}"),
+                problem: format!("the engine '{name}' has version {version}, not {expected}"),
             };
         }
 
         let id = mount.uuid.or(mount.accessor).unwrap_or_default();
-        MountLookup::Right { id }
+        MountLookup::Found { id }
     }
 }

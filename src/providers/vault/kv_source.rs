@@ -54,13 +54,13 @@ impl KvSettings {
     pub fn changed(&self) -> Vec<&'static str> {
         let expires = !matches!(&*self.delete_version_after, "" | "0s");
         let has_metadata = self.custom_metadata.iter().any(|map| !map.is_empty());
-        let all = [
+        let names = [
             (self.max_versions > 0).then_some("max_versions"),
             self.cas_required.then_some("cas_required"),
             expires.then_some("delete_version_after"),
             has_metadata.then_some("custom_metadata"),
         ];
-        all.into_iter().flatten().collect()
+        names.into_iter().flatten().collect()
     }
 }
 
@@ -107,8 +107,8 @@ impl KvSource {
         }
 
         let query = format!("?version={number}");
-        let what = format!("read version {number}");
-        let response = self.get("data", path, &query, &what).await?;
+        let operation = format!("read version {number}");
+        let response = self.get("data", path, &query, &operation).await?;
 
         // Drop the parser's message, because it may quote the value.
         let json = serde_json::from_slice::<Wrapper<Wrapper<&RawValue>>>(&response.body)
@@ -124,10 +124,12 @@ impl KvSource {
         segment: &str,
         path: &str,
         query: &str,
-        what: &str,
+        operation: &str,
     ) -> Result<RemoteResponse, RemoteError> {
         let target = self.url_path(segment, path) + query;
-        self.0.send(Request::new(Method::GET, target), what).await
+        self.0
+            .send(Request::new(Method::GET, target), operation)
+            .await
     }
 
     fn url_path(&self, segment: &str, path: &str) -> String {

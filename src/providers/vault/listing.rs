@@ -60,17 +60,15 @@ struct Listing {
 
 impl Listing {
     fn next_query(&self) -> String {
-        self.last.as_ref().map_or_else(
-            || FIRST_PAGE.to_owned(),
-            |last| {
-                format!(
-                    "{FIRST_PAGE}&after={}",
-                    utf8_percent_encode(last, NON_ALPHANUMERIC)
-                )
-            },
-        )
+        let Some(last) = &self.last else {
+            return FIRST_PAGE.to_owned();
+        };
+        let after = utf8_percent_encode(last, NON_ALPHANUMERIC);
+        format!("{FIRST_PAGE}&after={after}")
     }
 
+    /// Adds `page`. The listing is complete if the page has no new entry, or if it repeats earlier
+    /// entries, which shows that the server ignores `after` and has sent everything.
     fn with_page(mut self, page: Vec<String>) -> Self {
         let after = std::mem::replace(&mut self.last, page.last().cloned());
         let known_count = self.entries.len();
@@ -113,10 +111,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_listing_continues_after_a_page_of_folders() {
-        let listed = all_entries(usize::MAX, identity, |query| {
+        let listing = all_entries(usize::MAX, identity, |query| {
             ready(Ok(limited_page(&query)))
         });
-        assert_eq!(listed.await.expect("a listing"), ENTRIES);
+        assert_eq!(listing.await.expect("a listing"), ENTRIES);
 
         let sample = all_entries(3, identity, |query| ready(Ok(limited_page(&query))));
         assert_eq!(sample.await.expect("a sample"), ENTRIES);
@@ -125,11 +123,11 @@ mod tests {
     #[tokio::test]
     async fn a_server_without_pages_is_queried_twice_although_keys_are_created() {
         let mut stored = Vec::new();
-        let listed = all_entries(usize::MAX, identity, |_| {
+        let listing = all_entries(usize::MAX, identity, |_| {
             stored.extend([0, 1].map(|offset| format!("key-{}", stored.len() + offset)));
             ready(Ok(stored.clone()))
         });
-        assert_eq!(listed.await.expect("a listing").len(), 4);
+        assert_eq!(listing.await.expect("a listing").len(), 4);
     }
 
     #[tokio::test]

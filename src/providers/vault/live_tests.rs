@@ -75,14 +75,14 @@ async fn only_one_of_two_processes_creates_a_key() {
     ];
 
     // Limit the concurrency, so that requests don't time out on a slow disk.
-    let at_once = Arc::new(tokio::sync::Semaphore::new(16));
+    let permits = Arc::new(tokio::sync::Semaphore::new(16));
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..100 {
         for (index, store) in stores.iter().enumerate() {
             let store = Arc::clone(store);
-            let at_once = Arc::clone(&at_once);
+            let permits = Arc::clone(&permits);
             tasks.spawn(async move {
-                let _turn = at_once.acquire().await.expect("open");
+                let _permit = permits.acquire().await.expect("open");
                 let key = format!("race-{number}");
                 let created = store.create(name(&key), value(&index.to_string())).await;
                 match created {
@@ -113,7 +113,7 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
     let bao = Bao::start();
     let vectors = include_str!("../../crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
-    let mut read = 0;
+    let mut valid_count = 0;
 
     for (version, path) in [("v1", "kv1"), ("v2", "kv2/data")] {
         let store = bao.open(version).await;
@@ -139,23 +139,23 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
                 is_valid,
                 "{key}"
             );
-            read += usize::from(is_valid);
+            valid_count += usize::from(is_valid);
 
-            let own = format!("own-{number}");
+            let created_key = format!("own-{number}");
             store
-                .create(name(&own), value(&text))
+                .create(name(&created_key), value(&text))
                 .await
                 .expect("created");
-            let raw = bao.root_request("GET", &format!("{path}/{own}"), &json!(null));
+            let raw = bao.root_request("GET", &format!("{path}/{created_key}"), &json!(null));
             let fields = if version == "v1" {
                 &raw["data"]
             } else {
                 &raw["data"]["data"]
             };
-            assert_eq!(*fields, json!({ own: text }));
+            assert_eq!(*fields, json!({ created_key: text }));
         }
     }
-    assert!(read > 10, "{read} keys");
+    assert!(valid_count > 10, "{valid_count} keys");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -459,22 +459,22 @@ fn jwt(name: &str) -> String {
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn tls_with_a_client_certificate() {
     let bao = Bao::start();
-    let with = async |ca: Option<&str>, client: bool| {
+    let open = async |ca: Option<&str>, sends_certificate: bool| {
         let mut config = bao.config("v1", bao.login_for("kes"));
         config.endpoints = vec![format!("https://localhost:{}", bao.tls_port)];
         config.ca = ca.map(|file| bao.pki.path(file));
         config.client_certificate =
-            client.then(|| (bao.pki.path("client.key"), bao.pki.path("client.pem")));
+            sends_certificate.then(|| (bao.pki.path("client.key"), bao.pki.path("client.pem")));
         VaultStore::open(config).await
     };
 
-    let store = with(Some("ca.pem"), true).await.expect("open");
+    let store = open(Some("ca.pem"), true).await.expect("open");
     store
         .create(name("key"), value("value"))
         .await
         .expect("created");
 
-    let error = with(None, true)
+    let error = open(None, true)
         .await
         .err()
         .expect("not trusted")
@@ -485,7 +485,7 @@ async fn tls_with_a_client_certificate() {
     );
 
     assert!(
-        with(Some("ca.pem"), false).await.is_err(),
+        open(Some("ca.pem"), false).await.is_err(),
         "without a certificate"
     );
 }

@@ -18,7 +18,7 @@ use super::api::{health_request, in_namespace, with_token};
 use super::config::{KubernetesTokenSource, VaultAuthMethod};
 use super::path::engine_path;
 use super::progress::{Freshness, ReplicationProgress};
-use super::wire::{Auth, ExposedSecret, Health, Reply, extract_error_message};
+use super::wire::{Auth, ExposedSecret, Health, NodeRole, Reply, extract_error_message};
 use crate::rejected_credentials::CredentialRecord;
 
 /// Delay before retrying a login that a standby rejected, so that the standby can catch up. There
@@ -125,7 +125,7 @@ impl VaultAuthenticator {
                 tokio::time::sleep(VAULT_STANDBY_PAUSE).await;
                 self.request_token_once(what, request).await
             }
-            answer => answer,
+            result => result,
         }
     }
 
@@ -149,7 +149,7 @@ impl VaultAuthenticator {
 
     /// Adds an explanation of Vault's role lockout to the error of a rejected AppRole login.
     fn with_lockout_hint(&self, error: RemoteError) -> RemoteError {
-        let about_lock = match (&self.login, &error) {
+        let hint = match (&self.login, &error) {
             (VaultAuthMethod::AppRole { .. }, RemoteError::Refused { status: 400, .. }) => {
                 "after 5 rejected logins Vault locks the role for 15 minutes, for all servers that \
                  use it"
@@ -169,7 +169,7 @@ impl VaultAuthenticator {
             } => RemoteError::Refused {
                 what,
                 status,
-                message: format!("{message} ({about_lock})"),
+                message: format!("{message} ({hint})"),
             },
             other => other,
         }
@@ -180,9 +180,10 @@ impl VaultAuthenticator {
     async fn may_be_behind(&self) -> bool {
         let health = async { self.client.send(&health_request()?).await?.json::<Health>() };
         let health = health.await;
-        health.is_ok_and(|health| health.may_be_behind() == Some(true))
+        health.is_ok_and(|health| health.role() == NodeRole::ReadingStandby)
     }
 
+    /// Returns whether Vault accepts `token`.
     async fn look_up_token(&self, token: &SecretString) -> Result<bool, RemoteError> {
         let request = Request::new(Method::GET, "/v1/auth/token/lookup-self");
         let request = in_namespace(request, &self.store_namespace)?;
@@ -204,16 +205,16 @@ impl VaultAuthenticator {
         let request = self
             .progress
             .require_freshness(Freshness::Newest, request.clone())?;
-        let answer = self.client.send(&request).await?;
-        if answer.status != 200 {
-            return Err(answer.refused(what, extract_error_message));
+        let response = self.client.send(&request).await?;
+        if response.status != 200 {
+            return Err(response.refused(what, extract_error_message));
         }
 
         // Record the replication index, so that later requests are only served by nodes that know
         // the new token.
-        self.progress.record_index(&answer.headers);
+        self.progress.record_index(&response.headers);
 
-        let reply: Reply<IgnoredAny> = answer.json()?;
+        let reply: Reply<IgnoredAny> = response.json()?;
         let auth = reply
             .auth
             .ok_or_else(|| RemoteError::Malformed(format!("{what}: response contains no token")))?;
@@ -235,30 +236,30 @@ impl Authenticator for VaultAuthenticator {
             }
 
             let request = self.request().await?;
-            let issued = self
+            let result = self
                 .request_token("log in", &request)
                 .await
                 .map_err(|error| self.with_lockout_hint(error));
 
             if let (Some(record), Err(error @ RemoteError::Refused { status: 400, .. })) =
-                (record, &issued)
+                (record, &result)
             {
                 record.record_rejection(&error.to_string());
             }
-            issued
+            result
         })
     }
 
     /// Suspends logins after a 400, the only status that counts toward Vault's role lockout. A 403
     /// for an already locked role doesn't extend the lockout. A rejection that is recorded on disk
-    /// needs no suspension, which the operator couldn't end by deleting the record.
+    /// blocks logins by itself. It gets no suspension, so that deleting the record unblocks them.
     fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
-        let counts = matches!(error, RemoteError::Refused { status: 400, .. });
-        let record = self.lockable_credentials().filter(|_| counts)?;
-        record
-            .earlier_rejection()
-            .is_none()
-            .then_some(VAULT_LOCK_OUT_PAUSE)
+        if !matches!(error, RemoteError::Refused { status: 400, .. }) {
+            return None;
+        }
+
+        let is_recorded = self.lockable_credentials()?.earlier_rejection().is_some();
+        (!is_recorded).then_some(VAULT_LOCK_OUT_PAUSE)
     }
 
     fn renew<'a>(&'a self, token: &'a SecretString) -> LogInFuture<'a> {
@@ -279,10 +280,10 @@ impl Authenticator for VaultAuthenticator {
             let request = in_namespace(request, &self.store_namespace)?;
             let request = with_token(request, token.expose())?;
 
-            let answer = self.client.send(&request).await?;
-            match answer.status {
+            let response = self.client.send(&request).await?;
+            match response.status {
                 200 | 204 => Ok(()),
-                _ => Err(answer.refused("revoke the token", extract_error_message)),
+                _ => Err(response.refused("revoke the token", extract_error_message)),
             }
         })
     }
@@ -290,12 +291,16 @@ impl Authenticator for VaultAuthenticator {
     /// Checks the token with a lookup request. Vault responds with 403 both to an invalid token and
     /// to a missing permission, so the status alone is ambiguous.
     fn is_token_valid<'a>(&'a self, token: &'a SecretString) -> TokenCheckFuture<'a> {
-        Box::pin(async { self.look_up_token(token).await.is_ok_and(|known| known) })
+        Box::pin(async {
+            self.look_up_token(token)
+                .await
+                .is_ok_and(|is_valid| is_valid)
+        })
     }
 
     /// Vault rejects invalid tokens with 403, never with 401.
-    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
-        answer.status == 403
+    fn is_token_rejection(&self, response: &RemoteResponse) -> bool {
+        response.status == 403
     }
 }
 

@@ -89,27 +89,30 @@ impl VaultStore {
         name: KeyName<'_>,
         freshness: Freshness,
     ) -> Result<SecretBytes, StoreError> {
-        let mut stored = self.read_once(name, freshness).await?;
-        if !matches!(stored, EntryState::Key(_)) {
+        let mut state = self.read_once(name, freshness).await?;
+        if !matches!(state, EntryState::Key(_)) {
             // The node that responded may be stale, so confirm with the active node.
-            stored = self.read_authoritative(name).await?;
+            state = self.read_authoritative(name).await?;
         }
 
-        let StoredText { text, end } = match stored {
+        let StoredText {
+            text,
+            deletion_time,
+        } = match state {
             EntryState::Key(stored) => stored,
             EntryState::Absent => return Err(StoreError::NotFound),
             EntryState::Deleted => return Err(soft_deleted_error(name)),
             EntryState::Pruned { latest } => return Err(pruned_error(name, latest)),
         };
 
-        if let Some(end) = end {
+        if let Some(deletion_time) = deletion_time {
             tracing::warn!(
                 store = STORE,
                 key = %name,
-                "Vault will delete this key at {end}: delete_version_after was set when the key \
-                 was created; set it to 0s (new secrets of other applications in this engine then \
-                 stop expiring too), and undelete version 1 of this key and of every other key \
-                 that has a deletion_time"
+                "Vault will delete this key at {deletion_time}: delete_version_after was set when \
+                 the key was created; set it to 0s (new secrets of other applications in this \
+                 engine then stop expiring too), and undelete version 1 of this key and of every \
+                 other key that has a deletion_time"
             );
         }
 
@@ -127,39 +130,39 @@ impl VaultStore {
     async fn page(&self, query: &str) -> Result<Vec<String>, StoreError> {
         let request = Request::new(Method::GET, self.layout.folder() + query)
             .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let answer = self
+        let response = self
             .api
             .call_newest(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
 
-        if !matches!(answer.status, 200 | 404) {
-            return Err(refused(&answer, "list keys"));
+        if !matches!(response.status, 200 | 404) {
+            return Err(refused(&response, "list keys"));
         }
 
         // A name takes about 32 bytes.
-        let count = answer.body.len() / 32;
-        let parse = move || (answer.json::<Reply<Names>>(), answer);
-        let (reply, answer) = keswick_keystore::remote::process_names(count, parse).await;
+        let count = response.body.len() / 32;
+        let parse = move || (response.json::<Reply<Names>>(), response);
+        let (reply, response) = keswick_keystore::remote::process_names(count, parse).await;
 
         let reply = reply.map_err(|error| error.into_store(STORE))?;
         match reply.data {
             Some(Names { keys }) => Ok(keys),
-            None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(Vec::new()),
-            None => Err(refused(&answer, "list keys")),
+            None if response.status == 404 && has_no_errors_or_warnings(&reply) => Ok(Vec::new()),
+            None => Err(refused(&response, "list keys")),
         }
     }
 }
 
 /// Checks a health response. Fails with `Some(reason)` if the server is sealed or not initialized,
 /// and with `None` for other problems.
-fn check_health_response(answer: &RemoteResponse) -> Result<(), Option<&'static str>> {
-    match answer.json::<Health>() {
+fn check_health_response(response: &RemoteResponse) -> Result<(), Option<&'static str>> {
+    match response.json::<Health>() {
         Ok(Health {
             initialized: false, ..
         }) => Err(Some("the server is not initialized")),
         Ok(Health { sealed: true, .. }) => Err(Some("the server is sealed")),
-        Ok(_) if matches!(answer.status, 200..=299) => Ok(()),
+        Ok(_) if matches!(response.status, 200..=299) => Ok(()),
         Ok(_) | Err(_) => Err(None),
     }
 }
@@ -167,7 +170,7 @@ fn check_health_response(answer: &RemoteResponse) -> Result<(), Option<&'static 
 /// Returns whether `reply` has neither errors nor warnings. Vault sends one of them if the engine
 /// is missing or has the wrong version.
 fn has_no_errors_or_warnings<D>(reply: &Reply<D>) -> bool {
-    let is_empty = |said: &Option<Vec<String>>| said.as_ref().is_none_or(Vec::is_empty);
+    let is_empty = |messages: &Option<Vec<String>>| messages.as_ref().is_none_or(Vec::is_empty);
     is_empty(&reply.errors) && is_empty(&reply.warnings)
 }
 
@@ -210,22 +213,22 @@ impl RemoteStore for VaultStore {
         // up again.
         let waiter = &QuotaWaiter::default();
         let fetch = |query: String| async move {
-            let has_begun = || query != FIRST_PAGE;
-            waiter.run_while(has_begun, || self.page(&query)).await
+            let is_later_page = || query != FIRST_PAGE;
+            waiter.run_while(is_later_page, || self.page(&query)).await
         };
-        let listed = all_entries(enough, |error| error.into_store(STORE), fetch).await;
+        let listing = all_entries(enough, |error| error.into_store(STORE), fetch).await;
 
         // Verify the engine if Vault has responded, because callers treat unlisted keys as
         // nonexistent.
-        if !listed
+        let is_inconclusive = listing
             .as_ref()
-            .is_err_and(|error| error.is_transient() || error.is_access_denied())
-        {
+            .is_err_and(|error| error.is_transient() || error.is_access_denied());
+        if !is_inconclusive {
             self.engine.check(&self.api).await?;
         }
 
         // Names that end in a slash are folders.
-        let mut names = listed?;
+        let mut names = listing?;
         names.retain(|name| !name.ends_with('/'));
         Ok(names)
     }
@@ -239,16 +242,16 @@ impl RemoteStore for VaultStore {
 
         let began = Instant::now();
         let request = api::health_request().map_err(|error| error.into_store(STORE))?;
-        let answer = self
+        let response = self
             .api
             .client
-            .probe_addresses(&request, |answer| check_health_response(answer).is_ok())
+            .probe_addresses(&request, |response| check_health_response(response).is_ok())
             .await
             .map_err(|error| error.into_store(STORE))?;
 
-        check_health_response(&answer).map_err(|problem| match problem {
+        check_health_response(&response).map_err(|problem| match problem {
             Some(problem) => unreachable(problem.to_owned()),
-            None => refused(&answer, "health check"),
+            None => refused(&response, "health check"),
         })?;
         Ok(began.elapsed())
     }

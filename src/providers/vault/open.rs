@@ -53,7 +53,7 @@ impl VaultStore {
         };
 
         let location = config.endpoints.join(", ");
-        let auth_method = method(&config.login);
+        let auth_method = auth_section(&config.login);
         let engine = Engine::new(&config.engine, &layout);
         let api = Api::new(config)?;
 
@@ -98,9 +98,9 @@ impl Api {
     /// runtime.
     pub(super) fn new(config: VaultConfig) -> Result<Self, RestOpenError> {
         let client = Arc::new(client(&config)?);
-        let method = method(&config.login);
+        let method = auth_section(&config.login);
         let progress = Arc::new(ReplicationProgress::default());
-        let log_in = VaultAuthenticator::new(
+        let authenticator = VaultAuthenticator::new(
             Arc::clone(&client),
             Arc::clone(&progress),
             config.login,
@@ -109,7 +109,7 @@ impl Api {
         .ok_or_else(|| parent_segment_error(method))?;
 
         Ok(Self {
-            session: Session::new(STORE, log_in),
+            session: Session::new(STORE, authenticator),
             client,
             progress,
             namespace: config.namespace,
@@ -117,7 +117,8 @@ impl Api {
     }
 }
 
-fn method(login: &VaultAuthMethod) -> &'static str {
+/// Returns the name of the configuration section with the credentials of `login`.
+fn auth_section(login: &VaultAuthMethod) -> &'static str {
     match login {
         VaultAuthMethod::AppRole { .. } => "approle",
         VaultAuthMethod::Kubernetes { .. } => "kubernetes",
@@ -156,10 +157,15 @@ fn address(endpoint: &str) -> Result<Url, RestOpenError> {
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
 
     // Don't show an endpoint that may contain a password.
-    let shown = if endpoint.contains('@') {
+    let printable_endpoint = if endpoint.contains('@') {
         "<redacted>"
     } else {
         endpoint
     };
-    url.ok_or_else(|| setting_error("endpoint", format!("'{shown}' is not a valid server URL")))
+    url.ok_or_else(|| {
+        setting_error(
+            "endpoint",
+            format!("'{printable_endpoint}' is not a valid server URL"),
+        )
+    })
 }

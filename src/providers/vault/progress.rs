@@ -98,10 +98,10 @@ impl ReplicationProgress {
 /// some OpenBao storage backends use.
 fn parse(text: &[u8]) -> Option<Index> {
     let json = base64::decode(text).ok()?;
-    let written: IndexHeader<'_> = serde_json::from_slice(&json).ok()?;
+    let header: IndexHeader<'_> = serde_json::from_slice(&json).ok()?;
     Some(Index {
-        value: written.value.parse().ok()?,
-        cluster: written.cluster.into_owned(),
+        value: header.value.parse().ok()?,
+        cluster: header.cluster.into_owned(),
     })
 }
 

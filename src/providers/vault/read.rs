@@ -36,7 +36,7 @@ pub(super) struct StoredText {
     /// The stored text, which may be a transit ciphertext.
     pub(super) text: SecretString,
     /// When Vault will delete the entry. `None` if never.
-    pub(super) end: Option<String>,
+    pub(super) deletion_time: Option<String>,
 }
 
 /// Result of reading one version of an entry.
@@ -61,21 +61,21 @@ impl VaultStore {
 
         let cluster = self.api.progress.cluster();
         let request = Request::new(Method::GET, path);
-        let answer = match freshness {
+        let response = match freshness {
             Freshness::AsBefore => self.api.call(request).await,
             Freshness::Newest => self.api.call_newest(request).await,
         };
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let response = response.map_err(|error| error.into_store(STORE))?;
 
-        let stored = match self.parse_read_response(&answer, name)? {
+        let state = match self.parse_read_response(&response, name)? {
             VersionLookup::Text(text, version) => EntryState::key(text, version),
             VersionLookup::Nothing => EntryState::Absent,
             VersionLookup::Deleted => EntryState::Deleted,
         };
 
         match freshness {
-            Freshness::AsBefore => Ok(stored),
-            Freshness::Newest => self.check_cluster(cluster).map(|()| stored),
+            Freshness::AsBefore => Ok(state),
+            Freshness::Newest => self.check_cluster(cluster).map(|()| state),
         }
     }
 
@@ -98,17 +98,17 @@ impl VaultStore {
         name: KeyName<'_>,
     ) -> Result<EntryState, StoreError> {
         let cluster = self.api.progress.cluster();
-        let stored = match self.layout.version {
+        let state = match self.layout.version {
             KvVersion::V1 => self.read_v1_entry(name).await,
             KvVersion::V2 => self.read_v2_entry(name).await,
         };
 
         // Verify the engine only if Vault responded.
-        if let Ok(_) | Err(StoreError::Failed { .. }) = &stored {
+        if let Ok(_) | Err(StoreError::Failed { .. }) = &state {
             self.engine.check(&self.api).await?;
         }
         self.check_cluster(cluster)?;
-        stored
+        state
     }
 
     async fn read_v1_entry(&self, name: KeyName<'_>) -> Result<EntryState, StoreError> {
@@ -155,22 +155,22 @@ impl VaultStore {
         name: KeyName<'_>,
     ) -> Result<Option<VersionedEntry>, StoreError> {
         let request = Request::new(Method::GET, self.layout.item(name));
-        let answer = self
+        let response = self
             .api
             .call_newest(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
 
-        let reply = match answer.status {
-            200 | 404 => answer.json::<Reply<VersionedEntry>>(),
-            _ => return Err(refused(&answer, "read a key")),
+        let reply = match response.status {
+            200 | 404 => response.json::<Reply<VersionedEntry>>(),
+            _ => return Err(refused(&response, "read a key")),
         };
         let reply = reply.map_err(|error| error.into_store(STORE))?;
 
         match reply.data {
             Some(latest) => Ok(Some(latest)),
-            None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(None),
-            None => Err(refused(&answer, "read a key")),
+            None if response.status == 404 && has_no_errors_or_warnings(&reply) => Ok(None),
+            None => Err(refused(&response, "read a key")),
         }
     }
 
@@ -179,58 +179,61 @@ impl VaultStore {
         path: String,
         name: KeyName<'_>,
     ) -> Result<VersionLookup, StoreError> {
-        let answer = self
+        let response = self
             .api
             .call_newest(Request::new(Method::GET, path))
             .await
             .map_err(|error| error.into_store(STORE))?;
-        self.parse_read_response(&answer, name)
+        self.parse_read_response(&response, name)
     }
 
     /// Interprets the response to a read. Only a 404 without data, errors or warnings means that
     /// the entry doesn't exist.
     fn parse_read_response(
         &self,
-        answer: &RemoteResponse,
+        response: &RemoteResponse,
         name: KeyName<'_>,
     ) -> Result<VersionLookup, StoreError> {
-        if !matches!(answer.status, 200 | 404) {
-            return Err(refused(answer, "read a key"));
+        if !matches!(response.status, 200 | 404) {
+            return Err(refused(response, "read a key"));
         }
 
-        let not_json = |error: RemoteError| error.into_store(STORE);
-        let (fields, metadata, is_silent) = match self.layout.version {
+        let parse_error = |error: RemoteError| error.into_store(STORE);
+        let (fields, metadata, has_no_messages) = match self.layout.version {
             KvVersion::V1 => {
-                let reply: Reply<Fields> = answer.json().map_err(not_json)?;
-                let is_silent = has_no_errors_or_warnings(&reply);
-                (reply.data, Version::default(), is_silent)
+                let reply: Reply<Fields> = response.json().map_err(parse_error)?;
+                let has_no_messages = has_no_errors_or_warnings(&reply);
+                (reply.data, Version::default(), has_no_messages)
             }
             KvVersion::V2 => {
-                let reply: Reply<VersionedEntry> = answer.json().map_err(not_json)?;
-                let is_silent = has_no_errors_or_warnings(&reply);
+                let reply: Reply<VersionedEntry> = response.json().map_err(parse_error)?;
+                let has_no_messages = has_no_errors_or_warnings(&reply);
                 match reply.data {
                     Some(VersionedEntry { data: None, .. }) => return Ok(VersionLookup::Deleted),
-                    Some(VersionedEntry { data, metadata }) => (data, metadata, is_silent),
-                    None => (None, Version::default(), is_silent),
+                    Some(VersionedEntry { data, metadata }) => (data, metadata, has_no_messages),
+                    None => (None, Version::default(), has_no_messages),
                 }
             }
         };
 
         match fields {
-            Some(mut fields) if answer.status == 200 => match fields.remove(name.as_str()) {
+            Some(mut fields) if response.status == 200 => match fields.remove(name.as_str()) {
                 Some(Field::Text(text)) => Ok(VersionLookup::Text(text, metadata)),
                 _ => Err(foreign_error(name)),
             },
-            None if answer.status == 404 && is_silent => Ok(VersionLookup::Nothing),
-            _ => Err(refused(answer, "read a key")),
+            None if response.status == 404 && has_no_messages => Ok(VersionLookup::Nothing),
+            _ => Err(refused(response, "read a key")),
         }
     }
 }
 
 impl EntryState {
     fn key(text: SecretString, version: Version) -> Self {
-        let end = version.scheduled_deletion();
-        Self::Key(StoredText { text, end })
+        let deletion_time = version.scheduled_deletion();
+        Self::Key(StoredText {
+            text,
+            deletion_time,
+        })
     }
 }
 

@@ -39,33 +39,33 @@ impl VaultStore {
         name: KeyName<'_>,
     ) -> Result<Vec<String>, StoreError> {
         let needed = self.layout.required_capabilities(name);
-        let question = CapabilitiesRequest {
+        let body = CapabilitiesRequest {
             paths: needed.iter().map(|(path, _)| path.clone()).collect(),
         };
         let request = Request::new(Method::POST, "/v1/sys/capabilities-self")
             .retry_policy(RetryPolicy::Always)
-            .json(&question)
+            .json(&body)
             .map_err(|error| error.into_store(STORE))?;
 
-        let answer = self
+        let response = self
             .api
             .call(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
-        if answer.status != 200 {
-            return Err(refused(&answer, "look up the token's capabilities"));
+        if response.status != 200 {
+            return Err(refused(&response, "look up the token's capabilities"));
         }
 
         let reply: Reply<CapabilitiesResponse> =
-            answer.json().map_err(|error| error.into_store(STORE))?;
+            response.json().map_err(|error| error.into_store(STORE))?;
         let CapabilitiesResponse(granted) =
             reply.data.unwrap_or(CapabilitiesResponse(BTreeMap::new()));
 
         let warnings = needed.iter().filter_map(|(path, needed)| {
             let granted = granted.get(path).map(Vec::as_slice).unwrap_or_default();
-            let missing = missing(needed, granted).join(", ");
-            (!missing.is_empty())
-                .then(|| format!("the token's policies lack '{missing}' on '{path}'"))
+            let lacking = missing(needed, granted).join(", ");
+            (!lacking.is_empty())
+                .then(|| format!("the token's policies lack '{lacking}' on '{path}'"))
         });
         Ok(warnings.collect())
     }

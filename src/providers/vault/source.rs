@@ -99,17 +99,17 @@ impl SourceEngine {
         let request = with_token(request, self.token.expose())?;
         let what = format!("failed to {what}");
 
-        // The outer error stands for a rate limit.
+        // Only a 429 goes into the outer `Result`, so that the waiter repeats the attempt.
         let attempt = || async {
-            let checked = self
-                .send_to_active_node(&request)
-                .await
-                .and_then(|response| match response.status {
-                    200..300 => Ok(response),
-                    _ => Err(refusal(&response, &what)),
-                });
+            let result =
+                self.send_to_active_node(&request)
+                    .await
+                    .and_then(|response| match response.status {
+                        200..300 => Ok(response),
+                        _ => Err(refusal(&response, &what)),
+                    });
 
-            match checked {
+            match result {
                 Err(error @ RemoteError::Refused { status: 429, .. }) => {
                     (self.on_wait)();
                     Err(error.into_store(STORE))

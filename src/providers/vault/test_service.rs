@@ -47,15 +47,15 @@ pub(super) struct State {
     pub(super) entries: BTreeMap<String, Option<Value>>,
     /// For entries with several versions: the latest version number, and whether version 1 still
     /// exists.
-    pub(super) later: BTreeMap<String, (u64, bool)>,
+    pub(super) histories: BTreeMap<String, (u64, bool)>,
     /// `deletion_time` that new versions get, as with `delete_version_after`.
     pub(super) deletion_time: String,
     /// Generation number in the engines' UUIDs. Incrementing it simulates recreating the engines.
-    pub(super) engines: u32,
+    pub(super) engine_generation: u32,
     /// Stale entries from which standbys serve reads.
-    pub(super) behind: BTreeMap<String, Option<Value>>,
+    pub(super) stale_entries: BTreeMap<String, Option<Value>>,
     /// Whether responses carry the `X-Vault-Index` header.
-    pub(super) tells_index: bool,
+    pub(super) reports_index: bool,
     /// Address of the active server, if there are standbys.
     pub(super) leader: Option<String>,
     pub(super) transit_version: u32,
@@ -89,11 +89,11 @@ impl FakeVault {
             jwts: Vec::new(),
             mounts: [("kv".to_owned(), 1), ("kv2".to_owned(), 2)].into(),
             entries: BTreeMap::new(),
-            later: BTreeMap::new(),
+            histories: BTreeMap::new(),
             deletion_time: String::new(),
-            engines: 1,
-            behind: BTreeMap::new(),
-            tells_index: false,
+            engine_generation: 1,
+            stale_entries: BTreeMap::new(),
+            reports_index: false,
             leader: None,
             transit_version: 1,
             may_update: true,
@@ -104,9 +104,9 @@ impl FakeVault {
     }
 
     /// Starts a standby of this Vault, which serves requests itself whenever it can. It imitates
-    /// OpenBao 2.7 if `tells_index` is true, otherwise OpenBao 2.5.
-    pub(super) fn standby(&self, tells_index: bool) -> FakeServer {
-        self.state().tells_index = tells_index;
+    /// OpenBao 2.7 if `reports_index` is true, otherwise OpenBao 2.5.
+    pub(super) fn standby(&self, reports_index: bool) -> FakeServer {
+        self.state().reports_index = reports_index;
         self.state().leader = Some(self.server.url());
         let shared = Arc::clone(&self.state);
         FakeServer::start(move |request| lock(&shared).respond_as_standby(request))
@@ -170,7 +170,7 @@ impl State {
     }
 
     fn respond_as_standby(&mut self, request: &FakeRequest) -> FakeResponse {
-        let is_demanded = request.header("x-vault-index").is_some_and(|index| {
+        let must_forward = request.header("x-vault-index").is_some_and(|index| {
             let index = base64::decode(index.as_bytes()).expect("base64");
             let index: Value = serde_json::from_slice(&index).expect("JSON");
             let value: u64 = index["value"]
@@ -178,20 +178,21 @@ impl State {
                 .expect("a text")
                 .parse()
                 .expect("a number");
+            // The fake always reports the index 7.
             value > 7 && request.header("x-vault-inconsistent") == Some("forward-active-node")
         });
         if request.path == "/v1/sys/leader" {
             return self.active_node(false);
         }
-        if request.method != "GET" || is_demanded {
+        if request.method != "GET" || must_forward {
             return self.respond(request);
         }
         self.standby = true;
-        std::mem::swap(&mut self.entries, &mut self.behind);
-        let answer = self.respond(request);
-        std::mem::swap(&mut self.entries, &mut self.behind);
+        std::mem::swap(&mut self.entries, &mut self.stale_entries);
+        let response = self.respond(request);
+        std::mem::swap(&mut self.entries, &mut self.stale_entries);
         self.standby = false;
-        answer
+        response
     }
 
     fn active_node(&self, is_self: bool) -> FakeResponse {
@@ -204,12 +205,15 @@ impl State {
     }
 
     fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
-        let answer = self.route_request(request);
-        if self.tells_index && answer.status < 300 && !request.path.starts_with("/v1/sys/health") {
+        let response = self.route_request(request);
+        if self.reports_index
+            && response.status < 300
+            && !request.path.starts_with("/v1/sys/health")
+        {
             let index = base64::encode(br#"{"cluster":"c","value":"7"}"#);
-            answer.header("X-Vault-Index", &index)
+            response.header("X-Vault-Index", &index)
         } else {
-            answer
+            response
         }
     }
 
@@ -261,19 +265,19 @@ impl State {
         if in_namespace {
             return error(400, "operation unavailable in namespaces");
         }
-        let (code, plain) = match (self.initialized, self.sealed, self.standby) {
+        let (code, default_status) = match (self.initialized, self.sealed, self.standby) {
             (false, ..) => ("uninitcode", 501),
             (_, true, _) => ("sealedcode", 503),
             (_, _, true) => ("standbycode", 429),
             _ => ("", 200),
         };
-        let forced = request.parameter(code).and_then(|code| code.parse().ok());
+        let requested_status = request.parameter(code).and_then(|code| code.parse().ok());
         let state = json!({
             "initialized": self.initialized,
             "sealed": self.sealed || !self.initialized,
             "standby": self.standby,
         });
-        FakeResponse::json(forced.unwrap_or(plain), &state)
+        FakeResponse::json(requested_status.unwrap_or(default_status), &state)
     }
 
     fn log_in(&mut self, body: &Value) -> FakeResponse {
@@ -313,7 +317,7 @@ impl State {
                 None => error(403, "preflight capability check returned 403"),
                 Some(version) => {
                     let options = json!({ "version": version.to_string() });
-                    let uuid = format!("{mount}-{}", self.engines);
+                    let uuid = format!("{mount}-{}", self.engine_generation);
                     data(&json!({ "type": "kv", "options": options, "uuid": uuid }))
                 }
             };
@@ -348,19 +352,19 @@ impl State {
     }
 
     fn version_1(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeResponse {
-        let full = format!("{mount}/{path}");
+        let full_path = format!("{mount}/{path}");
         match request.method.as_str() {
-            "GET" if request.query == "list=true" => self.list(&full),
-            "GET" => match self.entries.get(&full) {
+            "GET" if request.query == "list=true" => self.list(&full_path),
+            "GET" => match self.entries.get(&full_path) {
                 Some(Some(fields)) => data(fields),
                 _ => not_found_response(),
             },
             "PUT" => {
-                self.entries.insert(full, Some(request.json()));
+                self.entries.insert(full_path, Some(request.json()));
                 FakeResponse::empty(204)
             }
             _ => {
-                self.entries.remove(&full);
+                self.entries.remove(&full_path);
                 FakeResponse::empty(204)
             }
         }
@@ -368,28 +372,28 @@ impl State {
 
     fn version_2(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeResponse {
         let (kind, path) = path.split_once('/').unwrap_or((path, ""));
-        let full = format!("{mount}/{path}");
+        let full_path = format!("{mount}/{path}");
         match (request.method.as_str(), kind) {
-            ("GET", "metadata") => self.list(&full),
+            ("GET", "metadata") => self.list(&full_path),
             ("DELETE", "metadata") => {
-                self.entries.remove(&full);
+                self.entries.remove(&full_path);
                 FakeResponse::empty(204)
             }
-            ("GET", "data") => self.version(&full, request.query == "version=1"),
+            ("GET", "data") => self.version(&full_path, request.query == "version=1"),
             ("PUT", "data") => {
                 let body = request.json();
                 assert_eq!(
                     body["options"]["cas"], 0,
                     "creates demand that there is nothing"
                 );
-                if self.entries.contains_key(&full) {
+                if self.entries.contains_key(&full_path) {
                     if !self.may_update {
                         return error(403, "permission denied");
                     }
-                    let said = "check-and-set parameter did not match the current version";
-                    return error(400, said);
+                    let message = "check-and-set parameter did not match the current version";
+                    return error(400, message);
                 }
-                self.entries.insert(full, Some(body["data"].clone()));
+                self.entries.insert(full_path, Some(body["data"].clone()));
                 data(&json!({ "version": 1, "deletion_time": self.deletion_time }))
             }
             _ => FakeResponse::json(404, &json!({ "data": null, "warnings": ["Invalid path"] })),
@@ -398,7 +402,7 @@ impl State {
 
     /// Responds with the first or the latest version of an entry. All versions have the same value.
     fn version(&self, path: &str, is_first: bool) -> FakeResponse {
-        let (latest, has_first) = self.later.get(path).copied().unwrap_or((1, true));
+        let (latest, has_first) = self.histories.get(path).copied().unwrap_or((1, true));
         let number = if is_first { 1 } else { latest };
         let metadata = json!({ "version": number, "deletion_time": self.deletion_time });
         match self.entries.get(path) {

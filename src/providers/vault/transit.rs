@@ -47,7 +47,7 @@ impl TransitKeyPaths {
         let body = EncryptBody {
             plaintext: ExposedSecret(&plaintext),
         };
-        let answer = send(
+        let response = send(
             api,
             transit_request(&self.encrypt, &body),
             "wrap a key with transit",
@@ -55,7 +55,7 @@ impl TransitKeyPaths {
         .await?;
 
         let reply: Reply<EncryptResponse> =
-            answer.json().map_err(|error| error.into_store(STORE))?;
+            response.json().map_err(|error| error.into_store(STORE))?;
         match reply.data {
             Some(data) if is_wrapped(data.ciphertext.0.expose()) => Ok(data.ciphertext.0),
             _ => Err(failed(
@@ -80,13 +80,13 @@ impl TransitKeyPaths {
             request = request.and_then(RequiredRootKeys::ask);
         }
 
-        let answer = send(api, request, "unwrap a key with transit").await?;
+        let response = send(api, request, "unwrap a key with transit").await?;
         if let Some(required) = required {
-            required.record(&answer);
+            required.record(&response);
         }
 
         let reply: Reply<DecryptResponse> =
-            answer.json().map_err(|error| error.into_store(STORE))?;
+            response.json().map_err(|error| error.into_store(STORE))?;
         reply
             .data
             .map(|data| data.plaintext.0)
@@ -106,16 +106,16 @@ fn transit_request(path: &str, body: &impl Serialize) -> Result<Request, RemoteE
 async fn send(
     api: &Api,
     request: Result<Request, RemoteError>,
-    what: &str,
+    operation: &str,
 ) -> Result<RemoteResponse, StoreError> {
     let request = request.map_err(|error| error.into_store(STORE))?;
-    let answer = api
+    let response = api
         .call(request)
         .await
         .map_err(|error| error.into_store(STORE))?;
-    match answer.status {
-        200 => Ok(answer),
-        _ => Err(refused(&answer, what)),
+    match response.status {
+        200 => Ok(response),
+        _ => Err(refused(&response, operation)),
     }
 }
 

@@ -111,7 +111,7 @@ impl TransitSource {
         )
     }
 
-    /// Checks that the token may make the key `name` exportable, read its backup, and prove the
+    /// Checks that the token may make the key `name` exportable, read its backup, and test the
     /// copy. Changes nothing.
     pub async fn check_rights(&self, name: &str, info: &TransitKeyInfo) -> Result<(), RemoteError> {
         let mount = self.0.mount();
@@ -142,26 +142,27 @@ impl TransitSource {
                 .get(*path)
                 .is_none_or(|granted| !missing(&[right], granted).is_empty())
         });
-        lacking.map_or(Ok(()), |(path, right)| {
-            Err(RemoteError::Unusable(format!(
+        if let Some((path, right)) = lacking {
+            return Err(RemoteError::Unusable(format!(
                 "the token's policies lack '{right}' on '{path}'"
-            )))
-        })
+            )));
+        }
+        Ok(())
     }
 
-    /// Sends the requests of a copy in a form that the source rejects as invalid only if the token
-    /// has the right.
+    /// Checks the token's rights by trying the requests that a copy needs. The requests may be
+    /// invalid: Vault responds with 400 or 500 only if the token has the right.
     async fn try_rights(&self, name: &str, info: &TransitKeyInfo) -> Result<(), RemoteError> {
-        let is_allowed = |result| match result {
+        let ignore_invalid_request = |result| match result {
             Err(RemoteError::Refused {
                 status: 400 | 500, ..
             }) => Ok(()),
             result => result,
         };
 
-        is_allowed(self.backup(name).await.map(drop))?;
+        ignore_invalid_request(self.backup(name).await.map(drop))?;
         for operation in info.test_operations() {
-            is_allowed(
+            ignore_invalid_request(
                 self.put(&[operation, name], &json!({}), operation)
                     .await
                     .map(drop),
@@ -280,10 +281,10 @@ impl TransitSource {
         &self,
         segments: &[&str],
         body: &Value,
-        what: &str,
+        operation: &str,
     ) -> Result<RemoteResponse, RemoteError> {
         self.0
-            .send(self.0.request(Method::PUT, segments).json(body)?, what)
+            .send(self.0.request(Method::PUT, segments).json(body)?, operation)
             .await
     }
 }

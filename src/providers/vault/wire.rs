@@ -54,7 +54,7 @@ pub(super) struct Version {
 impl Version {
     /// Returns when this version was or will be deleted, or `None` if no deletion is scheduled.
     pub(super) fn scheduled_deletion(self) -> Option<String> {
-        Some(self.deletion_time).filter(|time| !time.is_empty())
+        (!self.deletion_time.is_empty()).then_some(self.deletion_time)
     }
 }
 
@@ -113,15 +113,24 @@ pub(super) struct Health {
     version: String,
 }
 
+/// How a Vault node serves reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum NodeRole {
+    Active,
+    /// A standby that passes all requests on to the active node.
+    ForwardingStandby,
+    /// A standby that serves reads from its own, possibly stale, data.
+    ReadingStandby,
+}
+
 impl Health {
-    /// Returns whether this standby serves reads from its own, possibly stale, data. Returns `None`
-    /// for the active node.
-    pub(super) fn may_be_behind(&self) -> Option<bool> {
+    pub(super) fn role(&self) -> NodeRole {
         match self.performance_standby {
-            Some(true) => Some(true),
-            _ if !self.standby => None,
-            Some(false) => Some(false),
-            None => Some(!is_before_2_5(&self.version)),
+            Some(true) => NodeRole::ReadingStandby,
+            _ if !self.standby => NodeRole::Active,
+            Some(false) => NodeRole::ForwardingStandby,
+            None if is_before_2_5(&self.version) => NodeRole::ForwardingStandby,
+            None => NodeRole::ReadingStandby,
         }
     }
 }
@@ -189,13 +198,13 @@ impl<'a> FirstVersion<'a> {
 
 /// Returns the effective HTTP status of a Vault response. Errors caused by a lagging node or a
 /// missing active node map to statuses that trigger a retry or failover.
-pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
+pub(super) fn status_of(response: &RemoteResponse) -> u16 {
     let has_no_leader = || {
-        let said = extract_error_message(answer).unwrap_or_default();
-        said.contains("active cluster node not found")
+        let message = extract_error_message(response).unwrap_or_default();
+        message.contains("active cluster node not found")
     };
 
-    match answer.status {
+    match response.status {
         // A Vault Enterprise node doesn't know a new token yet. The request had no effect.
         412 => 429,
         500 if has_no_leader() => 503,
@@ -204,10 +213,10 @@ pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
 }
 
 /// Extracts the errors and warnings from a response, for messages.
-pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
-    let reply: Reply<IgnoredAny> = answer.json().ok()?;
+pub(super) fn extract_error_message(response: &RemoteResponse) -> Option<String> {
+    let reply: Reply<IgnoredAny> = response.json().ok()?;
     let errors = reply.errors.unwrap_or_default();
-    let said: Vec<&str> = errors
+    let messages: Vec<&str> = errors
         .iter()
         .chain(reply.warnings.iter().flatten())
         // Strip the prefix that Vault puts before a single error.
@@ -216,7 +225,7 @@ pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
                 .trim_end()
         })
         .collect();
-    Some(said.join("; "))
+    Some(messages.join("; "))
 }
 
 impl<'de> Deserialize<'de> for Field {
@@ -283,7 +292,7 @@ mod tests {
     #[test]
     fn a_single_error_is_reported_without_the_list_prefix() {
         let body = br#"{"errors":["1 error occurred:\n\t* permission denied\n\n"]}"#;
-        let answer = RemoteResponse {
+        let response = RemoteResponse {
             status: 403,
             headers: HeaderMap::new(),
             body: Zeroizing::new(body.to_vec()),
@@ -291,40 +300,59 @@ mod tests {
             may_have_been_done: false,
         };
         assert_eq!(
-            extract_error_message(&answer).as_deref(),
+            extract_error_message(&response).as_deref(),
             Some("permission denied")
         );
     }
 
     #[test]
     fn the_health_response_shows_which_nodes_may_be_stale() {
-        let of = |json: &str| {
+        let role_of = |json: &str| {
             let health: Health = serde_json::from_str(json).expect("a state");
-            health.may_be_behind()
+            health.role()
         };
 
         let state = r#""initialized": true, "sealed": false"#;
-        for (more, expected) in [
-            ("", None),
-            (r#", "standby": false, "version": "2.7.2""#, None),
-            (r#", "standby": true, "version": "2.4.4""#, Some(false)),
-            (r#", "standby": true, "version": "2.5.0""#, Some(true)),
-            (r#", "standby": true, "version": "2.10.1""#, Some(true)),
-            (r#", "standby": true, "version": "3""#, Some(true)),
+        for (more_fields, expected) in [
+            ("", NodeRole::Active),
+            (
+                r#", "standby": false, "version": "2.7.2""#,
+                NodeRole::Active,
+            ),
+            (
+                r#", "standby": true, "version": "2.4.4""#,
+                NodeRole::ForwardingStandby,
+            ),
+            (
+                r#", "standby": true, "version": "2.5.0""#,
+                NodeRole::ReadingStandby,
+            ),
+            (
+                r#", "standby": true, "version": "2.10.1""#,
+                NodeRole::ReadingStandby,
+            ),
+            (
+                r#", "standby": true, "version": "3""#,
+                NodeRole::ReadingStandby,
+            ),
             (
                 r#", "standby": true, "performance_standby": false, "version": "1.21.0""#,
-                Some(false),
+                NodeRole::ForwardingStandby,
             ),
             (
                 r#", "standby": true, "performance_standby": true, "version": "1.21.0+ent""#,
-                Some(true),
+                NodeRole::ReadingStandby,
             ),
             (
                 r#", "standby": false, "performance_standby": false, "version": "1.21.0+ent""#,
-                None,
+                NodeRole::Active,
             ),
         ] {
-            assert_eq!(of(&format!("{{{state}{more}}}")), expected, "{more}");
+            assert_eq!(
+                role_of(&format!("{{{state}{more_fields}}}")),
+                expected,
+                "{more_fields}"
+            );
         }
     }
 }

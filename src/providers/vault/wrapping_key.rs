@@ -109,10 +109,10 @@ mod tests {
         let wrapped = key.wrap(b"secret").await.expect("wrapped");
         vault.state().sealed = true;
         let refused = key.unwrap(&wrapped).await.map(|_| ()).expect_err("sealed");
-        let passes = matches!(
+        let is_transient = matches!(
             refused,
             StoreError::Unavailable { .. } | StoreError::Unreachable { .. }
         );
-        assert!(passes, "{refused:?}");
+        assert!(is_transient, "{refused:?}");
     }
 }

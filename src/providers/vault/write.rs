@@ -48,17 +48,17 @@ impl VaultStore {
             .json(&FirstVersion::new(entry))
             .map_err(|error| error.into_store(STORE))?;
 
-        let end = match self.api.call_newest(request).await {
-            Ok(answer) if matches!(answer.status, 200 | 204) => {
-                first_version(&answer)?.scheduled_deletion()
+        let deletion_time = match self.api.call_newest(request).await {
+            Ok(response) if matches!(response.status, 200 | 204) => {
+                first_version(&response)?.scheduled_deletion()
             }
-            Ok(answer) if is_conflict(&answer) => {
-                self.resolve_conflict(&answer, name, text).await?;
+            Ok(response) if is_conflict(&response) => {
+                self.resolve_conflict(&response, name, text).await?;
                 self.scheduled_deletion_of(name).await?
             }
-            Ok(answer) => {
-                let error = refusal(&answer, "create a key");
-                self.resolve_failed_create(error, answer.may_have_been_done, name, text)
+            Ok(response) => {
+                let error = refusal(&response, "create a key");
+                self.resolve_failed_create(error, response.may_have_been_done, name, text)
                     .await?;
                 self.scheduled_deletion_of(name).await?
             }
@@ -68,9 +68,9 @@ impl VaultStore {
             }
         };
 
-        match end {
+        match deletion_time {
             None => Ok(()),
-            Some(end) => Err(self.roll_back_create(name, &end).await),
+            Some(deletion_time) => Err(self.roll_back_create(name, &deletion_time).await),
         }
     }
 
@@ -78,18 +78,18 @@ impl VaultStore {
     /// scheduled.
     async fn scheduled_deletion_of(&self, name: KeyName<'_>) -> Result<Option<String>, StoreError> {
         match self.read_authoritative(name).await? {
-            EntryState::Key(StoredText { end, .. }) => Ok(end),
+            EntryState::Key(StoredText { deletion_time, .. }) => Ok(deletion_time),
             EntryState::Absent | EntryState::Deleted | EntryState::Pruned { .. } => Ok(None),
         }
     }
 
-    /// Deletes a newly created key that Vault would expire at `end`, and returns the error for the
-    /// client. This is safe because the create has not been acknowledged yet.
-    async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
+    /// Deletes a newly created key that Vault would expire at `deletion_time`, and returns the
+    /// error for the client. This is safe because the create has not been acknowledged yet.
+    async fn roll_back_create(&self, name: KeyName<'_>, deletion_time: &str) -> StoreError {
         let problem = format!(
-            "Vault would delete the new key '{name}' at {end}; set delete_version_after of the \
-             engine to 0s (new secrets of other applications in this engine then stop expiring \
-             too), undelete version 1 of each key that has a deletion_time"
+            "Vault would delete the new key '{name}' at {deletion_time}; set delete_version_after \
+             of the engine to 0s (new secrets of other applications in this engine then stop \
+             expiring too), undelete version 1 of each key that has a deletion_time"
         );
 
         match self.remove_entry(name).await {
@@ -105,13 +105,13 @@ impl VaultStore {
     /// attempt of this request.
     async fn resolve_conflict(
         &self,
-        answer: &RemoteResponse,
+        response: &RemoteResponse,
         name: KeyName<'_>,
         text: &str,
     ) -> Result<(), StoreError> {
         match self.read_authoritative(name).await {
             Ok(EntryState::Key(stored))
-                if answer.may_have_been_done && stored.text.expose() == text =>
+                if response.may_have_been_done && stored.text.expose() == text =>
             {
                 Ok(())
             }
@@ -119,16 +119,16 @@ impl VaultStore {
             Ok(EntryState::Deleted) => Err(soft_deleted_error(name)),
             Ok(EntryState::Pruned { latest }) => Err(pruned_error(name, latest)),
             // The failed check-and-set proves that an entry exists, even though it can't be read.
-            Err(_) if answer.status == 400 => Err(StoreError::Exists),
+            Err(_) if response.status == 400 => Err(StoreError::Exists),
             // The entry existed a moment ago, or a stale standby still has it.
-            Ok(EntryState::Absent) if answer.status == 400 => Err(StoreError::Unavailable {
+            Ok(EntryState::Absent) if response.status == 400 => Err(StoreError::Unavailable {
                 store: STORE,
                 source: format!("the key '{name}' was deleted while being created").into(),
             }),
             // If Vault is unavailable, for example without an active node, report that instead of
             // the conflict.
             Err(error @ StoreError::Unavailable { .. }) => Err(error),
-            Ok(EntryState::Absent) | Err(_) => Err(refused(answer, "create a key")),
+            Ok(EntryState::Absent) | Err(_) => Err(refused(response, "create a key")),
         }
     }
 
@@ -146,16 +146,16 @@ impl VaultStore {
     async fn resolve_failed_create(
         &self,
         error: RemoteError,
-        earlier: bool,
+        may_have_been_done: bool,
         name: KeyName<'_>,
         text: &str,
     ) -> Result<(), StoreError> {
-        let looks = earlier || error.may_have_been_done();
-        let outcome = error.into_store(STORE);
-        if !looks {
-            return Err(outcome);
+        let is_uncertain = may_have_been_done || error.may_have_been_done();
+        let error = error.into_store(STORE);
+        if !is_uncertain {
+            return Err(error);
         }
-        resolve_uncertain_create(text.as_bytes(), outcome, self.stored_text(name)).await
+        resolve_uncertain_create(text.as_bytes(), error, self.stored_text(name)).await
     }
 
     /// Creates a key in K/V version 1. Reads the entry first, because the write would overwrite it.
@@ -172,7 +172,7 @@ impl VaultStore {
             .map_err(|error| error.into_store(STORE))?;
 
         match self.api.call_newest(request).await {
-            Ok(answer) if matches!(answer.status, 200 | 204) => {
+            Ok(response) if matches!(response.status, 200 | 204) => {
                 // Read the entry back: another process may have written concurrently, and the last
                 // write wins.
                 match self.read_authoritative(name).await {
@@ -184,10 +184,12 @@ impl VaultStore {
             }
             // Without the `update` capability, Vault responds with 403 if another process has
             // created the entry in the meantime.
-            Ok(answer) if answer.status == 403 => self.resolve_conflict(&answer, name, text).await,
-            Ok(answer) => {
-                let error = refusal(&answer, "create a key");
-                self.resolve_failed_create(error, answer.may_have_been_done, name, text)
+            Ok(response) if response.status == 403 => {
+                self.resolve_conflict(&response, name, text).await
+            }
+            Ok(response) => {
+                let error = refusal(&response, "create a key");
+                self.resolve_failed_create(error, response.may_have_been_done, name, text)
                     .await
             }
             Err(error) => self.resolve_failed_create(error, false, name, text).await,
@@ -218,29 +220,29 @@ impl VaultStore {
 
     async fn remove_entry(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let request = Request::new(Method::DELETE, self.layout.history(name));
-        let answer = self
+        let response = self
             .api
             .call_newest(request)
             .await
             .map_err(|error| error.into_store(STORE))?;
 
-        match answer.status {
+        match response.status {
             200 | 204 => {
                 self.deleted.add(name.as_str());
                 Ok(())
             }
-            _ => Err(refused(&answer, "delete a key")),
+            _ => Err(refused(&response, "delete a key")),
         }
     }
 }
 
 /// Returns the metadata from a write response, and checks that the write created version 1. Only
 /// K/V version 2 engines return this metadata.
-fn first_version(answer: &RemoteResponse) -> Result<Version, StoreError> {
-    let reply = answer.json::<Reply<Version>>().ok();
-    let written = reply.and_then(|reply| reply.data);
-    written
-        .filter(|written| written.version == Some(1))
+fn first_version(response: &RemoteResponse) -> Result<Version, StoreError> {
+    let reply = response.json::<Reply<Version>>().ok();
+    let version = reply.and_then(|reply| reply.data);
+    version
+        .filter(|version| version.version == Some(1))
         .ok_or_else(|| {
             failed(
                 "the response to the creation of a key names no version 1: the engine is not \
@@ -249,12 +251,12 @@ fn first_version(answer: &RemoteResponse) -> Result<Version, StoreError> {
         })
 }
 
-/// Returns whether `answer` may mean that the entry already exists: the check-and-set failed, or
+/// Returns whether `response` may mean that the entry already exists: the check-and-set failed, or
 /// the token may not update existing entries.
-fn is_conflict(answer: &RemoteResponse) -> bool {
-    match answer.status {
+fn is_conflict(response: &RemoteResponse) -> bool {
+    match response.status {
         400 => {
-            extract_error_message(answer).is_some_and(|message| message.contains("check-and-set"))
+            extract_error_message(response).is_some_and(|message| message.contains("check-and-set"))
         }
         403 => true,
         _ => false,

@@ -1,4 +1,4 @@
-//! Describes why a request has shown nothing about the store.
+//! Describes a *gap* in a diagnosis: why something about the object store could not be checked.
 
 use keswick_http_client::RemoteError;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use crate::aws::s3::malformed;
 /// The reason why something could not be checked.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Gap {
-    /// Class of the cause, which decides about the advice and about retries.
+    /// Class of the cause, which determines the advice and whether to retry.
     pub obstacle: Obstacle,
     /// Description of the cause. It may contain text from the store.
     pub cause: String,
@@ -26,7 +26,7 @@ pub enum Obstacle {
     Tls,
     /// The store asks for fewer requests.
     Overload,
-    /// The store or a proxy has responded with a status from 500 on.
+    /// The store or a proxy has responded with a 5xx status.
     ServerError,
     /// The store can't use its key server.
     KeyServer,
@@ -70,7 +70,7 @@ impl Gap {
         malformed(problem).into()
     }
 
-    /// Returns whether the cause may end without the user's help.
+    /// Returns whether the cause is transient, so that a later attempt may succeed.
     pub fn is_temporary(&self) -> bool {
         matches!(
             self.obstacle,

@@ -22,7 +22,8 @@ const LOCAL_CLASSES: [&str; 5] = [
     "ONEZONE_IA",
 ];
 
-/// The owner that every MinIO names in its listings. A proxy can't hide it as it does a header.
+/// The owner ID in the listings of every MinIO. It identifies MinIO even if a proxy removes the
+/// `Server` header.
 const MINIO_OWNER: &str = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4";
 
 /// How a bucket encrypts the objects whose uploads don't ask for encryption.
@@ -176,9 +177,9 @@ impl InspectedStore {
     }
 }
 
-/// Returns whether `body` ends with the end of the element `root`. The parser stops silently at
+/// Returns whether `body` ends with the closing tag of `root`. The parser stops silently at
 /// broken XML, which would leave out the later elements.
-fn is_whole(body: &[u8], root: &str) -> bool {
+fn ends_with_closing_tag(body: &[u8], root: &str) -> bool {
     body.trim_ascii_end()
         .ends_with(format!("</{root}>").as_bytes())
 }
@@ -187,22 +188,25 @@ fn is_whole(body: &[u8], root: &str) -> bool {
 /// cut off.
 fn texts_at(body: &[u8], path: &[&str]) -> Option<Vec<String>> {
     fn collect(element: &mut ScopedDecoder<'_, '_>, path: &[&str], texts: &mut Vec<String>) {
-        let Some((name, below)) = path.split_first() else {
+        let Some((name, rest)) = path.split_first() else {
             return texts.extend(text(element));
         };
         while let Some(mut child) = element.next_tag() {
             if child.start_el().local() == *name {
-                collect(&mut child, below, texts);
+                collect(&mut child, rest, texts);
             }
         }
     }
 
     let mut document = Document::try_from(body).ok()?;
     let mut root = document.root_element().ok()?;
-    let (name, below) = path.split_first()?;
+    let (name, rest) = path.split_first()?;
+    if root.start_el().local() != *name || !ends_with_closing_tag(body, name) {
+        return None;
+    }
+
     let mut texts = Vec::new();
-    (root.start_el().local() == *name && is_whole(body, name))
-        .then(|| collect(&mut root, below, &mut texts))?;
+    collect(&mut root, rest, &mut texts);
     Some(texts)
 }
 
@@ -210,7 +214,7 @@ fn texts_at(body: &[u8], path: &[&str]) -> Option<Vec<String>> {
 /// page.
 fn version_page(body: &[u8]) -> Option<VersionPage> {
     const ROOT: &str = "ListVersionsResult";
-    if !is_whole(body, ROOT) {
+    if !ends_with_closing_tag(body, ROOT) {
         return None;
     }
 
@@ -232,10 +236,12 @@ fn version_page(body: &[u8]) -> Option<VersionPage> {
         if is_version || child.start_el().local() == "DeleteMarker" {
             let version = object_version(&mut child)?;
             last_name = decode(&version.name)?;
-            versions.extend(is_version.then(|| ObjectVersion {
-                name: last_name.clone(),
-                ..version
-            }));
+            if is_version {
+                versions.push(ObjectVersion {
+                    name: last_name.clone(),
+                    ..version
+                });
+            }
         }
     }
 
@@ -268,6 +274,7 @@ fn object_version(element: &mut ScopedDecoder<'_, '_>) -> Option<ObjectVersion> 
         }
     }
 
+    // A current version without an ID is listed with the ID "null".
     version
         .id
         .take_if(|id| id.is_empty() || (is_latest && id == "null"));

@@ -15,20 +15,20 @@ use serde::Deserialize;
 use super::{Gap, InspectedStore, StoreError};
 use crate::aws::s3::header;
 
-/// Number of its own entries that a server is asked for. MinIO blocks if it has to send more.
+/// Number of log entries that are requested from a server. MinIO blocks if it has to send more.
 pub const LOG_ENTRIES_MAX: usize = 1000;
 
-/// How long the log is read. MinIO sends its stored entries at once, and then a blank twice a
+/// How long the log is read. MinIO sends its stored entries at once, and then a space twice a
 /// second.
 const LOG_READ_TIME: Duration = Duration::from_secs(2);
 
 /// Maximum size of the log that is read.
 const LOG_BYTES_MAX: usize = 16 << 20;
 
-/// Starts of the messages that MinIO logs if it can't decrypt its configuration, or its users.
+/// Prefixes of the messages that MinIO logs if it can't decrypt its configuration, or its users.
 const START_FAILURES: [&str; 2] = ["Unable to initialize config", "Unable to initialize IAM"];
 
-/// Start of the message that MinIO logs during its start if it can't decrypt its list of tiers.
+/// Prefix of the message that MinIO logs during its start if it can't decrypt its list of tiers.
 pub const TIERS_FAILURE: &str = "failed to decrypt ciphertext";
 
 /// Header of MinIO's health check with the number of drives that a write needs.
@@ -65,7 +65,8 @@ impl InspectedStore {
     ///
     /// [`Gap`] if MinIO doesn't list its servers.
     pub async fn servers(&self) -> Result<Vec<String>, Gap> {
-        // The health check needs no right. Ignore its error: the list of servers then decides.
+        // A write quorum of 1 means a single server. This check needs no permission. If it fails,
+        // request the list of servers instead.
         let health = self.get("/minio/health/cluster".to_owned()).await;
         if health.is_ok_and(|health| header(&health, &WRITE_QUORUM) == Some("1")) {
             return Ok(vec![self.url().to_owned()]);
@@ -92,7 +93,8 @@ impl InspectedStore {
     }
 
     fn url_of(&self, server: &ServerInfo) -> String {
-        // A proxy may end TLS for the servers. A signature reveals no secret, but a token is one.
+        // The servers may use plain HTTP behind a proxy that terminates TLS. That is safe for a
+        // signature, but would reveal a session token.
         let scheme = match &*server.scheme {
             "https" => "https",
             "http" if !self.has_session_token => "http",
@@ -124,23 +126,30 @@ impl InspectedStore {
 
 /// Parses a log. Returns `None` if `text` is something else, or lacks entries that could matter.
 fn log_view(text: &str) -> Option<LogView> {
-    let has_message = |text: &str, start: &str| text.contains(&format!("\"message\":\"{start}"));
+    let has_message = |text: &str, prefix: &str| text.contains(&format!("\"message\":\"{prefix}"));
     // The read of an object can fail with the same message as the start.
     let lacks_tiers = text.lines().any(|line| {
         line.contains("\"name\":\"SYSTEM.bootstrap\"") && has_message(line, TIERS_FAILURE)
     });
-    let start_failure = START_FAILURES
+    let mut start_failure = START_FAILURES
         .into_iter()
-        .find(|start| has_message(text, start))
-        .or(lacks_tiers.then_some(TIERS_FAILURE));
+        .find(|prefix| has_message(text, prefix));
+    if start_failure.is_none() && lacks_tiers {
+        start_failure = Some(TIERS_FAILURE);
+    }
 
-    // MinIO sends a blank whenever it has no entry to send. The last line may be cut off.
+    // MinIO sends a space whenever it has no entry to send. The last line may be cut off.
     let has_caught_up = text.lines().any(|line| line.starts_with(' '));
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let is_log = lines.clone().all(|line| line.starts_with('{'));
 
+    let is_conclusive = has_caught_up || start_failure.is_some();
+    if !is_log || !is_conclusive {
+        return None;
+    }
+
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    (is_log && (has_caught_up || start_failure.is_some())).then(|| LogView {
+    Some(LogView {
         entries: lines.map(|line| hasher.hash_one(line)).collect(),
         start_failure,
     })

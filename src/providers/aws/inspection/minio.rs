@@ -7,7 +7,8 @@ use serde::Deserialize;
 use super::{Gap, InspectedStore, Obstacle, StoreError};
 use crate::aws::s3::encode;
 
-/// Names that the releases of MinIO give the key in `MINIO_KMS_SECRET_KEY`, as a key server.
+/// Key server names that MinIO reports if it only has the static key in `MINIO_KMS_SECRET_KEY`.
+/// The name depends on the release.
 const STATIC_KEY_SERVERS: [&str; 2] = ["MinIO builtin", "SecretKey"];
 
 /// What a store reports about its key server.
@@ -78,11 +79,11 @@ impl InspectedStore {
             }));
         }
 
-        // Another store takes the path for an object, and responds with XML.
+        // A store other than MinIO treats the path as an object name, and responds with XML.
         let has_minio_error = response.json::<StoreError>().is_ok();
         let has_xml_error = !has_minio_error && !StoreError::of(&response).code.is_empty();
         let gap = StoreError::refusal(&response, "query the key server");
-        let is_for_object = matches!(
+        let is_object_error = matches!(
             (gap.obstacle, response.status),
             (
                 Obstacle::NotFound | Obstacle::Denied | Obstacle::Unexpected,
@@ -93,13 +94,13 @@ impl InspectedStore {
         match response.status {
             501 if has_minio_error => Ok(KmsStatus::NotConfigured),
             500.. if has_minio_error => Ok(self.status_from_default_key(gap.cause).await),
-            _ if has_xml_error && is_for_object => Ok(KmsStatus::OtherStore),
+            _ if has_xml_error && is_object_error => Ok(KmsStatus::OtherStore),
             _ => Err(gap),
         }
     }
 
-    /// Returns the state of a key server whose status MinIO has failed to get because of `cause`.
-    /// MinIO's policy there may lack only that right.
+    /// Tests the default key after MinIO has failed to get the key server's status because of
+    /// `cause`. MinIO's policy at the key server may deny only the status request.
     async fn status_from_default_key(&self, cause: String) -> KmsStatus {
         match self.key_status("").await {
             Ok(status) if status.problem().is_none() => KmsStatus::Configured(KeyServer {

@@ -93,14 +93,14 @@ impl StoreError {
 
     /// Returns whether the store blames its key server, or the lack of one.
     fn is_about_keys(&self) -> bool {
-        let is_of_ceph = self.message.contains("Failed to retrieve the actual key");
-        self.code.starts_with("kms:") || self.code == "XMinioEncryptionError" || is_of_ceph
+        let is_ceph_key_error = self.message.contains("Failed to retrieve the actual key");
+        self.code.starts_with("kms:") || self.code == "XMinioEncryptionError" || is_ceph_key_error
     }
 
-    /// Describes the operation `what`, which has ended with the error in `response`.
-    fn refusal(response: &RemoteResponse, what: &str) -> Gap {
+    /// Describes the failure of `operation` with the error in `response`.
+    fn refusal(response: &RemoteResponse, operation: &str) -> Gap {
         let error = Self::of(response);
-        let cause = format!("{what}: HTTP {}: {}", response.status, error.text());
+        let cause = format!("{operation}: HTTP {}: {}", response.status, error.text());
         Gap::new(error.obstacle(response.status), cause)
     }
 
@@ -229,21 +229,23 @@ impl InspectedStore {
                 Ok(response) => response.status == 429,
                 Err(error) => matches!(error, RemoteError::Broken { .. }),
             };
-            match pauses.next().filter(|_| may_succeed_later) {
-                Some(pause) => tokio::time::sleep(with_jitter(pause, 0.25)).await,
-                None => return result,
+            match pauses.next() {
+                Some(pause) if may_succeed_later => {
+                    tokio::time::sleep(with_jitter(pause, 0.25)).await;
+                }
+                _ => return result,
             }
         }
     }
 
-    /// Returns whether `response` demands another region than `used`, and uses that from now on. An
-    /// alias of `mc` has no region.
-    fn adopt_region(&self, response: &RemoteResponse, used: &str) -> bool {
-        let in_header = || header(response, &BUCKET_REGION).map(str::to_owned);
+    /// Switches to the region that `response` demands, if that is not `used_region`. Returns
+    /// whether to retry. The first region may be wrong, because an alias of `mc` names none.
+    fn adopt_region(&self, response: &RemoteResponse, used_region: &str) -> bool {
+        let region_in_header = || header(response, &BUCKET_REGION).map(str::to_owned);
         xml::field(&response.body, "Error", "Region")
-            .or_else(in_header)
-            .filter(|region| !region.is_empty() && region != used)
-            .is_some_and(|region| self.demanded_region.get_or_init(|| region) != used)
+            .or_else(region_in_header)
+            .filter(|region| !region.is_empty() && region != used_region)
+            .is_some_and(|region| self.demanded_region.get_or_init(|| region) != used_region)
     }
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Gap, InspectedStore, ObjectVersion, Obstacle, StoreError};
 use crate::aws::s3::{ENCRYPTION, ENCRYPTION_KEY, encode, header, key_name};
 
-/// Size of a response that is read. It suffices for an error.
+/// Maximum number of bytes that are read of a response. This is enough for an error body.
 const RESPONSE_BYTES: usize = 16 << 10;
 
 /// How long the content may take after the headers.
@@ -132,7 +132,7 @@ impl InspectedStore {
         let mut result = self
             .send_with_range(&Method::GET, request.clone(), range)
             .await;
-        if fails_only_range(&result) {
+        if may_succeed_without_range(&result) {
             result = self.send(&Method::GET, request).await;
         }
 
@@ -149,6 +149,8 @@ impl InspectedStore {
         }
     }
 
+    /// Interprets the error `response` to a read of `version`. Returns `None` if the version was
+    /// deleted in the meantime, and a [`Gap`] if the error says nothing about the object.
     async fn state_after_error(
         &self,
         bucket: &str,
@@ -164,6 +166,7 @@ impl InspectedStore {
             && !error.code.is_empty()
             && !REQUEST_ERRORS.contains(&&*error.code);
 
+        // The empty arms mean that the object is unreadable.
         match response.status {
             _ if error.is_about_keys() => {}
             400 if needs_customer_key => return Ok(Some(ObjectState::CustomerKey)),
@@ -224,7 +227,7 @@ fn object_path(bucket: &str, version: &ObjectVersion) -> Result<String, Gap> {
 }
 
 /// Returns whether a read without a range may succeed. SeaweedFS fails ranges of encrypted objects.
-fn fails_only_range(result: &Result<RemoteResponse, RemoteError>) -> bool {
+fn may_succeed_without_range(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
         Ok(response) if response.status == 500 => !StoreError::of(response).is_about_keys(),
         Ok(response) => response.status == 416,
@@ -239,7 +242,7 @@ fn reading_of(response: &RemoteResponse, version: &ObjectVersion) -> Result<Obje
         None if response.headers.contains_key(ENCRYPTION) => ObjectState::Encrypted(None),
         None if version.is_empty => ObjectState::Empty,
         None if response.headers.contains_key(ETAG) => ObjectState::Plain,
-        // The page of a proxy is no object in plain text.
+        // Without an ETag, this may be the page of a proxy, not an unencrypted object.
         None => return Err(Gap::malformed("is not an object")),
     };
     Ok(ObjectReading {

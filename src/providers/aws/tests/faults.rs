@@ -13,7 +13,7 @@ use crate::aws::test_service::{FakeAws, error, is_for};
 #[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let aws = FakeAws::start();
-    let odd = [
+    let invalid_responses = [
         FakeResponse::empty(404),
         FakeResponse::json(404, &json!({ "message": "no route" })),
         FakeResponse::json(404, &json!("ResourceNotFoundException")),
@@ -25,7 +25,7 @@ async fn faults_are_classified_correctly() {
         FakeResponse::json(302, &json!({})),
         error(500, "InternalServiceError", "An error occurred"),
     ];
-    fault_checks::check(&aws.server, &odd, async || aws.open().await).await;
+    fault_checks::check(&aws.server, &invalid_responses, async || aws.open().await).await;
 }
 
 #[tokio::test]
@@ -52,7 +52,9 @@ async fn a_retried_create_recognizes_its_own_earlier_success() {
         let exists = Fault::Answer(exists.clone());
         aws.server.inject_for(is_for("CreateSecret"), &exists, 1);
     }
-    create(&store, "mine", "mine").await.expect("its own");
+    create(&store, "mine", "mine")
+        .await
+        .expect("the stored value is its own");
     let theirs = create(&store, "theirs", "mine").await;
     assert!(matches!(theirs, Err(StoreError::Exists)));
 }
@@ -123,18 +125,18 @@ async fn a_missing_permission_is_reported_with_a_hint() {
     let store = aws.open().await;
     create(&store, "key", "value").await.expect("created");
 
-    let all = [
+    let operations = [
         "CreateSecret",
         "GetSecretValue",
         "DeleteSecret",
         "ListSecrets",
     ];
-    aws.state().forbidden = all.into();
+    aws.state().forbidden = operations.into();
     for (operation, text) in [
-        (all[0], failure(create(&store, "key", "value").await)),
-        (all[1], failure(get(&store, "absent").await)),
-        (all[2], failure(store.delete(name("key")).await)),
-        (all[3], failure(store.list("", None, 10).await)),
+        (operations[0], failure(create(&store, "key", "value").await)),
+        (operations[1], failure(get(&store, "absent").await)),
+        (operations[2], failure(store.delete(name("key")).await)),
+        (operations[3], failure(store.list("", None, 10).await)),
     ] {
         assert!(text.starts_with("aws: "), "{text}");
         assert!(

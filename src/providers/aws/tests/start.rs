@@ -8,7 +8,7 @@ use super::{create, failure, get};
 use crate::aws::test_service::{FakeAws, SECRET, error};
 use crate::aws::{AwsSettings, AwsStore, StaticCredentials};
 
-async fn problem(settings: AwsSettings) -> String {
+async fn open_error(settings: AwsSettings) -> String {
     AwsStore::open(settings)
         .await
         .err()
@@ -41,7 +41,7 @@ async fn an_invalid_endpoint_is_reported() {
     ] {
         let mut settings = aws.settings();
         settings.endpoint = endpoint.to_owned();
-        let text = problem(settings).await;
+        let text = open_error(settings).await;
         assert!(
             text.starts_with("keystore.aws.secretsmanager.endpoint: '"),
             "{text}"
@@ -50,12 +50,12 @@ async fn an_invalid_endpoint_is_reported() {
     }
 
     let mut settings = aws.settings();
-    let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = free.local_addr().expect("an address").port();
-    drop(free);
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    drop(listener);
     // An endpoint without a scheme uses HTTPS.
     settings.endpoint = format!("127.0.0.1:{port}");
-    let text = problem(settings).await;
+    let text = open_error(settings).await;
     let expected = format!("https://127.0.0.1:{port}: failed to connect");
     assert!(text.contains(&expected), "{text}");
 }
@@ -63,16 +63,16 @@ async fn an_invalid_endpoint_is_reported() {
 #[tokio::test]
 async fn an_endpoint_that_is_not_secrets_manager_is_rejected() {
     let aws = FakeAws::start();
-    for answer in [
+    for response in [
         FakeResponse::empty(200),
         FakeResponse::empty(403),
         FakeResponse::json(404, &json!({ "errors": [] })),
         FakeResponse::json(200, &json!({ "data": {} })),
     ] {
-        let other = FakeServer::start(move |_| answer.clone());
+        let other = FakeServer::start(move |_| response.clone());
         let mut settings = aws.settings();
         settings.endpoint = other.url();
-        let text = problem(settings).await;
+        let text = open_error(settings).await;
         assert!(
             text.starts_with("keystore.aws.secretsmanager.endpoint: "),
             "{text}"
@@ -83,13 +83,13 @@ async fn an_endpoint_that_is_not_secrets_manager_is_rejected() {
 #[tokio::test]
 async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
     let aws = FakeAws::start();
-    let text = problem(with_credentials(&aws, "AKIDOTHER", SECRET, "")).await;
+    let text = open_error(with_credentials(&aws, "AKIDOTHER", SECRET, "")).await;
     assert!(
         text.starts_with("keystore.aws.secretsmanager.credentials: "),
         "{text}"
     );
 
-    let text = problem(with_credentials(
+    let text = open_error(with_credentials(
         &aws,
         crate::aws::test_service::ACCESS,
         "geheim",
@@ -103,12 +103,12 @@ async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
     assert!(text.contains("InvalidSignatureException"), "{text}");
     assert!(!text.contains("geheim"), "{text}");
 
-    let text = problem(with_credentials(&aws, "AKID", "", "")).await;
+    let text = open_error(with_credentials(&aws, "AKID", "", "")).await;
     assert!(text.contains("must both be set"), "{text}");
 
     let mut settings = aws.settings();
     settings.region = "us-east-1".to_owned();
-    let text = problem(settings).await;
+    let text = open_error(settings).await;
     assert!(
         text.starts_with("keystore.aws.secretsmanager.region: "),
         "{text}"
@@ -122,7 +122,7 @@ async fn the_session_token_is_sent_to_the_service() {
     let settings = with_credentials(&aws, crate::aws::test_service::ACCESS, SECRET, "session");
     let store = AwsStore::open(settings).await.expect("open");
     create(&store, "key", "value").await.expect("created");
-    let text = problem(aws.settings()).await;
+    let text = open_error(aws.settings()).await;
     assert!(text.contains("UnrecognizedClientException"), "{text}");
 }
 

@@ -50,7 +50,7 @@ async fn values_written_by_minio_kes_are_read() {
     let vectors = include_str!("../../../crypto/testdata/stored_keys.json");
     let vectors: serde_json::Value = serde_json::from_str(vectors).expect("vectors");
     let values = vectors.as_array().expect("a list");
-    let mut served = 0;
+    let mut read_count = 0;
     for vector in values.iter().filter(|vector| vector["ok"] == true) {
         let bytes = vector["file_base64"].as_str().expect("a file");
         let bytes = base64::decode(bytes.as_bytes()).expect("base64");
@@ -64,17 +64,17 @@ async fn values_written_by_minio_kes_are_read() {
             let value = store.get(name("key")).await.expect("a value");
             assert_eq!(value.expose(), bytes);
             KeyVersion::decode(value.expose()).expect("a key");
-            served += 1;
+            read_count += 1;
         }
     }
-    assert!(served > 10, "{served}");
+    assert!(read_count > 10, "{read_count}");
 }
 
 #[tokio::test]
 async fn an_invalid_secret_is_an_error_instead_of_a_missing_key() {
     let aws = FakeAws::start();
     let store = aws.open().await;
-    let odd = [
+    let invalid_entries = [
         json!({}),
         json!({ "Name": "key" }),
         json!({ "Name": "key", "SecretString": null }),
@@ -83,7 +83,7 @@ async fn an_invalid_secret_is_an_error_instead_of_a_missing_key() {
         json!({ "Name": "another", "SecretString": "geheim" }),
         json!([]),
     ];
-    for secret in odd {
+    for secret in invalid_entries {
         aws.state().secrets.insert("key".to_owned(), secret.clone());
         let text = failure(get(&store, "key").await);
         assert!(
@@ -126,7 +126,7 @@ async fn a_name_can_be_used_again_although_its_secret_is_still_being_deleted() {
     store.delete(name("key")).await.expect("deleted");
     aws.state().slow_deletions = 6;
     let page = store.list("", None, 10).await.expect("a listing");
-    assert_eq!(page.names, ["key"], "whoever copies keys has to cope");
+    assert_eq!(page.names, ["key"], "still listed during its deletion");
     let deleted = get(&store, "key").await;
     assert!(matches!(deleted, Err(StoreError::Deleted { .. })));
     create(&store, "key", "second").await.expect("created");
@@ -139,7 +139,7 @@ async fn a_key_that_is_not_visible_yet_is_read_again() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     create(&store, "key", "value").await.expect("created");
-    aws.state().unread = 1;
+    aws.state().missed_reads = 1;
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
     assert!(matches!(
         get(&store, "absent").await,

@@ -32,12 +32,12 @@ async fn a_secret_that_another_program_deleted_is_purged_only_by_a_deletion() {
         let secret = name(key).to_entry_name().as_str().to_owned();
         vault.add(&secret, "1", 1_700_000_000, "old");
         vault.state().deleted.insert(secret.clone());
-        for refused in [
+        for result in [
             get(&store, key).await.map(drop),
             create(&store, key, "new").await,
         ] {
-            assert!(matches!(refused, Err(StoreError::Deleted { .. })));
-            assert!(failure(refused).contains("az keyvault secret recover"));
+            assert!(matches!(result, Err(StoreError::Deleted { .. })));
+            assert!(failure(result).contains("az keyvault secret recover"));
         }
         assert!(vault.state().secrets.contains_key(&secret));
         store.delete(name(key)).await.expect("purged");
@@ -87,11 +87,11 @@ async fn a_secret_that_cannot_be_purged_is_deleted_with_a_warning_and_blocks_its
             .change(&KeyCommand::new(name(key), Change::Delete))
             .await;
         assert!(deleted.expect("deleted").warning.contains("not purged"));
-        for absent in [
+        for result in [
             get(&store, key).await.map(drop),
             store.delete(name(key)).await,
         ] {
-            assert!(matches!(absent, Err(StoreError::NotFound)));
+            assert!(matches!(result, Err(StoreError::NotFound)));
         }
         let created = create(&store, key, "again").await;
         assert!(matches!(created, Err(StoreError::Deleted { .. })));
@@ -102,14 +102,18 @@ async fn a_secret_that_cannot_be_purged_is_deleted_with_a_warning_and_blocks_its
 #[tokio::test]
 async fn a_deletion_that_never_completes_does_not_hang() {
     let vault = FakeVault::start();
-    let mut circumstances = vault.internal_settings();
-    circumstances.deletion_timeout = Duration::from_millis(300);
-    let store = AzureStore::open_with_settings(vault.config(), circumstances)
+    let mut internal_settings = vault.internal_settings();
+    internal_settings.deletion_timeout = Duration::from_millis(300);
+    let store = AzureStore::open_with_settings(vault.config(), internal_settings)
         .await
         .unwrap_or_else(|error| panic!("{error}"));
     create(&store, "key", "value").await.expect("created");
+    // The fake vault never finishes the deletion.
     vault.state().deletion_timeout = usize::MAX;
-    store.delete(name("key")).await.expect("under way");
+    store
+        .delete(name("key"))
+        .await
+        .expect("accepted while Azure is still deleting");
     assert!(matches!(
         get(&store, "key").await,
         Err(StoreError::NotFound)
@@ -122,15 +126,18 @@ async fn a_deletion_that_never_completes_does_not_hang() {
 #[tokio::test]
 async fn a_slow_deletion_is_purged_in_the_background() {
     let vault = FakeVault::start();
-    let mut circumstances = vault.internal_settings();
-    circumstances.deletion_timeout = Duration::ZERO;
-    circumstances.purge_pause = Duration::from_millis(10);
-    let store = AzureStore::open_with_settings(vault.config(), circumstances)
+    let mut internal_settings = vault.internal_settings();
+    internal_settings.deletion_timeout = Duration::ZERO;
+    internal_settings.purge_pause = Duration::from_millis(10);
+    let store = AzureStore::open_with_settings(vault.config(), internal_settings)
         .await
         .unwrap_or_else(|error| panic!("{error}"));
     create(&store, "key", "value").await.expect("created");
     vault.state().deletion_timeout = 5;
-    store.delete(name("key")).await.expect("under way");
+    store
+        .delete(name("key"))
+        .await
+        .expect("accepted while Azure is still deleting");
     let began = tokio::time::Instant::now();
     while !vault.state().deleted.is_empty() {
         assert!(began.elapsed() < polling::WAIT_TIMEOUT, "not purged");

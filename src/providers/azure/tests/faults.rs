@@ -57,7 +57,7 @@ async fn no_fault_is_reported_as_a_missing_key() {
 async fn an_unreadable_version_is_not_reported_as_missing() {
     let vault = FakeVault::start();
     vault.add("key", "1", 1_700_000_000, "value");
-    for answer in [
+    for response in [
         FakeResponse::empty(404),
         error_response(404, "SecretNotFound", None),
         error_response(403, "Forbidden", Some("SecretDisabled")),
@@ -66,7 +66,9 @@ async fn an_unreadable_version_is_not_reported_as_missing() {
         let store = vault.open().await;
         let is_read =
             |request: &keswick_test_services::server::FakeRequest| request.path.ends_with("/key/1");
-        vault.server.inject_for(is_read, &Fault::Answer(answer), 10);
+        vault
+            .server
+            .inject_for(is_read, &Fault::Answer(response), 10);
         failure(get(&store, "key").await);
         vault.server.clear_faults();
     }
@@ -102,9 +104,9 @@ async fn an_unresponsive_vault_times_out_as_unreachable() {
     vault.add("key", "1", 1_700_000_000, "value");
     let store = vault.open().await;
     vault.server.inject(&Fault::Hang, 3);
-    let (silent, took) = with_paused_clock(get(&store, "key")).await;
-    assert!(matches!(silent, Err(StoreError::Unreachable { .. })));
-    assert!(took < Duration::from_secs(12), "{took:?}");
+    let (result, duration) = with_paused_clock(get(&store, "key")).await;
+    assert!(matches!(result, Err(StoreError::Unreachable { .. })));
+    assert!(duration < Duration::from_secs(12), "{duration:?}");
     vault.server.clear_faults();
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
 }
@@ -133,13 +135,13 @@ async fn errors_do_not_leak_secrets() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     vault.add("key", "1", 1_700_000_000, "streng-geheim");
-    let torn = FakeResponse::json(
+    let malformed_response = FakeResponse::json(
         200,
         &json!({ "value": "streng-geheim", "attributes": "odd" }),
     );
     vault.server.inject_for(
         |request| request.path.ends_with("/key/1"),
-        &Fault::Answer(torn),
+        &Fault::Answer(malformed_response),
         1,
     );
     let error = store.get(super::name("key")).await.err().expect("an error");

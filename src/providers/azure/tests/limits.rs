@@ -40,7 +40,7 @@ async fn passes_the_contract_tests() {
     contract::check_remote(values, names, start, async |vault| open(vault).await).await;
 }
 
-/// These are the calls of a start, a status check and a create.
+/// Counts the requests of a start, a status check and a create, with few and with many keys.
 #[tokio::test(start_paused = true)]
 async fn the_requests_of_a_server_do_not_grow_with_the_keys() {
     scale_time();
@@ -67,10 +67,10 @@ async fn a_slow_deletion_ends_in_time_and_is_purged_even_if_it_is_cancelled() {
     scale_time();
     let vault = start();
     let store = open(&vault).await;
-    for (key, millis, ends) in [("awaited", 3000, true), ("cancelled", 500, false)] {
+    for (key, millis, finishes) in [("awaited", 3000, true), ("cancelled", 500, false)] {
         vault.add(key, "1", 1_700_000_000, "value");
         let deleted = timeout(Duration::from_millis(millis), store.delete(name(key))).await;
-        assert_eq!(matches!(deleted, Ok(Ok(()))), ends, "{deleted:?}");
+        assert_eq!(matches!(deleted, Ok(Ok(()))), finishes, "{deleted:?}");
         assert!(vault.state().deleted.contains(key));
     }
     sleep(Duration::from_secs(20)).await;
@@ -82,9 +82,9 @@ async fn markers_are_written_and_removed_repeatedly_despite_purge_protection() {
     scale_time();
     let vault = start();
     vault.state().may_purge = false;
-    let (store, from) = (open(&vault).await, MemoryStore::new());
+    let (store, source) = (open(&vault).await, MemoryStore::new());
     for round in 0..4 {
-        mark_incomplete(&store, &from).await.expect("marked");
+        mark_incomplete(&store, &source).await.expect("marked");
         let refused = check_in_use(&open(&vault).await).await.expect_err("marked");
         assert!(refused.to_string().contains("incomplete"), "{round}");
         let other = SecretBytes::new(b"other".to_vec());

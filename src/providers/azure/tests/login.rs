@@ -16,13 +16,13 @@ async fn open(
     login: AzureAuthMethod,
     change: impl FnOnce(&mut AzureEnvironment),
 ) -> Result<AzureStore, String> {
-    let mut circumstances: AzureInternalSettings = vault.internal_settings();
-    change(&mut circumstances.environment);
+    let mut internal_settings: AzureInternalSettings = vault.internal_settings();
+    change(&mut internal_settings.environment);
     let config = AzureConfig {
         endpoint: vault.server.url(),
         login,
     };
-    AzureStore::open_with_settings(config, circumstances)
+    AzureStore::open_with_settings(config, internal_settings)
         .await
         .map_err(|error| error.to_string())
 }
@@ -67,16 +67,16 @@ async fn startup_waits_for_an_update_of_the_metadata_service() {
     for status in [404, 410] {
         let vault = FakeVault::start();
         // Inject enough faults to outlast the retries of a single login.
-        let updated = Fault::Answer(FakeResponse::empty(status));
+        let fault = Fault::Answer(FakeResponse::empty(status));
         let is_for_token = |request: &FakeRequest| request.path.starts_with("/metadata");
-        vault.server.inject_for(is_for_token, &updated, 4);
-        let mut circumstances = vault.internal_settings();
-        circumstances.startup_timeout = Duration::from_secs(60);
+        vault.server.inject_for(is_for_token, &fault, 4);
+        let mut internal_settings = vault.internal_settings();
+        internal_settings.startup_timeout = Duration::from_secs(60);
         let config = AzureConfig {
             endpoint: vault.server.url(),
             login: AzureAuthMethod::Ambient,
         };
-        let store = AzureStore::open_with_settings(config, circumstances)
+        let store = AzureStore::open_with_settings(config, internal_settings)
             .await
             .unwrap_or_else(|error| panic!("{status}: {error}"));
         assert_eq!(vault.state().log_ins.len(), 1, "it has a token");
@@ -176,16 +176,16 @@ async fn unsupported_login_methods_are_reported() {
     ];
 
     for (variables, expected) in cases {
-        let opened = open(&vault, AzureAuthMethod::Ambient, |environment| {
-            let found = |name: &str| variables.contains(&name).then(|| "x".to_owned());
+        let opening = open(&vault, AzureAuthMethod::Ambient, |environment| {
+            let lookup = |name: &str| variables.contains(&name).then(|| "x".to_owned());
             *environment = AzureEnvironment {
                 // Keep the fake's addresses, so that no real service is contacted.
                 authority_host: environment.authority_host.take(),
                 metadata_host: environment.metadata_host.take(),
-                ..AzureEnvironment::read(found)
+                ..AzureEnvironment::read(lookup)
             };
         });
-        let text = opened.await.err().expect("refused");
+        let text = opening.await.err().expect("refused");
         let expected = format!("keystore.azure.keyvault.{expected}");
         assert!(text.starts_with(&expected), "{text}");
     }
@@ -272,17 +272,20 @@ async fn timed_an_unreachable_vault_does_not_prevent_startup_and_is_found_later(
 
     // Start a server at the vault's address. The keystore must notice that the address is reachable
     // now.
-    let later = FakeServer::start_at(
+    let server = FakeServer::start_at(
         address,
         None,
         std::sync::Arc::new(|_: &_| FakeResponse::empty(400)),
     );
     let began = tokio::time::Instant::now();
     while !failure(get(&store, "key").await).contains("Key Vault") {
-        assert!(began.elapsed() < Duration::from_secs(10), "not noticed");
+        assert!(
+            began.elapsed() < Duration::from_secs(10),
+            "the recovery was not noticed"
+        );
         polling::pause().await;
     }
-    drop(later);
+    drop(server);
 }
 
 #[tokio::test]
@@ -306,6 +309,6 @@ async fn timed_short_lived_tokens_are_renewed_in_time() {
     while began.elapsed() < Duration::from_secs(5) {
         assert_eq!(get(&store, "key").await.expect("a value"), "value");
     }
-    let refused = vault.state().log_ins.len();
-    assert!((3..10).contains(&refused), "{refused} log-ins");
+    let log_ins = vault.state().log_ins.len();
+    assert!((3..10).contains(&log_ins), "{log_ins} log-ins");
 }

@@ -16,9 +16,9 @@ use crate::azure::test_service::FakeVault;
 use crate::limits::AZURE_CREATE_SETTLE_TIME;
 
 async fn open_with_real_create_delay(vault: &FakeVault) -> Arc<AzureStore> {
-    let mut circumstances = vault.internal_settings();
-    circumstances.settles = AZURE_CREATE_SETTLE_TIME;
-    let opened = AzureStore::open_with_settings(vault.config(), circumstances).await;
+    let mut internal_settings = vault.internal_settings();
+    internal_settings.settle_time = AZURE_CREATE_SETTLE_TIME;
+    let opened = AzureStore::open_with_settings(vault.config(), internal_settings).await;
     Arc::new(opened.unwrap_or_else(|error| panic!("{error}")))
 }
 
@@ -27,7 +27,7 @@ async fn open_with_real_create_delay(vault: &FakeVault) -> Arc<AzureStore> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
     let vault = FakeVault::start();
-    let (one, two) = (
+    let (store_a, store_b) = (
         open_with_real_create_delay(&vault).await,
         open_with_real_create_delay(&vault).await,
     );
@@ -38,29 +38,29 @@ async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
         if races.len() == 20 {
             races.join_next().await.expect("a race").expect("no panic");
         }
-        let (one, two) = (Arc::clone(&one), Arc::clone(&two));
+        let (store_a, store_b) = (Arc::clone(&store_a), Arc::clone(&store_b));
         races.spawn(async move {
             let key = format!("key-{number}");
-            let (first, second, early, late) = tokio::join!(
-                create(&*one, &key, "one"),
-                create(&*two, &key, "two"),
-                get(&*one, &key),
-                get(&*two, &key),
+            let (create_a, create_b, read_a, read_b) = tokio::join!(
+                create(&*store_a, &key, "one"),
+                create(&*store_b, &key, "two"),
+                get(&*store_a, &key),
+                get(&*store_b, &key),
             );
 
-            let winner = match (&first, &second) {
+            let winner = match (&create_a, &create_b) {
                 (Ok(()), Err(StoreError::Exists)) => "one",
                 (Err(StoreError::Exists), Ok(())) => "two",
                 other => panic!("{key}: {other:?}"),
             };
-            for read in [early, late] {
+            for read in [read_a, read_b] {
                 match read {
                     Ok(value) => assert_eq!(value, winner, "{key}"),
                     Err(StoreError::NotFound) => {}
                     Err(error) => panic!("{key}: {error}"),
                 }
             }
-            for store in [&one, &two] {
+            for store in [&store_a, &store_b] {
                 assert_eq!(get(&**store, &key).await.expect("a value"), winner);
             }
         });
@@ -68,12 +68,15 @@ async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
     races.join_all().await;
 
     let state = vault.state();
-    let raced = state
+    let race_count = state
         .secrets
         .values()
         .filter(|versions| versions.len() > 1)
         .count();
-    assert!(raced > 0, "nothing was tested: no two wrote the same key");
+    assert!(
+        race_count > 0,
+        "nothing was tested: no two wrote the same key"
+    );
 }
 
 /// Another server writes a version later within the same second, and the vault lists that version
@@ -108,9 +111,9 @@ async fn a_recent_version_is_not_served_until_it_is_known_to_be_the_first() {
     // slow.
     let now = Timestamp::now().seconds + 1;
     vault.add("key", "2", now, "first seen");
-    let asked = vault.server.log().len();
+    let request_count = vault.server.log().len();
     let displace = async {
-        while vault.server.log().len() == asked {
+        while vault.server.log().len() == request_count {
             polling::pause().await;
         }
         vault.add("key", "1", now, "the key");

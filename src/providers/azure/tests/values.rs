@@ -17,7 +17,7 @@ async fn stored_values_are_compatible_with_minio_kes() {
         let state = vault.state();
         let versions: Vec<&str> = state.secrets[key]
             .values()
-            .map(|v| v.value.as_str())
+            .map(|version| version.value.as_str())
             .collect();
         versions.concat()
     };

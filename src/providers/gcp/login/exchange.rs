@@ -24,7 +24,7 @@ pub(super) struct ExternalAccount {
     token_type: String,
     source: SubjectSource,
     /// Name of the JSON field that holds the token. `None` if the source contains only the token.
-    member: Option<String>,
+    token_field: Option<String>,
     exchange: Endpoint,
     impersonation: Option<Endpoint>,
     scopes: Vec<String>,
@@ -34,6 +34,7 @@ pub(super) struct ExternalAccount {
 enum SubjectSource {
     /// A file. It is read at each login, because another process rotates it.
     File(PathBuf),
+    /// A URL, with the headers to send to it.
     Url(Box<Endpoint>, Vec<(HeaderName, String)>),
 }
 
@@ -82,7 +83,7 @@ impl ExternalAccount {
         scopes: &[&str],
     ) -> Result<Self, CredentialsError> {
         let source = file.credential_source;
-        let member = match source.format {
+        let token_field = match source.format {
             Some(format) if format.kind == "json" => {
                 let name = format.subject_token_field_name;
                 Some(name.unwrap_or_else(|| "access_token".to_owned()))
@@ -114,7 +115,7 @@ impl ExternalAccount {
             audience: file.audience,
             token_type: file.subject_token_type,
             source,
-            member,
+            token_field,
             exchange: Endpoint::new(&file.token_url, true)?,
             impersonation: impersonation.transpose()?,
             scopes: scopes.iter().map(|scope| (*scope).to_owned()).collect(),
@@ -122,7 +123,7 @@ impl ExternalAccount {
     }
 
     pub(super) async fn issue(&self) -> Result<IssuedToken, RemoteError> {
-        let subject = self.subject().await?;
+        let subject = self.subject_token().await?;
 
         // Impersonation itself needs the default scope, regardless of the scopes requested for the
         // service account.
@@ -145,9 +146,9 @@ impl ExternalAccount {
             ("subject_token", subject.expose()),
         ];
 
-        let what = "exchange the token of the external account";
-        let answer = self.exchange.post_form(what, &fields).await?;
-        let token: TokenResponse = answer.json()?;
+        let operation = "exchange the token of the external account";
+        let response = self.exchange.post_form(operation, &fields).await?;
+        let token: TokenResponse = response.json()?;
 
         match &self.impersonation {
             None => Ok(token.into_issued_token()),
@@ -168,20 +169,23 @@ impl ExternalAccount {
         })?;
         let request = with_token(request, token)?;
 
-        let what = "impersonate the service account";
-        let answer: ImpersonationResponse = endpoint.send(what, &request).await?.json()?;
+        let operation = "impersonate the service account";
+        let response: ImpersonationResponse = endpoint.send(operation, &request).await?.json()?;
 
-        let expiry = Timestamp::parse_rfc3339(&answer.expire_time)
-            .ok_or_else(|| RemoteError::Malformed(format!("{what}: token has no expiry")))?;
-        let left = expiry.seconds.saturating_sub(Timestamp::now().seconds);
+        let expiry = Timestamp::parse_rfc3339(&response.expire_time)
+            .ok_or_else(|| RemoteError::Malformed(format!("{operation}: token has no expiry")))?;
+        let seconds_left = expiry.seconds.saturating_sub(Timestamp::now().seconds);
         Ok(IssuedToken {
-            secret: answer.access_token.0,
-            lifetime: Some(Duration::from_secs(u64::try_from(left).unwrap_or(0))),
+            secret: response.access_token.0,
+            lifetime: Some(Duration::from_secs(
+                u64::try_from(seconds_left).unwrap_or(0),
+            )),
             renewable: false,
         })
     }
 
-    async fn subject(&self) -> Result<SecretString, RemoteError> {
+    /// Fetches the token of the external provider.
+    async fn subject_token(&self) -> Result<SecretString, RemoteError> {
         let bytes = match &self.source {
             SubjectSource::File(path) => tokio::fs::read(path)
                 .await
@@ -200,8 +204,8 @@ impl ExternalAccount {
         };
 
         let bytes = keswick_base::text::decoding::utf8(&bytes);
-        let text = match &self.member {
-            Some(member) => json_string_field(&bytes, member),
+        let text = match &self.token_field {
+            Some(token_field) => json_string_field(&bytes, token_field),
             None => std::str::from_utf8(&bytes)
                 .ok()
                 .map(|text| text.trim().to_owned()),
@@ -217,10 +221,10 @@ impl ExternalAccount {
     }
 }
 
-fn json_string_field(json: &[u8], member: &str) -> Option<String> {
+fn json_string_field(json: &[u8], token_field: &str) -> Option<String> {
     match serde_json::from_slice::<Value>(json)
         .ok()?
-        .get_mut(member)?
+        .get_mut(token_field)?
         .take()
     {
         Value::String(text) => Some(text),

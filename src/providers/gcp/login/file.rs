@@ -14,7 +14,7 @@ use super::service_account::ServiceAccountSigner;
 use super::{CredentialsError, Source, unusable};
 
 #[derive(Deserialize)]
-struct Kind {
+struct CommonFields {
     #[serde(rename = "type")]
     kind: String,
     quota_project_id: Option<String>,
@@ -43,13 +43,13 @@ pub(super) fn load(
     let bytes = std::fs::read(path)
         .map(Zeroizing::new)
         .map_err(|error| unusable(os_error::describe("open", path, &error)))?;
-    let named = |error: CredentialsError| unusable(format!("'{}': {error}", path.display()));
-    parse(&keswick_base::text::decoding::utf8(&bytes), scopes).map_err(named)
+    let add_path = |error: CredentialsError| unusable(format!("'{}': {error}", path.display()));
+    parse(&keswick_base::text::decoding::utf8(&bytes), scopes).map_err(add_path)
 }
 
 fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), CredentialsError> {
-    let kind: Kind = json(bytes)?;
-    let source = match kind.kind.as_str() {
+    let common: CommonFields = json(bytes)?;
+    let source = match common.kind.as_str() {
         "service_account" => {
             let file: ServiceAccountFile = json(bytes)?;
             let key = file.private_key.0.expose();
@@ -80,7 +80,7 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
         }
     };
 
-    let quota_project = kind.quota_project_id;
+    let quota_project = common.quota_project_id;
     Ok((source, quota_project.filter(|project| !project.is_empty())))
 }
 

@@ -36,9 +36,9 @@ impl MetadataServer {
             .request(Method::GET)
             .header(FLAVOR, "Google")?;
 
-        let what = "get the token of this machine's service account";
-        let answer = self.endpoint.send(what, &request).await;
-        let answer = answer.map_err(|error| match error {
+        let operation = "get the token of this machine's service account";
+        let response = self.endpoint.send(operation, &request).await;
+        let response = response.map_err(|error| match error {
             RemoteError::Connect { origin, reason } => RemoteError::Connect {
                 origin,
                 reason: Cause { text: format!(
@@ -49,6 +49,6 @@ impl MetadataServer {
             other => other,
         })?;
 
-        Ok(answer.json::<TokenResponse>()?.into_issued_token())
+        Ok(response.json::<TokenResponse>()?.into_issued_token())
     }
 }

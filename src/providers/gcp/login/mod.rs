@@ -110,7 +110,7 @@ impl Authenticator for GcpAuthenticator {
     }
 
     /// Only 401 means that the token was rejected. 403 means that a valid token lacks a permission.
-    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
-        answer.status == 401
+    fn is_token_rejection(&self, response: &RemoteResponse) -> bool {
+        response.status == 401
     }
 }

@@ -54,30 +54,30 @@ impl Endpoint {
         Request::new(method, self.path.clone()).retry_policy(RetryPolicy::Always)
     }
 
-    /// Sends `request` and expects status 200. `what` describes the operation for error messages.
+    /// Sends `request` and expects status 200. `operation` is for error messages.
     pub(super) async fn send(
         &self,
-        what: &str,
+        operation: &str,
         request: &Request,
     ) -> Result<RemoteResponse, RemoteError> {
-        let answer = self.client.send(request).await?;
-        match answer.status {
-            200 => Ok(answer),
-            _ => Err(answer.refused(what, extract_error_message)),
+        let response = self.client.send(request).await?;
+        match response.status {
+            200 => Ok(response),
+            _ => Err(response.refused(operation, extract_error_message)),
         }
     }
 
     /// Posts `fields` as a URL-encoded form.
     pub(super) async fn post_form(
         &self,
-        what: &str,
+        operation: &str,
         fields: &[(&str, &str)],
     ) -> Result<RemoteResponse, RemoteError> {
         let request = self
             .request(Method::POST)
             .body(form(fields))
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")?;
-        self.send(what, &request).await
+        self.send(operation, &request).await
     }
 }
 
@@ -98,7 +98,7 @@ fn form(fields: &[(&str, &str)]) -> Zeroizing<Vec<u8>> {
 
 /// Extracts the error message from a token endpoint's response, in either the OAuth or the Google
 /// API format.
-fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
+fn extract_error_message(response: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
     struct OAuthErrorBody {
         error: String,
@@ -108,9 +108,9 @@ fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     let Ok(OAuthErrorBody {
         error,
         error_description,
-    }) = answer.json()
+    }) = response.json()
     else {
-        return crate::gcp::wire::extract_error_message(answer);
+        return crate::gcp::wire::extract_error_message(response);
     };
     Some(match error_description {
         Some(description) => format!("{error}: {description}"),
@@ -167,10 +167,10 @@ impl UserAccount {
             ("refresh_token", self.refresh_token.expose()),
         ];
 
-        let answer = self
+        let response = self
             .endpoint
             .post_form("log in as the user", &fields)
             .await?;
-        Ok(answer.json::<TokenResponse>()?.into_issued_token())
+        Ok(response.json::<TokenResponse>()?.into_issued_token())
     }
 }

@@ -121,7 +121,7 @@ async fn a_service_account_signs_its_own_tokens() {
         }
     }
 
-    assert!(gcp.state().log_ins.is_empty(), "nobody was asked");
+    assert!(gcp.state().log_ins.is_empty(), "no token was requested");
 }
 
 #[tokio::test]
@@ -176,11 +176,14 @@ async fn the_metadata_server_gives_tokens() {
     let mut settings = gcp.settings();
     settings.scopes = vec![String::new(), "a b".to_owned(), "c".to_owned()];
     GcpStore::open(settings).await.expect("open");
-    let asked = gcp.state().log_ins[0].clone();
-    assert_eq!(asked.header("metadata-flavor"), Some("Google"));
+    let request = gcp.state().log_ins[0].clone();
+    assert_eq!(request.header("metadata-flavor"), Some("Google"));
     let path = "/computeMetadata/v1/instance/service-accounts/default/token";
-    assert_eq!((asked.method.as_str(), asked.path.as_str()), ("GET", path));
-    assert_eq!(asked.parameter("scopes"), Some("a%20b%2Cc"));
+    assert_eq!(
+        (request.method.as_str(), request.path.as_str()),
+        ("GET", path)
+    );
+    assert_eq!(request.parameter("scopes"), Some("a%20b%2Cc"));
 }
 
 /// On a new pod, the GKE metadata server takes a few seconds to become ready.
@@ -257,11 +260,11 @@ async fn an_external_account_exchanges_its_token() {
                 .unwrap_or_else(|error| panic!("{error}"));
             store.list("", None, 1).await.expect("a listing");
 
-            let asked = gcp.state().log_ins.clone();
-            let exchange = asked
+            let requests = gcp.state().log_ins.clone();
+            let exchange = requests
                 .iter()
-                .find(|asked| asked.path == "/v1/token")
-                .expect("asked");
+                .find(|request| request.path == "/v1/token")
+                .expect("a request");
             let body = String::from_utf8(exchange.body.clone()).expect("a form");
             let expected = if source["file"].is_null() {
                 "subject_token=ya29%2Etoken"
@@ -270,7 +273,7 @@ async fn an_external_account_exchanges_its_token() {
             };
             assert!(body.contains(expected), "{body}");
 
-            let last = asked.last().expect("asked");
+            let last = requests.last().expect("a request");
             assert_eq!(last.path.ends_with(":generateAccessToken"), impersonates);
             if impersonates {
                 let scope = "https://www.googleapis.com/auth/cloud-platform";

@@ -17,7 +17,7 @@ async fn faults_are_classified_correctly() {
     let store = gcp.open().await;
     create(&store, "there", "value").await.expect("created");
     let no_project = "Project 'my-project' not found or deleted.";
-    let odd = [
+    let invalid_responses = [
         FakeResponse::empty(404),
         FakeResponse::json(404, &json!({ "error": "NOT_FOUND" })),
         error(404, "NOT_FOUND", no_project),
@@ -28,7 +28,10 @@ async fn faults_are_classified_correctly() {
         error(500, "INTERNAL", "internal"),
         error(503, "UNAVAILABLE", "unavailable"),
     ];
-    fault_checks::check_reads(&gcp.server, &odd, &store, &async || gcp.open().await).await;
+    fault_checks::check_reads(&gcp.server, &invalid_responses, &store, &async || {
+        gcp.open().await
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -78,7 +81,9 @@ async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     gcp.server.inject_for(adds_version, &Fault::ResetAfter, 3);
-    create(&store, "mine", "value").await.expect("it is there");
+    create(&store, "mine", "value")
+        .await
+        .expect("created despite the lost responses");
     assert_eq!(get(&store, "mine").await.expect("a value"), "value");
     get(&store, "mine").await.expect("the circuit is closed");
     gcp.server.inject_for(adds_version, &Fault::Reset, 3);

@@ -27,7 +27,7 @@ async fn passes_the_contract_tests() {
     contract::check_remote_with_lag(values, AcceptedNames::All, lag, start, open).await;
 }
 
-/// The quota ends after the secret is created, and before its version is added.
+/// The quota runs out after the secret is created, and before its version is added.
 #[tokio::test(start_paused = true)]
 async fn a_create_that_reaches_the_quota_never_reports_a_missing_key_as_existing() {
     scale_time();
@@ -39,8 +39,8 @@ async fn a_create_that_reaches_the_quota_never_reports_a_missing_key_as_existing
     sleep(Duration::from_secs(10)).await;
     gcp.state().write_quota = Quota::default();
 
-    let elsewhere = create(&other_server, "key", "other").await;
-    assert!(elsewhere.is_err_and(|error| error.is_throttled()));
+    let other_create = create(&other_server, "key", "other").await;
+    assert!(other_create.is_err_and(|error| error.is_throttled()));
     assert!(matches!(
         get(&store, "key").await,
         Err(StoreError::NotFound)

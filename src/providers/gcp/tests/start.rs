@@ -41,13 +41,13 @@ async fn errors_name_an_invalid_endpoint() {
 #[tokio::test]
 async fn a_server_that_is_not_secret_manager_is_rejected() {
     let gcp = FakeGcp::start();
-    for answer in [
+    for response in [
         FakeResponse::empty(200),
         FakeResponse::empty(404),
         FakeResponse::json(404, &json!({ "errors": [] })),
         FakeResponse::json(200, &json!([])),
     ] {
-        let other = FakeServer::start(move |_| answer.clone());
+        let other = FakeServer::start(move |_| response.clone());
         let mut settings = gcp.settings();
         settings.endpoint = other.url();
         let text = open_error(settings).await;

@@ -33,7 +33,7 @@ async fn reads_values_written_by_minio_kes() {
     let store = gcp.open().await;
     let vectors = include_str!("../../../crypto/testdata/stored_keys.json");
     let vectors: serde_json::Value = serde_json::from_str(vectors).expect("vectors");
-    let mut served = 0;
+    let mut valid_count = 0;
     for vector in vectors.as_array().expect("a list") {
         let encoded = vector["file_base64"].as_str().expect("base64").to_owned();
         let bytes = base64::decode(encoded.as_bytes()).expect("base64");
@@ -46,9 +46,9 @@ async fn reads_values_written_by_minio_kes() {
         assert_eq!(value.expose(), bytes);
         let is_valid = vector["ok"] == true;
         assert_eq!(KeyVersion::decode(value.expose()).is_ok(), is_valid);
-        served += usize::from(is_valid);
+        valid_count += usize::from(is_valid);
     }
-    assert!(served > 5, "{served}");
+    assert!(valid_count > 5, "{valid_count}");
 }
 
 #[tokio::test]

@@ -69,8 +69,8 @@ impl Bao {
         let path = format!("auth/approle/role/{role}");
         let id = self.root_request("GET", &format!("{path}/role-id"), &json!(null));
         let secret = self.put(&format!("{path}/secret-id"), &json!({}));
-        let text = |answer: &Value, key: &str| {
-            SecretString::new(answer["data"][key].as_str().expect("a text").to_owned())
+        let text = |response: &Value, key: &str| {
+            SecretString::new(response["data"][key].as_str().expect("a text").to_owned())
         };
         VaultAuthMethod::AppRole {
             engine: "approle".to_owned(),

@@ -9,22 +9,22 @@ use crate::vault::test_service::FakeVault;
 
 #[tokio::test]
 async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
-    for (version, other) in [("v2", 1), ("v2", 2), ("v1", 1)] {
+    for (version, new_version) in [("v2", 1), ("v2", 2), ("v1", 1)] {
         let vault = FakeVault::start();
         let store = vault.open(version).await;
         create(&store, "old", "value").await.expect("created");
         let engine = if version == "v1" { "kv" } else { "kv2" };
         vault.state().entries.clear();
-        vault.state().engines += 1;
-        vault.state().mounts.insert(engine.to_owned(), other);
-        let answers = [
+        vault.state().engine_generation += 1;
+        vault.state().mounts.insert(engine.to_owned(), new_version);
+        let errors = [
             failure(get(&store, "old").await),
             failure(create(&store, "old", "another value").await),
             failure(store.delete(super::name("old")).await),
             failure(store.list("", None, 10).await),
         ];
-        for text in answers {
-            let expected = match (version, other) {
+        for text in errors {
+            let expected = match (version, new_version) {
                 ("v2", 1) => "the engine 'kv2' has version v1, not v2",
                 _ => "disabled and enabled again",
             };
@@ -38,8 +38,8 @@ async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
 async fn a_create_fails_if_the_response_has_no_version() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
-    let silent = FakeResponse::empty(204);
-    let fault = Fault::Answer(silent);
+    let empty_response = FakeResponse::empty(204);
+    let fault = Fault::Answer(empty_response);
     vault
         .server
         .inject_for(|request| request.method == "PUT", &fault, 1);
@@ -54,7 +54,7 @@ async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
     create(&store, "key", "CiQKIA==").await.expect("created");
     vault
         .state()
-        .later
+        .histories
         .insert("kv2/key".to_owned(), (11, false));
     for text in [
         failure(get(&store, "key").await),
@@ -69,7 +69,10 @@ async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
     }
     assert!(vault.state().entries.contains_key("kv2/key"));
     // Later versions are harmless as long as version 1 exists.
-    vault.state().later.insert("kv2/key".to_owned(), (3, true));
+    vault
+        .state()
+        .histories
+        .insert("kv2/key".to_owned(), (3, true));
     assert_eq!(get(&store, "key").await.expect("a value"), "CiQKIA==");
     store.delete(super::name("key")).await.expect("deleted");
 }
@@ -83,7 +86,7 @@ async fn a_password_with_a_pruned_first_version_is_an_entry_of_another_program()
         .expect("created");
     vault
         .state()
-        .later
+        .histories
         .insert("kv2/password".to_owned(), (11, false));
 
     let read = get(&store, "password").await;
@@ -107,23 +110,28 @@ async fn a_key_that_vault_would_delete_is_not_created() {
 #[tokio::test]
 async fn a_stale_standby_does_not_make_a_key_appear_missing() {
     for (version, engine) in [("v1", "kv"), ("v2", "kv2")] {
-        for tells_index in [true, false] {
+        for reports_index in [true, false] {
             let vault = FakeVault::start();
-            let standby = vault.standby(tells_index);
+            let standby = vault.standby(reports_index);
             let mut config = vault.config(version);
             config.endpoints = vec![standby.url()];
             let store = crate::vault::VaultStore::open(config).await.expect("open");
-            let others = vault.open(version).await;
-            create(&others, "key", "others").await.expect("created");
+            let other_store = vault.open(version).await;
+            create(&other_store, "key", "others")
+                .await
+                .expect("created");
             assert_eq!(get(&store, "key").await.expect("a value"), "others");
             let again = create(&store, "key", "mine").await;
             assert!(matches!(again, Err(StoreError::Exists)), "{version}");
-            assert_eq!(get(&others, "key").await.expect("a value"), "others");
+            assert_eq!(get(&other_store, "key").await.expect("a value"), "others");
             let listed = store.list("", None, 10).await.expect("a listing");
             assert_eq!(listed.names, ["key"]);
-            let behind = vault.state().entries.clone();
-            vault.state().behind = behind;
-            others.delete(super::name("key")).await.expect("deleted");
+            let stale_entries = vault.state().entries.clone();
+            vault.state().stale_entries = stale_entries;
+            other_store
+                .delete(super::name("key"))
+                .await
+                .expect("deleted");
             create(&store, "key", "again").await.expect("created");
             let stored = vault.state().entries[&format!("{engine}/key")].clone();
             assert_eq!(stored, Some(serde_json::json!({ "key": "again" })));
@@ -135,21 +143,21 @@ async fn a_stale_standby_does_not_make_a_key_appear_missing() {
 #[tokio::test]
 async fn a_stale_standby_does_not_bring_back_a_deleted_key() {
     for version in ["v1", "v2"] {
-        for tells_index in [true, false] {
+        for reports_index in [true, false] {
             let vault = FakeVault::start();
-            let standby = vault.standby(tells_index);
+            let standby = vault.standby(reports_index);
             let mut config = vault.config(version);
             config.endpoints = vec![standby.url()];
             let store = crate::vault::VaultStore::open(config).await.expect("open");
-            let others = vault.open(version).await;
+            let other_store = vault.open(version).await;
             for key in ["own", "others"] {
-                create(&others, key, "value").await.expect("created");
+                create(&other_store, key, "value").await.expect("created");
             }
-            let behind = vault.state().entries.clone();
-            vault.state().behind = behind;
+            let stale_entries = vault.state().entries.clone();
+            vault.state().stale_entries = stale_entries;
             let (own, other) = (super::name("own"), super::name("others"));
             store.delete(own).await.expect("deleted");
-            others.delete(other).await.expect("deleted");
+            other_store.delete(other).await.expect("deleted");
             let absent = store.get(own).await;
             assert!(matches!(absent, Err(StoreError::NotFound)), "{version}");
             let absent = store.get_newest(other).await;
@@ -199,7 +207,7 @@ async fn a_failed_engine_lookup_does_not_hide_a_recreated_engine() {
     let store = vault.open("v2").await;
     create(&store, "old", "value").await.expect("created");
     vault.state().entries.clear();
-    vault.state().engines += 1;
+    vault.state().engine_generation += 1;
     let text = failure(get(&store, "old").await);
     assert!(text.contains("disabled and enabled again"), "{text}");
 

@@ -16,7 +16,7 @@ use crate::vault::test_service::{FakeVault, error};
 #[tokio::test]
 async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
     let vault = FakeVault::start();
-    let lost = [
+    let faults = [
         Fault::ResetAfter,
         Fault::Truncate,
         Fault::Reset,
@@ -27,7 +27,7 @@ async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
         // In the last round, forbid updates, as policies written for MinIO KES do.
         vault.state().may_update = round < 2;
         let store = vault.open(version).await;
-        for (index, fault) in lost.iter().enumerate() {
+        for (index, fault) in faults.iter().enumerate() {
             let key = format!("key-{round}-{index}");
             let is_put = |request: &FakeRequest| request.method == "PUT";
             vault.server.inject_for(is_put, fault, 1);
@@ -54,14 +54,18 @@ async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
     let store = vault.open("v2").await;
     let is_put = |request: &FakeRequest| request.method == "PUT";
     vault.server.inject_for(is_put, &Fault::ResetAfter, 3);
-    create(&store, "mine", "value").await.expect("it is there");
+    create(&store, "mine", "value")
+        .await
+        .expect("created despite the lost responses");
 
     create(&store, "other", "value").await.expect("created");
     // The key already exists, but the read before the write misses it.
-    let nothing = FakeResponse::json(404, &json!({ "errors": [] }));
-    let is_look =
+    let not_found = FakeResponse::json(404, &json!({ "errors": [] }));
+    let is_read =
         |request: &FakeRequest| request.method == "GET" && request.path.contains("/data/");
-    vault.server.inject_for(is_look, &Fault::Answer(nothing), 1);
+    vault
+        .server
+        .inject_for(is_read, &Fault::Answer(not_found), 1);
     vault.server.inject_for(is_put, &Fault::ResetAfter, 3);
     let other = create(&store, "other", "another value").await;
     assert!(matches!(other, Err(StoreError::Exists)));
@@ -80,11 +84,13 @@ async fn a_create_that_loses_a_race_reports_that_the_key_exists() {
         let store = vault.open("v2").await;
         let key = format!("key-{round}");
         create(&store, &key, "others").await.expect("created");
-        let nothing = FakeResponse::json(404, &json!({ "errors": [] }));
-        let is_look = |request: &FakeRequest| request.query == "version=1";
-        vault.server.inject_for(is_look, &Fault::Answer(nothing), 1);
-        let beaten = create(&store, &key, "mine").await;
-        assert!(matches!(beaten, Err(StoreError::Exists)), "{may_update}");
+        let not_found = FakeResponse::json(404, &json!({ "errors": [] }));
+        let is_read = |request: &FakeRequest| request.query == "version=1";
+        vault
+            .server
+            .inject_for(is_read, &Fault::Answer(not_found), 1);
+        let result = create(&store, &key, "mine").await;
+        assert!(matches!(result, Err(StoreError::Exists)), "{may_update}");
         assert_eq!(get(&store, &key).await.expect("a value"), "others");
     }
 }
@@ -143,10 +149,16 @@ async fn timed_a_sealed_server_is_unavailable_until_it_is_unsealed() {
     assert!(matches!(&status, Err(StoreError::Unreachable { .. })));
     assert!(failure(status).contains("sealed"));
     vault.state().sealed = false;
-    store.status().await.expect("the circuit does not stop it");
-    let back = tokio::time::Instant::now();
+    store
+        .status()
+        .await
+        .expect("the status check bypasses the circuit breaker");
+    let unsealed_at = tokio::time::Instant::now();
     while get(&store, "key").await.is_err() {
-        assert!(back.elapsed() < Duration::from_secs(5), "not noticed");
+        assert!(
+            unsealed_at.elapsed() < Duration::from_secs(5),
+            "the recovery was not noticed"
+        );
         polling::pause().await;
     }
 }
@@ -184,10 +196,10 @@ async fn requests_fail_over_from_a_sealed_or_stopped_server() {
     first.state().sealed = true;
     // The second fake doesn't know the token, so the keystore logs in there.
     assert_eq!(get(&store, "key").await.expect("a value"), "first");
-    store.status().await.expect("one works");
+    store.status().await.expect("the second server works");
     drop(first);
     assert_eq!(get(&store, "key").await.expect("a value"), "first");
-    store.status().await.expect("one works");
+    store.status().await.expect("the second server works");
 }
 
 /// A node may briefly lag behind the active node.
@@ -196,8 +208,8 @@ async fn a_request_is_retried_if_the_node_lacks_a_new_token() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     create(&store, "key", "value").await.expect("created");
-    let behind = error(412, "required index state not present");
-    vault.server.inject(&Fault::Answer(behind), 2);
+    let stale_node_error = error(412, "required index state not present");
+    vault.server.inject(&Fault::Answer(stale_node_error), 2);
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
     assert_eq!(vault.state().log_ins, 1);
 }
@@ -206,8 +218,8 @@ async fn a_request_is_retried_if_the_node_lacks_a_new_token() {
 async fn requests_fail_over_from_a_server_without_a_leader() {
     let vault = FakeVault::start();
     let standby = vault.standby(true);
-    let said = "local node not active but active cluster node not found";
-    standby.inject(&Fault::Answer(error(500, said)), 1000);
+    let message = "local node not active but active cluster node not found";
+    standby.inject(&Fault::Answer(error(500, message)), 1000);
     let mut config = vault.config("v2");
     config.endpoints = vec![standby.url(), vault.server.url()];
     let store = VaultStore::open(config).await.expect("open");

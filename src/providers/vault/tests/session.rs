@@ -112,19 +112,19 @@ async fn timed_short_lived_tokens_are_replaced_before_they_expire() {
         let store = vault.open("v2").await;
         create(&store, "key", "value").await.expect("created");
         let began = std::time::Instant::now();
-        let replaced = || {
+        let replacement_count = || {
             if renewable {
                 vault.state().renewals
             } else {
                 vault.state().log_ins - 1
             }
         };
-        while replaced() < 4 {
+        while replacement_count() < 4 {
             assert_eq!(get(&store, "key").await.expect("a value"), "value");
         }
         // At least half of the token's lifetime passes before each replacement.
-        let least = Duration::from_millis(500) * 4;
-        assert!(began.elapsed() >= least, "{:?}", began.elapsed());
+        let minimum = Duration::from_millis(500) * 4;
+        assert!(began.elapsed() >= minimum, "{:?}", began.elapsed());
     }
 }
 
@@ -157,10 +157,10 @@ async fn the_token_of_the_service_account_is_read_at_each_log_in() {
 
 #[tokio::test]
 async fn a_log_in_may_have_a_namespace_of_its_own() {
-    for (own, expected) in [("", Some("team")), ("/", None), ("auth", Some("auth"))] {
+    for (login_namespace, expected) in [("", Some("team")), ("/", None), ("auth", Some("auth"))] {
         let vault = FakeVault::start();
         let token = KubernetesTokenSource::Literal(SecretString::new("a.b.c".to_owned()));
-        let store = VaultStore::open(kubernetes(&vault, token, own))
+        let store = VaultStore::open(kubernetes(&vault, token, login_namespace))
             .await
             .expect("open");
         create(&store, "key", "value").await.expect("created");

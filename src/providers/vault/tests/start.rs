@@ -8,7 +8,7 @@ use crate::vault::config::{KubernetesTokenSource, VaultAuthMethod};
 use crate::vault::test_service::FakeVault;
 use crate::vault::{VaultConfig, VaultStore};
 
-async fn error(config: VaultConfig) -> String {
+async fn open_error(config: VaultConfig) -> String {
     VaultStore::open(config)
         .await
         .err()
@@ -26,7 +26,7 @@ fn secret(text: &str) -> SecretString {
 #[tokio::test]
 async fn startup_errors_name_the_wrong_setting() {
     let vault = FakeVault::start();
-    let changed = |change: Change| {
+    let changed_config = |change: Change| {
         let mut config = vault.config("v2");
         change(&mut config);
         config
@@ -72,7 +72,7 @@ async fn startup_errors_name_the_wrong_setting() {
     ];
 
     for (change, expected) in cases {
-        let error = error(changed(change)).await;
+        let error = open_error(changed_config(change)).await;
         assert!(error.starts_with(expected), "{error}");
         assert!(!error.contains("wrong"), "{error}");
     }
@@ -100,7 +100,7 @@ fn kubernetes(path: &str) -> VaultAuthMethod {
 async fn startup_reports_a_server_that_is_sealed_stopped_or_not_vault() {
     let vault = FakeVault::start();
     vault.state().sealed = true;
-    let sealed = error(vault.config("v2")).await;
+    let sealed = open_error(vault.config("v2")).await;
     assert!(
         sealed.starts_with("keystore.vault.endpoint: failed to log in"),
         "{sealed}"
@@ -108,27 +108,27 @@ async fn startup_reports_a_server_that_is_sealed_stopped_or_not_vault() {
     assert!(sealed.contains("Vault is sealed"), "{sealed}");
     let config = vault.config("v2");
     drop(vault);
-    let gone = error(config).await;
+    let stopped = open_error(config).await;
     assert!(
-        gone.starts_with("keystore.vault.endpoint: failed to log in: http://127.0.0.1:"),
-        "{gone}"
+        stopped.starts_with("keystore.vault.endpoint: failed to log in: http://127.0.0.1:"),
+        "{stopped}"
     );
 
     let other = FakeServer::start(|_| FakeResponse::json(200, &json!({ "hello": "world" })));
     let mut config = FakeVault::start().config("v2");
     config.endpoints = vec![other.url()];
-    let none = error(config).await;
+    let not_vault = open_error(config).await;
     assert!(
-        none.starts_with("keystore.vault.endpoint: failed to log in"),
-        "{none}"
+        not_vault.starts_with("keystore.vault.endpoint: failed to log in"),
+        "{not_vault}"
     );
 }
 
 #[tokio::test]
 async fn an_engine_without_a_mount_description_is_accepted() {
     let vault = FakeVault::start();
-    let silent = FakeResponse::json(404, &json!({ "errors": [] }));
-    let fault = keswick_test_services::server::Fault::Answer(silent);
+    let not_found = FakeResponse::json(404, &json!({ "errors": [] }));
+    let fault = keswick_test_services::server::Fault::Answer(not_found);
     vault
         .server
         .inject_for(|request| request.path.contains("/mounts/"), &fault, 1);

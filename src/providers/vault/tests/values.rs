@@ -47,7 +47,7 @@ async fn entries_written_by_other_programs_are_read() {
 #[tokio::test]
 async fn an_invalid_entry_is_an_error_and_not_a_missing_key() {
     let vault = FakeVault::start();
-    let odd = [
+    let invalid_entries = [
         json!({}),
         json!({ "other": "text" }),
         json!({ "key": 1 }),
@@ -59,7 +59,7 @@ async fn an_invalid_entry_is_an_error_and_not_a_missing_key() {
 
     for (version, mount) in [("v1", "kv"), ("v2", "kv2")] {
         let store = vault.open(version).await;
-        for entry in &odd {
+        for entry in &invalid_entries {
             vault
                 .state()
                 .entries
@@ -131,15 +131,15 @@ async fn a_missing_or_different_engine_is_not_treated_as_empty() {
     for version in ["v1", "v2"] {
         let store = vault.open(version).await;
         vault.state().mounts.clear();
-        for gone in [
+        for message in [
             failure(get(&store, "key").await),
             failure(create(&store, "key", "value").await),
             failure(store.list("", None, 10).await),
         ] {
-            let says = |text: &str| gone.contains(text);
+            let mentions = |text: &str| message.contains(text);
             assert!(
-                says("secrets engine not found") || says("no handler for route"),
-                "{gone}"
+                mentions("secrets engine not found") || mentions("no handler for route"),
+                "{message}"
             );
         }
         vault.state().mounts = [("kv".to_owned(), 2), ("kv2".to_owned(), 1)].into();
