@@ -15,7 +15,7 @@ pub(crate) struct Addresses {
     store: &'static str,
     /// At least one address.
     urls: Vec<Url>,
-    /// For each address, whether its last attempt has waited for a response and got none.
+    /// For each address, whether it is *silent*: its last attempt was slow and got no response.
     silent: Vec<AtomicBool>,
     /// Index of the address that requests try first.
     preferred: AtomicUsize,
@@ -24,7 +24,7 @@ pub(crate) struct Addresses {
     failed_change: AtomicUsize,
     /// Suppresses repeated failover warnings. Set when one is logged, and cleared when any address
     /// responds.
-    is_logged: AtomicBool,
+    is_failover_logged: AtomicBool,
     /// When the addresses before the preferred one last failed or were tested.
     tested_at: Mutex<Instant>,
 }
@@ -38,7 +38,7 @@ impl Addresses {
             urls,
             preferred: AtomicUsize::new(0),
             failed_change: AtomicUsize::new(NO_ADDRESS),
-            is_logged: AtomicBool::new(false),
+            is_failover_logged: AtomicBool::new(false),
             tested_at: Mutex::new(Instant::now()),
         })
     }
@@ -57,7 +57,7 @@ impl Addresses {
         self.silent[index % self.count()].load(Ordering::Relaxed)
     }
 
-    /// Records the end of an attempt at `address`, unless that address is not configured.
+    /// Records whether `address` was silent in its last attempt. Ignores an unknown address.
     pub(crate) fn set_silent(&self, address: &Url, is_silent: bool) {
         for (url, silent) in self.urls.iter().zip(&self.silent) {
             if silent.load(Ordering::Relaxed) != is_silent && url == address {
@@ -86,8 +86,8 @@ impl Addresses {
             .store(index % self.count(), Ordering::Relaxed);
     }
 
-    /// Prefers the address at `next` to the one at `failed`. Does nothing if another request has
-    /// already switched.
+    /// Switches the preferred address from index `failed` to index `next`. Does nothing if another
+    /// request has already switched.
     pub(crate) fn fail_over(&self, failed: usize, next: usize) {
         let failed = failed % self.count();
         let next = next % self.count();
@@ -100,7 +100,7 @@ impl Addresses {
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = Instant::now();
 
-        if !self.is_logged.swap(true, Ordering::Relaxed) {
+        if !self.is_failover_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 store = self.store,
                 from = origin(self.get(failed)),
@@ -110,7 +110,7 @@ impl Addresses {
         }
     }
 
-    /// Prefers the address at `earlier` again, which has recovered, to the one at `current`.
+    /// Switches the preferred address from index `current` back to the recovered index `earlier`.
     pub(crate) fn fail_back(&self, current: usize, earlier: usize) {
         if self.switch(current, earlier) {
             tracing::info!(
@@ -126,7 +126,7 @@ impl Addresses {
         if !is_read {
             self.failed_change.store(NO_ADDRESS, Ordering::Relaxed);
         }
-        self.is_logged.store(false, Ordering::Relaxed);
+        self.is_failover_logged.store(false, Ordering::Relaxed);
     }
 
     /// Returns whether the caller should test the addresses before the preferred one now. Returns

@@ -42,11 +42,11 @@ impl HttpClient {
             self.settings.attempt_timeout
         };
         let began = Instant::now();
-        let own_deadline = deadline.min(began + limit);
+        let attempt_deadline = deadline.min(began + limit);
 
         let write = (!request.is_read()).then(Write::begin);
         let client = self.connections.client(is_fresh);
-        let result = timeout_at(own_deadline, self.exchange(request, address, &client))
+        let result = timeout_at(attempt_deadline, self.exchange(request, address, &client))
             .await
             .unwrap_or_else(|_elapsed| {
                 let origin = origin(address);
@@ -54,9 +54,10 @@ impl HttpClient {
             });
 
         // With 501 and 507, a service refuses a change before it begins.
-        let status = result.as_ref().map(|answer| answer.status);
-        let is_certain = matches!(status, Ok(501 | 507)) || !retry::may_have_been_done(&result);
-        if let Some(write) = write.filter(|_| is_certain) {
+        let status = result.as_ref().map(|response| response.status);
+        let is_effect_known =
+            matches!(status, Ok(501 | 507)) || !retry::may_have_been_done(&result);
+        if is_effect_known && let Some(write) = write {
             write.settle(matches!(status, Ok(200..300)));
         }
 
@@ -90,11 +91,11 @@ impl HttpClient {
             response = self.send_to(&next, request, client).await?;
         }
 
-        let answer = read(response, request).await?;
+        let remote_response = read(response, request).await?;
         Ok(RemoteResponse {
-            status: (self.settings.status_of)(&answer),
+            status: (self.settings.status_of)(&remote_response),
             asked: request.label(),
-            ..answer
+            ..remote_response
         })
     }
 
@@ -108,8 +109,8 @@ impl HttpClient {
         let mut builder = client
             .request(request.method.clone(), url.clone())
             .headers(request.headers.clone());
-        if let Some(place) = context_of(&span) {
-            builder = builder.header(TRACEPARENT, place.to_string());
+        if let Some(trace_context) = context_of(&span) {
+            builder = builder.header(TRACEPARENT, trace_context.to_string());
         }
         if let Some(body) = &request.body {
             builder = builder.body(body.clone());
@@ -131,8 +132,8 @@ impl HttpClient {
         })
     }
 
-    /// Looks up the hosts of `addresses` before the timeout of a request begins. An address that is
-    /// not in use is then known, too, when the name servers fail.
+    /// Looks up the hosts of `addresses` before the timeout of a request begins. This includes the
+    /// unused addresses, so that a failover still works during a DNS outage.
     pub(crate) async fn prefetch(&self, addresses: &[Url]) {
         let hosts = addresses
             .iter()
@@ -175,8 +176,9 @@ impl HttpClient {
     }
 }
 
-/// Returns whether a server has closed the connection before the request arrived. That happens to
-/// a connection that a pool has opened, but not needed for some seconds. The request had no effect.
+/// Returns whether `response` is the 408 with which a server closed an idle connection before the
+/// request arrived. This happens if a pool opens a connection and doesn't use it for some seconds.
+/// The request had no effect.
 pub fn is_connection_expiry(response: &Response) -> bool {
     let is_close = |value: &http::HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"close");
     response.status() == StatusCode::REQUEST_TIMEOUT
@@ -219,21 +221,23 @@ fn record_status(span: &Span, status: Option<StatusCode>) {
 }
 
 async fn read(mut response: Response, request: &Request) -> Result<RemoteResponse, RemoteError> {
-    let limit = request.answer_bytes_max;
-    let announced = response
+    let limit = request.response_bytes_max;
+    let content_length = response
         .content_length()
         .and_then(|length| usize::try_from(length).ok());
-    let mut body = Zeroizing::new(Vec::with_capacity(announced.unwrap_or(CAPACITY).min(limit)));
+    let mut body = Zeroizing::new(Vec::with_capacity(
+        content_length.unwrap_or(CAPACITY).min(limit),
+    ));
 
     let is_acceptable = match request.partial_read {
         Some(time) => {
-            if let Ok(ended) = timeout(time, read_body(&mut response, &mut body, limit)).await {
-                ended?;
+            if let Ok(result) = timeout(time, read_body(&mut response, &mut body, limit)).await {
+                result?;
             }
             true
         }
         None => {
-            announced.is_none_or(|length| length <= limit)
+            content_length.is_none_or(|length| length <= limit)
                 && read_body(&mut response, &mut body, limit).await?
         }
     };

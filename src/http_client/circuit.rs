@@ -292,7 +292,7 @@ mod tests {
         assert_eq!(
             open_for,
             Some(CIRCUIT_PAUSE_MAX * 5 / 4 * 5),
-            "all the time"
+            "counted from the first opening"
         );
         tokio::time::advance(CIRCUIT_PAUSE_MAX * 5 / 4).await;
         circuit.enter().expect("half open").succeed();

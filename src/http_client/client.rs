@@ -34,7 +34,7 @@ const REMOTE_REQUESTS_WAITING_MAX: usize = 4096;
 /// limit for normal requests.
 const REMOTE_HEALTH_CHECKS_MAX: usize = 8;
 
-/// Function that receives the index of an address, and its response that is a failure.
+/// Callback for each failed response. Also receives the index of the responding address.
 type FailureObserver<'a> = dyn FnMut(usize, &RemoteResponse) + Send + 'a;
 
 /// The redirects that a client follows. Their target receives the credentials.
@@ -89,7 +89,7 @@ impl ClientSettings {
             tls: TlsOptions::default(),
             redirects: Redirects::Never,
             uses_proxy: true,
-            status_of: |answer| answer.status,
+            status_of: |response| response.status,
             failure_of: FailureScope::of_status,
             requests_max: REMOTE_REQUESTS_MAX,
             connect_timeout: REMOTE_CONNECT_TIMEOUT,
@@ -112,9 +112,10 @@ pub struct HttpClient {
     circuit: Circuit,
     /// Limits the number of requests in flight, not counting queued requests.
     slots: Semaphore,
-    places: Semaphore,
+    /// Limits the total number of requests in flight and queued requests.
+    queue_places: Semaphore,
     /// Limits concurrent health checks.
-    questions: Semaphore,
+    health_check_slots: Semaphore,
 }
 
 impl HttpClient {
@@ -143,6 +144,7 @@ impl HttpClient {
 
     fn with_tls(settings: ClientSettings, tls: rustls::ClientConfig) -> Result<Self, SetUpError> {
         let addresses = Addresses::new(settings.store, settings.addresses.clone());
+        // Reserve an eighth of the slots for hedges, if there is another address to hedge to.
         let hedge_slots = match settings.addresses.len() {
             0 | 1 => 0,
             _ => settings.requests_max / 8,
@@ -156,8 +158,8 @@ impl HttpClient {
             circuit: Circuit::new(settings.store),
             hedging: Hedging::new(settings.requests_max, hedge_slots),
             slots: Semaphore::new(settings.requests_max - hedge_slots),
-            places: Semaphore::new(settings.requests_max + REMOTE_REQUESTS_WAITING_MAX),
-            questions: Semaphore::new(REMOTE_HEALTH_CHECKS_MAX),
+            queue_places: Semaphore::new(settings.requests_max + REMOTE_REQUESTS_WAITING_MAX),
+            health_check_slots: Semaphore::new(REMOTE_HEALTH_CHECKS_MAX),
             settings,
         })
     }
@@ -173,8 +175,8 @@ impl HttpClient {
         self.send_observed(request, &mut |_, _| ()).await
     }
 
-    /// Sends `request` like [`Self::send`]. Passes each response that is a failure to `on_failure`,
-    /// after the index of its address.
+    /// Sends `request` like [`Self::send`]. Calls `on_failure` with the address index and the
+    /// response of each failed attempt.
     ///
     /// # Errors
     ///
@@ -199,8 +201,8 @@ impl HttpClient {
             (Ok(_), None) => permit.succeed(),
             // A service that can't change keys, for example because its disks are full, may still
             // read them.
-            (Ok(answer), Some(FailureScope::Service)) if request.is_read() => {
-                permit.fail(&answer.refused(&request.label(), |_| None));
+            (Ok(response), Some(FailureScope::Service)) if request.is_read() => {
+                permit.fail(&response.refused(&request.label(), |_| None));
             }
             (Err(error), Some(_)) => permit.fail(error),
             (Ok(_), Some(_)) | (Err(_), None) => drop(permit),
@@ -208,7 +210,7 @@ impl HttpClient {
         result
     }
 
-    /// Sends `request` once to each address until `is_good` accepts a response, and prefers that
+    /// Sends `request` once to each address until `is_healthy` accepts a response, and prefers that
     /// address from then on. Meant for health checks, so it bypasses the circuit breaker.
     ///
     /// # Errors
@@ -217,20 +219,20 @@ impl HttpClient {
     pub async fn probe_addresses(
         &self,
         request: &Request,
-        is_good: impl Fn(&RemoteResponse) -> bool,
+        is_healthy: impl Fn(&RemoteResponse) -> bool,
     ) -> Result<RemoteResponse, RemoteError> {
         self.prefetch(self.addresses()).await;
 
         let deadline = Instant::now() + self.settings.request_timeout;
-        let _turn = timeout_at(deadline, self.questions.acquire())
+        let _permit = timeout_at(deadline, self.health_check_slots.acquire())
             .await
             .map_err(|_| RemoteError::Overloaded)?;
 
         let first = self.addresses.preferred();
         let (responder, result) = self
-            .staggered_probe(request, first, &is_good, deadline)
+            .staggered_probe(request, first, &is_healthy, deadline)
             .await;
-        if result.as_ref().is_ok_and(is_good) {
+        if result.as_ref().is_ok_and(is_healthy) {
             self.addresses.fail_over(first, responder);
         }
         result
@@ -245,18 +247,18 @@ impl HttpClient {
     pub async fn probe_addresses_with_retries(
         &self,
         request: &Request,
-        is_good: impl Fn(&RemoteResponse) -> bool,
+        is_healthy: impl Fn(&RemoteResponse) -> bool,
     ) -> Result<RemoteResponse, RemoteError> {
         for attempt in 1..REMOTE_ATTEMPTS_MAX {
-            let result = self.probe_addresses(request, &is_good).await;
-            let pause = retry::pause(attempt, &result);
-            match pause.filter(|_| result.is_err() && retry::is_retryable(&result)) {
-                Some(pause) => sleep(pause).await,
-                None => return result,
+            let result = self.probe_addresses(request, &is_healthy).await;
+            let should_retry = result.is_err() && retry::is_retryable(&result);
+            match retry::pause(attempt, &result) {
+                Some(pause) if should_retry => sleep(pause).await,
+                _ => return result,
             }
         }
 
-        self.probe_addresses(request, is_good).await
+        self.probe_addresses(request, is_healthy).await
     }
 
     /// Sends the health check `request` once to `address`, on a new connection. Bypasses the
@@ -281,8 +283,8 @@ impl HttpClient {
     }
 
     /// Sends `request` to the addresses that are configured before the one in use. Further requests
-    /// go to the first of them whose response `is_good` accepts.
-    pub async fn fail_back(&self, request: &Request, is_good: impl Fn(&RemoteResponse) -> bool) {
+    /// go to the first of them whose response `is_healthy` accepts.
+    pub async fn fail_back(&self, request: &Request, is_healthy: impl Fn(&RemoteResponse) -> bool) {
         let current = self.addresses.preferred();
         let deadline = Instant::now() + self.settings.request_timeout;
 
@@ -290,7 +292,7 @@ impl HttpClient {
             let result = self
                 .attempt(request, self.addresses.get(earlier), true, deadline)
                 .await;
-            if result.as_ref().is_ok_and(&is_good) {
+            if result.as_ref().is_ok_and(&is_healthy) {
                 // Connections from before the failure may be dead.
                 self.connections
                     .discard_pool(&self.connections.client(false), &self.settings);
@@ -343,15 +345,15 @@ impl HttpClient {
     ) -> Result<RemoteResponse, RemoteError> {
         let (_slots, deadline) = self.acquire_slot().await?;
 
-        let addresses = self.addresses.count();
+        let address_count = self.addresses.count();
         let first = self.addresses.preferred();
-        let attempts = if is_probe {
-            addresses
+        let attempts_max = if is_probe {
+            address_count
         } else {
-            addresses.max(REMOTE_ATTEMPTS_MAX)
+            address_count.max(REMOTE_ATTEMPTS_MAX)
         };
 
-        let mut at = if request.is_read() {
+        let mut index = if request.is_read() {
             first
         } else {
             self.addresses.first_for_change()
@@ -360,57 +362,58 @@ impl HttpClient {
         // `rejection` is the last response of a server that works, but can't serve this request.
         let mut rejection: Option<RemoteResponse> = None;
         for attempt in 1.. {
-            let is_fresh = attempt > addresses;
-            let (responder, result) = if rejection.is_some() && self.addresses.is_silent(at) {
-                Box::pin(self.brief_attempt(request, at, deadline)).await
+            let is_fresh = attempt > address_count;
+            let (responder, result) = if rejection.is_some() && self.addresses.is_silent(index) {
+                Box::pin(self.brief_attempt(request, index, deadline)).await
             } else {
-                self.hedged_attempt(request, at, is_fresh, deadline).await
+                self.hedged_attempt(request, index, is_fresh, deadline)
+                    .await
             };
-            at = responder;
+            index = responder;
 
             let failure = self.failure_of(&result);
             if let (Ok(response), Some(_)) = (&result, failure) {
-                on_failure(at % addresses, response);
+                on_failure(index % address_count, response);
             }
 
-            let is_allowed = retry::is_retry_allowed(request.repeat, &result);
+            let may_retry = retry::is_retry_allowed(request.retry_policy, &result);
             match failure {
                 None if result.is_ok() => {
-                    self.addresses.fail_over(first, at);
+                    self.addresses.fail_over(first, index);
                     self.addresses.record_success(request.is_read());
                 }
                 None => {}
                 // Keep the preferred address until another one has done better, because all of them
                 // may fail this request.
-                Some(FailureScope::Request) if is_allowed => {}
-                Some(FailureScope::Request) => self.addresses.record_failed_change(at),
-                Some(FailureScope::Service) => self.addresses.fail_over(at, at + 1),
+                Some(FailureScope::Request) if may_retry => {}
+                Some(FailureScope::Request) => self.addresses.record_failed_change(index),
+                Some(FailureScope::Service) => self.addresses.fail_over(index, index + 1),
             }
-            at += usize::from(failure.is_some());
+            index += usize::from(failure.is_some());
 
             let pause = match failure {
-                _ if attempt >= attempts || !is_allowed => None,
+                _ if attempt >= attempts_max || !may_retry => None,
                 // No pause is needed, because the next address has not been tried yet.
-                Some(_) if attempt < addresses => Some(Duration::ZERO),
-                _ => retry::pause(attempt, &result).filter(|_| retry::is_retryable(&result)),
+                Some(_) if attempt < address_count => Some(Duration::ZERO),
+                _ if retry::is_retryable(&result) => retry::pause(attempt, &result),
+                _ => None,
             };
-            let Some(again_at) = pause
+            let Some(retry_at) = pause
                 .map(|pause| Instant::now() + pause)
-                .filter(|at| *at < deadline)
+                .filter(|time| *time < deadline)
             else {
                 // The service as a whole is not down if one of its servers has responded.
-                let (result, may_have_been_done) =
-                    match rejection.filter(|_| failure == Some(FailureScope::Service)) {
-                        Some(answer) => (
-                            Ok(answer),
-                            may_have_been_done || retry::may_have_been_done(&result),
-                        ),
-                        None => (result, may_have_been_done),
-                    };
+                let result = match rejection {
+                    Some(response) if failure == Some(FailureScope::Service) => {
+                        may_have_been_done |= retry::may_have_been_done(&result);
+                        Ok(response)
+                    }
+                    _ => result,
+                };
                 return match result {
-                    Ok(answer) => Ok(RemoteResponse {
+                    Ok(response) => Ok(RemoteResponse {
                         may_have_been_done,
-                        ..answer
+                        ..response
                     }),
                     Err(error) => Err(error.after_earlier_attempts(may_have_been_done)),
                 };
@@ -421,7 +424,7 @@ impl HttpClient {
                 rejection = result.ok();
             }
 
-            sleep_until(again_at).await;
+            sleep_until(retry_at).await;
             self.retries.fetch_add(1, Ordering::Relaxed);
         }
 
@@ -432,7 +435,7 @@ impl HttpClient {
     /// Classifies a failed attempt. Returns `None` if no other address would change the result.
     fn failure_of(&self, result: &Result<RemoteResponse, RemoteError>) -> Option<FailureScope> {
         match result {
-            Ok(answer) => (self.settings.failure_of)(answer),
+            Ok(response) => (self.settings.failure_of)(response),
             Err(error) => error.is_transport_error().then_some(FailureScope::Service),
         }
     }
@@ -443,7 +446,7 @@ impl HttpClient {
         let began = Instant::now();
         let timeout = self.settings.request_timeout;
         let place = self
-            .places
+            .queue_places
             .try_acquire()
             .map_err(|_| RemoteError::Overloaded)?;
 

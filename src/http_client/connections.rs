@@ -48,8 +48,8 @@ impl Connections {
 
     /// Closes all idle connections of the pool `failed`, unless it has been replaced already.
     ///
-    /// What has broken one connection, such as the failover of a firewall, has usually broken the
-    /// other ones too.
+    /// The cause of one broken connection, such as the failover of a firewall, has usually broken
+    /// the other connections too.
     pub(crate) fn discard_pool(&self, failed: &Arc<Client>, settings: &ClientSettings) {
         // Keep the pool if no new one can be built. Its connections expire after some time.
         if Arc::ptr_eq(failed, &self.pooled.load())
@@ -65,7 +65,7 @@ fn build_client(
     tls: &rustls::ClientConfig,
     idle_max: usize,
 ) -> Result<Client, SetUpError> {
-    // No redirect leads from TLS to plain HTTP.
+    // If all addresses use TLS, so do all requests, because no redirect leads to plain HTTP.
     let has_tls = settings.addresses.iter().all(|url| url.scheme() == "https");
     let security_of = move |host: &str| {
         if has_tls {

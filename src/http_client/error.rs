@@ -132,7 +132,8 @@ impl RemoteError {
         }
     }
 
-    /// Returns whether this is an outage that may end without a change of the settings.
+    /// Returns whether a later retry with the same settings may succeed: this is an outage, and not
+    /// a TLS mismatch.
     pub fn may_end_by_itself(&self) -> bool {
         self.is_outage() && !self.is_tls_mismatch()
     }

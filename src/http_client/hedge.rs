@@ -1,5 +1,8 @@
 //! Sends a read to a further address while the earlier attempts have no response. Such an attempt
-//! is called a *hedge*. A machine without power closes no connections, so only time reveals it.
+//! is called a *hedge*. A machine that has lost power doesn't close its connections, so only the
+//! missing response reveals it. Its address then counts as *silent*.
+//!
+//! Also staggers health checks over the addresses, and tests whether a silent one has recovered.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -26,7 +29,7 @@ const DELAY_MAX: Duration = Duration::from_secs(2);
 /// Ratio of the delay to the usual response time. A new connection takes up to four round trips.
 const DELAY_PER_LATENCY: u32 = 5;
 
-/// Number of reads that earn one hedge.
+/// Budget for hedges: on average, at most one in this many reads is hedged.
 pub(crate) const READS_PER_HEDGE: usize = 10;
 
 const UNKNOWN_LATENCY: u64 = u64::MAX;
@@ -38,13 +41,13 @@ pub(crate) type AddressResult = (usize, Result<RemoteResponse, RemoteError>);
 pub(crate) struct Hedging {
     /// Smoothed response time in microseconds, or [`UNKNOWN_LATENCY`].
     latency: AtomicU64,
-    /// Number of reads that have not paid for a hedge yet.
+    /// Token bucket for hedges. Each read adds one, and each hedge takes [`READS_PER_HEDGE`].
     credit: AtomicUsize,
     credit_max: usize,
     /// Limits the hedges in flight. A silent server may occupy all slots of the other requests.
     slots: Semaphore,
-    /// Limits the attempts at silent addresses. Those of requests that fail at all other addresses
-    /// would otherwise occupy the slots of requests that can succeed.
+    /// Limits the attempts at silent addresses. Otherwise, requests that have failed at all other
+    /// addresses would wait there, and occupy the slots of requests that can succeed.
     brief_slots: Semaphore,
     sent: AtomicU64,
 }
@@ -78,13 +81,14 @@ impl Hedging {
         }
     }
 
-    /// Records the response time of a read. One slow response has only a small and short effect.
+    /// Records the response time of a read. The average falls quickly and rises slowly, so that one
+    /// slow response has little effect.
     fn record_read(&self, time: Duration) {
         let sample = micros(time);
         let smoothed = match self.latency.load(Ordering::Relaxed) {
             UNKNOWN_LATENCY => sample,
-            former if sample < former => former.midpoint(sample),
-            former => former + (sample - former) / 8,
+            average if sample < average => average.midpoint(sample),
+            average => average + (sample - average) / 8,
         };
         self.latency.store(smoothed, Ordering::Relaxed);
     }
@@ -153,8 +157,8 @@ impl HttpClient {
         }
 
         hedging.change_credit(|credit| (credit < hedging.credit_max).then_some(credit + 1));
-        if let Ok(done) = timeout(hedging.delay(), &mut original).await {
-            return done;
+        if let Ok(completed) = timeout(hedging.delay(), &mut original).await {
+            return completed;
         }
 
         let is_final = |index, response: &RemoteResponse| match response.status {
@@ -168,37 +172,41 @@ impl HttpClient {
         let mut in_flight = FuturesUnordered::from_iter([Either::Left(original)]);
         let mut next = first + 1;
         let mut pause = Duration::ZERO;
-        let mut failure = Err(RemoteError::Overloaded);
-        let mut hedged = Vec::new();
+        let mut first_result = Err(RemoteError::Overloaded);
+        let mut hedged_indexes = Vec::new();
         loop {
             // Once the first address has rejected the request, don't wait for silent ones.
-            if failure.is_ok() && hedged.iter().all(|index| self.addresses.is_silent(*index)) {
-                return (first, failure);
+            if first_result.is_ok()
+                && hedged_indexes
+                    .iter()
+                    .all(|index| self.addresses.is_silent(*index))
+            {
+                return (first, first_result);
             }
 
-            let admitted = async move {
+            let hedge_permit = async move {
                 sleep(pause).await;
                 hedging.admit().await
             };
             tokio::select! {
                 biased;
-                done = in_flight.next() => match done {
-                    None => return (first, failure),
+                completed = in_flight.next() => match completed {
+                    None => return (first, first_result),
                     Some((index, Ok(response))) if is_final(index, &response) => {
                         return (index, Ok(response));
                     }
-                    Some((index, result)) if index == first => failure = result,
+                    Some((index, result)) if index == first => first_result = result,
                     Some((index, _)) => {
-                        hedged.retain(|other| *other != index);
+                        hedged_indexes.retain(|other| *other != index);
                         pause = Duration::ZERO;
                     }
                 },
-                slot = admitted, if next < first + self.addresses.count() => {
+                slot = hedge_permit, if next < first + self.addresses.count() => {
                     in_flight.push(Either::Right(async move {
                         let _slot = slot;
                         attempt(next).await
                     }));
-                    hedged.push(next);
+                    hedged_indexes.push(next);
                     next += 1;
                     pause = hedging.delay();
                 }
@@ -251,10 +259,10 @@ impl HttpClient {
         let mut last = (first, Err(RemoteError::Overloaded));
         loop {
             in_flight.extend(probes.next());
-            let Ok(done) = timeout(self.hedging.delay(), in_flight.next()).await else {
+            let Ok(completed) = timeout(self.hedging.delay(), in_flight.next()).await else {
                 continue;
             };
-            let Some((index, result, time)) = done else {
+            let Some((index, result, time)) = completed else {
                 return last;
             };
 

@@ -20,20 +20,21 @@ pub fn from_environment() -> Proxy {
 /// Returns a prefix for an error message that names the proxy for `url`. The prefix is empty if
 /// there is no proxy.
 pub fn error_prefix(url: &Url) -> String {
-    let proxy = ENVIRONMENT.proxy_for(url);
-    proxy.map_or_else(String::new, |proxy| {
-        // Cut off the user and the password, whichever characters they have.
-        let address = proxy.rsplit('@').next().unwrap_or_default();
-        // reqwest gives rustls such an address with its brackets, which is no valid server name.
-        if url.scheme() == "https" && url.host_str().is_some_and(|host| host.starts_with('[')) {
-            format!(
-                "through the proxy {address}, which needs a host name instead of an IPv6 address; \
+    let Some(proxy) = ENVIRONMENT.proxy_for(url) else {
+        return String::new();
+    };
+
+    // Cut off the user and the password, whichever characters they have.
+    let address = proxy.rsplit('@').next().unwrap_or_default();
+    // reqwest passes an IPv6 address to rustls in brackets, which is not a valid server name.
+    if url.scheme() == "https" && url.host_str().is_some_and(|host| host.starts_with('[')) {
+        format!(
+            "through the proxy {address}, which needs a host name instead of an IPv6 address; \
                  use one, or add the address to NO_PROXY: "
-            )
-        } else {
-            format!("through the proxy {address}: ")
-        }
-    })
+        )
+    } else {
+        format!("through the proxy {address}: ")
+    }
 }
 
 /// Returns the host that a request for `url` connects to: that of the proxy, if there is one.
@@ -44,8 +45,8 @@ pub fn dialed_host(url: &Url) -> String {
     dialed.host_str().unwrap_or_default().to_owned()
 }
 
-/// Returns the security of a connection to `host`, for a request that has TLS. A proxy without TLS
-/// gets its password before the request's handshake.
+/// Returns whether TLS protects everything that an HTTPS request sends to `host`. It doesn't if
+/// `host` is a plain HTTP proxy with a password, which is sent before the TLS handshake.
 pub fn security_of(host: &str) -> Security {
     let proxy = ENVIRONMENT
         .https
@@ -82,7 +83,8 @@ impl ProxySettings {
         };
 
         // Other programs share this variable, and it often names a SOCKS proxy. Go ignores it.
-        let for_all = proxy("ALL_PROXY").filter(|url| url.to_lowercase().starts_with("http"));
+        let fallback_proxy =
+            proxy("ALL_PROXY").filter(|url| url.to_lowercase().starts_with("http"));
 
         let exceptions = values("NO_PROXY")
             .into_iter()
@@ -91,8 +93,8 @@ impl ProxySettings {
             .unwrap_or_default();
 
         Self {
-            http: proxy("HTTP_PROXY").or_else(|| for_all.clone()),
-            https: proxy("HTTPS_PROXY").or(for_all),
+            http: proxy("HTTP_PROXY").or_else(|| fallback_proxy.clone()),
+            https: proxy("HTTPS_PROXY").or(fallback_proxy),
             exceptions: exceptions
                 .split(',')
                 .map(|entry| entry.trim().to_lowercase())
@@ -151,7 +153,7 @@ fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
 /// Returns whether the first `bits` bits of two addresses are equal, or `None` if they can't be
 /// compared.
 fn is_in_network(host: &str, network: &str, bits: &str) -> Option<bool> {
-    let difference = match (parse_ip(host)?, parse_ip(network)?) {
+    let common_bits = match (parse_ip(host)?, parse_ip(network)?) {
         (IpAddr::V4(host), IpAddr::V4(network)) => {
             (host.to_bits() ^ network.to_bits()).leading_zeros()
         }
@@ -160,7 +162,7 @@ fn is_in_network(host: &str, network: &str, bits: &str) -> Option<bool> {
         }
         _ => return None,
     };
-    Some(difference >= bits.parse().ok()?)
+    Some(common_bits >= bits.parse().ok()?)
 }
 
 fn parse_ip(text: &str) -> Option<IpAddr> {

@@ -35,8 +35,8 @@ pub struct Request {
     pub(crate) headers: HeaderMap,
     /// Request body. Wiped when the last clone is dropped.
     pub(crate) body: Option<Bytes>,
-    pub(crate) repeat: RetryPolicy,
-    pub(crate) answer_bytes_max: usize,
+    pub(crate) retry_policy: RetryPolicy,
+    pub(crate) response_bytes_max: usize,
     /// How long the start of the response body is read, or `None` if the whole body is needed.
     pub(crate) partial_read: Option<Duration>,
     /// Whether a single attempt may use the whole request timeout.
@@ -50,7 +50,7 @@ impl Request {
     /// [`Self::path_of`]). By default `GET`, `PUT` and `DELETE` may be retried;
     /// [`Self::retry_policy`] overrides this.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
-        let repeat = if method.is_idempotent() {
+        let retry_policy = if method.is_idempotent() {
             RetryPolicy::Always
         } else {
             RetryPolicy::IfNoEffect
@@ -62,8 +62,8 @@ impl Request {
             path: path.into(),
             headers: HeaderMap::new(),
             body: None,
-            repeat,
-            answer_bytes_max: REMOTE_RESPONSE_BYTES_MAX,
+            retry_policy,
+            response_bytes_max: REMOTE_RESPONSE_BYTES_MAX,
             partial_read: None,
             takes_long: false,
         }
@@ -87,15 +87,18 @@ impl Request {
     }
 
     /// Sets whether the request may be retried.
-    pub fn retry_policy(self, repeat: RetryPolicy) -> Self {
-        Self { repeat, ..self }
+    pub fn retry_policy(self, retry_policy: RetryPolicy) -> Self {
+        Self {
+            retry_policy,
+            ..self
+        }
     }
 
     /// Marks a request that changes nothing, whatever its method is. Such a request may be retried.
     pub fn read_only(self) -> Self {
         Self {
             is_read: true,
-            repeat: RetryPolicy::Always,
+            retry_policy: RetryPolicy::Always,
             ..self
         }
     }
@@ -109,9 +112,9 @@ impl Request {
     }
 
     /// Sets the maximum response size in bytes.
-    pub fn response_bytes_max(self, answer_bytes_max: usize) -> Self {
+    pub fn response_bytes_max(self, response_bytes_max: usize) -> Self {
         Self {
-            answer_bytes_max,
+            response_bytes_max,
             ..self
         }
     }
@@ -222,12 +225,12 @@ fn to_json(value: &impl Serialize) -> Result<Zeroizing<Vec<u8>>, RemoteError> {
         }
     }
 
-    let not_json = |error: serde_json::Error| RemoteError::Unusable(error.to_string());
+    let serialize_error = |error: serde_json::Error| RemoteError::Unusable(error.to_string());
     let mut length = Length(0);
-    serde_json::to_writer(&mut length, value).map_err(not_json)?;
+    serde_json::to_writer(&mut length, value).map_err(serialize_error)?;
 
     let mut body = Zeroizing::new(Vec::with_capacity(length.0));
-    serde_json::to_writer(&mut *body, value).map_err(not_json)?;
+    serde_json::to_writer(&mut *body, value).map_err(serialize_error)?;
     Ok(body)
 }
 
@@ -257,10 +260,16 @@ mod tests {
 
     #[test]
     fn only_idempotent_methods_are_retried_by_default() {
-        assert_eq!(Request::new(Method::GET, "/").repeat, RetryPolicy::Always);
-        assert_eq!(Request::new(Method::PUT, "/").repeat, RetryPolicy::Always);
         assert_eq!(
-            Request::new(Method::POST, "/").repeat,
+            Request::new(Method::GET, "/").retry_policy,
+            RetryPolicy::Always
+        );
+        assert_eq!(
+            Request::new(Method::PUT, "/").retry_policy,
+            RetryPolicy::Always
+        );
+        assert_eq!(
+            Request::new(Method::POST, "/").retry_policy,
             RetryPolicy::IfNoEffect
         );
     }

@@ -46,18 +46,18 @@ impl RemoteResponse {
         })
     }
 
-    /// Converts this response into an error. `what` describes the operation.
+    /// Converts this response into an error. `operation` is for its message.
     ///
     /// `explain` extracts the error message. If it finds none, the start of the body is quoted, so
     /// don't use this on responses that may contain secrets.
     pub fn refused(
         &self,
-        what: &str,
+        operation: &str,
         explain: impl FnOnce(&Self) -> Option<String>,
     ) -> RemoteError {
         let message = explain(self).filter(|message| !message.is_empty());
         RemoteError::Refused {
-            what: what.to_owned(),
+            what: operation.to_owned(),
             status: self.status,
             message: printable(&message.unwrap_or_else(|| self.text())),
         }

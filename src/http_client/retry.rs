@@ -11,8 +11,8 @@ use crate::error::RemoteError;
 use crate::request::RetryPolicy;
 use crate::response::RemoteResponse;
 
-/// Pause before the first retry of a request to an external keystore, with ±50% jitter. Each
-/// further pause is four times as long.
+/// Pause before the first retry of a request to an external keystore, with ±50% jitter. All
+/// later pauses are four times as long as the first.
 const REMOTE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Longest `Retry-After` that the client waits for. If the service asks for more, its response is
@@ -31,8 +31,8 @@ pub enum FailureScope {
 impl FailureScope {
     /// Returns [`Self::Service`] for the statuses of a server that is unavailable, and `None` for
     /// all other ones.
-    pub(crate) fn of_status(answer: &RemoteResponse) -> Option<Self> {
-        matches!(answer.status, 502..=504).then_some(Self::Service)
+    pub(crate) fn of_status(response: &RemoteResponse) -> Option<Self> {
+        matches!(response.status, 502..=504).then_some(Self::Service)
     }
 }
 
@@ -40,7 +40,7 @@ impl FailureScope {
 /// permanent.
 pub(crate) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
-        Ok(answer) => matches!(answer.status, 429 | 500 | 502..=504),
+        Ok(response) => matches!(response.status, 429 | 500 | 502..=504),
         Err(error) => error.is_transport_error(),
     }
 }
@@ -49,33 +49,37 @@ pub(crate) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool
 /// has a request that a central server has marked as having no effect.
 pub(crate) fn may_have_been_done(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
-        Ok(answer) => answer.status >= 500 && !answer.headers.contains_key(NO_EFFECT_HEADER),
+        Ok(response) => response.status >= 500 && !response.headers.contains_key(NO_EFFECT_HEADER),
         Err(error) => error.may_have_been_done(),
     }
 }
 
 /// Returns whether the retry policy allows another attempt after `result`.
 pub(crate) fn is_retry_allowed(
-    repeat: RetryPolicy,
+    policy: RetryPolicy,
     result: &Result<RemoteResponse, RemoteError>,
 ) -> bool {
-    repeat == RetryPolicy::Always || !may_have_been_done(result)
+    policy == RetryPolicy::Always || !may_have_been_done(result)
 }
 
 /// Returns the delay before the next retry, given the number of attempts made so far. Returns
 /// `None` if `Retry-After` demands too long a wait.
-pub(crate) fn pause(made: usize, result: &Result<RemoteResponse, RemoteError>) -> Option<Duration> {
-    let factor = if made > 1 { 4 } else { 1 };
-    let own = with_jitter(REMOTE_RETRY_PAUSE * factor, 0.5);
-    let asked = result
+pub(crate) fn pause(
+    attempts_made: usize,
+    result: &Result<RemoteResponse, RemoteError>,
+) -> Option<Duration> {
+    let factor = if attempts_made > 1 { 4 } else { 1 };
+    let backoff = with_jitter(REMOTE_RETRY_PAUSE * factor, 0.5);
+    let requested_pause = result
         .as_ref()
         .ok()
-        .and_then(|answer| retry_after(&answer.headers));
+        .and_then(|response| retry_after(&response.headers));
 
-    match asked {
+    match requested_pause {
         // Add jitter, because other clients received the same `Retry-After`.
-        Some(asked) => (asked <= REMOTE_RETRY_AFTER_MAX).then(|| asked.max(own) + own / 2),
-        None => Some(own),
+        Some(requested_pause) => (requested_pause <= REMOTE_RETRY_AFTER_MAX)
+            .then(|| requested_pause.max(backoff) + backoff / 2),
+        None => Some(backoff),
     }
 }
 

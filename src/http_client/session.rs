@@ -104,9 +104,9 @@ pub trait Authenticator: Send + Sync + 'static {
         Box::pin(async { false })
     }
 
-    /// Returns whether `answer` means that the token is invalid or expired.
-    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
-        matches!(answer.status, 401 | 403)
+    /// Returns whether `response` means that the token is invalid or expired.
+    fn is_token_rejection(&self, response: &RemoteResponse) -> bool {
+        matches!(response.status, 401 | 403)
     }
 }
 
@@ -153,14 +153,14 @@ impl Token {
 }
 
 impl<S> Token<S> {
-    fn new(issued: IssuedToken<S>, asked_at: Instant, full_lifetime: Option<Duration>) -> Self {
+    fn new(issued: IssuedToken<S>, requested_at: Instant, full_lifetime: Option<Duration>) -> Self {
         let lifetime = match issued.lifetime {
             Some(Duration::ZERO) => Some(TOKEN_LIFETIME_UNKNOWN),
             lifetime => lifetime,
         };
         let times = lifetime.map(|lifetime| TokenTimes {
-            refresh_at: asked_at + with_jitter(lifetime.mul_f64(REFRESH_AFTER), 0.1),
-            good_until: asked_at + lifetime.saturating_sub((lifetime / 10).min(MARGIN_MAX)),
+            refresh_at: requested_at + with_jitter(lifetime.mul_f64(REFRESH_AFTER), 0.1),
+            good_until: requested_at + lifetime.saturating_sub((lifetime / 10).min(MARGIN_MAX)),
             lifetime,
             full_lifetime: full_lifetime.unwrap_or(lifetime),
         });
@@ -189,15 +189,17 @@ impl<S> Token<S> {
     /// Returns whether to renew the token instead of logging in. Returns false once a renewal has
     /// granted less time than the login, because the token is then near its maximum age.
     fn may_be_renewed(&self) -> bool {
-        let is_full = |times: TokenTimes| times.lifetime.mul_f64(1.1) >= times.full_lifetime;
-        self.renewable && self.is_usable() && self.times.is_some_and(is_full)
+        // Tolerate a renewal that is up to 10% shorter.
+        let has_full_lifetime =
+            |times: TokenTimes| times.lifetime.mul_f64(1.1) >= times.full_lifetime;
+        self.renewable && self.is_usable() && self.times.is_some_and(has_full_lifetime)
     }
 }
 
 /// A login session at a service. Dropping it stops its background task.
 pub struct Session<L: Authenticator> {
     shared: Arc<SessionInner<L>>,
-    keeper: AbortHandle,
+    refresh_task: AbortHandle,
 }
 
 struct SessionInner<L: Authenticator> {
@@ -207,7 +209,7 @@ struct SessionInner<L: Authenticator> {
     /// Notified when `current` is replaced.
     replaced: Notify,
     /// Locked during a login, so that only one runs at a time.
-    gate: Mutex<LoginBackoff>,
+    backoff: Mutex<LoginBackoff>,
 }
 
 /// Backoff state that limits the rate of logins.
@@ -219,7 +221,7 @@ struct LoginBackoff {
     last_error: Option<RemoteError>,
     /// Set while logins are suspended to avoid an account lockout. Holds the end time and the error
     /// that caused the suspension. Renewals are still allowed.
-    locked: Option<(Instant, RemoteError)>,
+    lockout: Option<(Instant, RemoteError)>,
     /// Number of consecutive token rejections that a new login didn't fix.
     failed_relogins: u32,
     /// Earliest time at which a rejected token may trigger another login.
@@ -235,18 +237,21 @@ impl<L: Authenticator> Session<L> {
             login,
             current: ArcSwapOption::empty(),
             replaced: Notify::new(),
-            gate: Mutex::new(LoginBackoff {
+            backoff: Mutex::new(LoginBackoff {
                 failures: 0,
                 not_before: now,
                 last_error: None,
-                locked: None,
+                lockout: None,
                 failed_relogins: 0,
                 no_relogin_before: now,
             }),
         });
 
-        let keeper = task::spawn(run_token_refresh(Arc::clone(&shared))).abort_handle();
-        Self { shared, keeper }
+        let refresh_task = task::spawn(run_token_refresh(Arc::clone(&shared))).abort_handle();
+        Self {
+            shared,
+            refresh_task,
+        }
     }
 
     /// Returns an unexpired token, and logs in if there is none.
@@ -260,10 +265,10 @@ impl<L: Authenticator> Session<L> {
             return Ok(token);
         }
 
-        let mut gate = self.shared.gate.lock().await;
+        let mut backoff = self.shared.backoff.lock().await;
         match self.shared.usable_token() {
             Some(token) => Ok(token),
-            None => self.shared.log_in(&mut gate).await,
+            None => self.shared.log_in(&mut backoff).await,
         }
     }
 
@@ -280,10 +285,10 @@ impl<L: Authenticator> Session<L> {
         let deadline = Instant::now() + startup_timeout;
         let mut is_logged = false;
         loop {
-            let answer = self.token().await;
-            let is_passing = answer.as_ref().is_err_and(RemoteError::is_transient);
-            if !is_passing || Instant::now() >= deadline {
-                return answer;
+            let result = self.token().await;
+            let is_transient = result.as_ref().is_err_and(RemoteError::is_transient);
+            if !is_transient || Instant::now() >= deadline {
+                return result;
             }
 
             if !std::mem::replace(&mut is_logged, true) {
@@ -294,8 +299,8 @@ impl<L: Authenticator> Session<L> {
                 );
             }
 
-            let again_at = self.shared.gate.lock().await.not_before;
-            sleep_until(again_at.min(deadline)).await;
+            let retry_at = self.shared.backoff.lock().await.not_before;
+            sleep_until(retry_at.min(deadline)).await;
         }
     }
 
@@ -314,22 +319,26 @@ impl<L: Authenticator> Session<L> {
         F: Future<Output = Result<RemoteResponse, RemoteError>>,
     {
         let token = self.token().await?;
-        let answer = send(Arc::clone(&token)).await?;
-        if !self.shared.login.is_token_rejection(&answer) {
-            return Ok(answer);
+        let response = send(Arc::clone(&token)).await?;
+        if !self.shared.login.is_token_rejection(&response) {
+            return Ok(response);
         }
 
         match Arc::clone(&self.shared).replace(&token).await? {
-            None => Ok(answer),
-            Some(new) => {
-                let mut again = send(new)
+            None => Ok(response),
+            Some(new_token) => {
+                let mut second_response = send(new_token)
                     .await
-                    .map_err(|error| error.after_earlier_attempts(answer.may_have_been_done))?;
-                again.may_have_been_done |= answer.may_have_been_done;
+                    .map_err(|error| error.after_earlier_attempts(response.may_have_been_done))?;
+                second_response.may_have_been_done |= response.may_have_been_done;
 
-                let helped = !self.shared.login.is_token_rejection(&again);
-                self.shared.gate.lock().await.record_relogin_result(helped);
-                Ok(again)
+                let is_accepted = !self.shared.login.is_token_rejection(&second_response);
+                self.shared
+                    .backoff
+                    .lock()
+                    .await
+                    .record_relogin_result(is_accepted);
+                Ok(second_response)
             }
         }
     }
@@ -337,7 +346,7 @@ impl<L: Authenticator> Session<L> {
     /// Stops the background task and logs out, within [`LOGOUT_TIMEOUT`]. Ignores failures, because
     /// the token expires anyway. A later request logs in again.
     pub async fn close(&self) {
-        self.keeper.abort();
+        self.refresh_task.abort();
         if timeout(LOGOUT_TIMEOUT, self.shared.log_out())
             .await
             .is_err()
@@ -352,7 +361,7 @@ impl<L: Authenticator> Session<L> {
 
 impl<L: Authenticator> Drop for Session<L> {
     fn drop(&mut self) {
-        self.keeper.abort();
+        self.refresh_task.abort();
     }
 }
 
@@ -365,18 +374,18 @@ impl<L: Authenticator> SessionInner<L> {
     /// is still valid, or a recent login didn't stop the rejections.
     async fn replace(
         self: Arc<Self>,
-        refused: &Arc<Token<L::Secret>>,
+        rejected_token: &Arc<Token<L::Secret>>,
     ) -> Result<Option<Arc<Token<L::Secret>>>, RemoteError> {
-        let mut gate = self.gate.lock().await;
+        let mut backoff = self.backoff.lock().await;
         match self.usable_token() {
             // Another request has logged in again in the meantime.
-            Some(current) if !Arc::ptr_eq(&current, refused) => return Ok(Some(current)),
-            Some(_) if Instant::now() < gate.no_relogin_before => return Ok(None),
+            Some(current) if !Arc::ptr_eq(&current, rejected_token) => return Ok(Some(current)),
+            Some(_) if Instant::now() < backoff.no_relogin_before => return Ok(None),
             Some(_)
-                if Instant::now() >= gate.not_before
-                    && untracked(self.login.is_token_valid(&refused.secret)).await =>
+                if Instant::now() >= backoff.not_before
+                    && untracked(self.login.is_token_valid(&rejected_token.secret)).await =>
             {
-                gate.record_relogin_result(false);
+                backoff.record_relogin_result(false);
                 return Ok(None);
             }
             _ => {}
@@ -386,11 +395,11 @@ impl<L: Authenticator> SessionInner<L> {
             store = self.store,
             "keystore token rejected; logging in again"
         );
-        let token = self.log_in(&mut gate).await?;
-        drop(gate);
+        let token = self.log_in(&mut backoff).await?;
+        drop(backoff);
 
         // Revoke the old token, because it may still be valid for a long time.
-        task::spawn_unsupervised(self.revoke(Arc::clone(refused)));
+        task::spawn_unsupervised(self.revoke(Arc::clone(rejected_token)));
         Ok(Some(token))
     }
 
@@ -399,19 +408,22 @@ impl<L: Authenticator> SessionInner<L> {
         drop(timeout(LOGOUT_TIMEOUT, self.login.log_out(&token.secret)).await);
     }
 
-    async fn log_in(&self, gate: &mut LoginBackoff) -> Result<Arc<Token<L::Secret>>, RemoteError> {
-        if let Some(error) = gate.backoff_error() {
+    async fn log_in(
+        &self,
+        backoff: &mut LoginBackoff,
+    ) -> Result<Arc<Token<L::Secret>>, RemoteError> {
+        if let Some(error) = backoff.backoff_error() {
             return Err(error);
         }
 
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         let issued = untracked(self.login.log_in()).await;
-        self.record_login_result(gate, asked_at, None, issued)
+        self.record_login_result(backoff, requested_at, None, issued)
     }
 
     async fn log_out(&self) {
         // Wait for any login in progress, so that its token is revoked too.
-        let _gate = self.gate.lock().await;
+        let _backoff = self.backoff.lock().await;
         let token = self.current.swap(None).filter(|token| token.is_usable());
         if let Some(token) = token
             && let Err(error) = self.login.log_out(&token.secret).await
@@ -423,26 +435,28 @@ impl<L: Authenticator> SessionInner<L> {
     /// Refreshes the current token when it is due. Renews the token if possible, and otherwise logs
     /// in again.
     async fn refresh(&self) {
-        let mut gate = self.gate.lock().await;
+        let mut backoff = self.backoff.lock().await;
         let Some(token) = self.current.load_full() else {
             return;
         };
 
         let now = Instant::now();
-        let again_at = gate.next_attempt_at(token.may_be_renewed());
-        if token.refresh_at().is_none_or(|at| now < at.max(again_at)) {
+        let retry_at = backoff.next_attempt_at(token.may_be_renewed());
+        if token.refresh_at().is_none_or(|at| now < at.max(retry_at)) {
             return;
         }
 
         if !token.may_be_renewed() {
-            return drop(self.log_in(&mut gate).await);
+            // Ignore the error: `log_in` has recorded it for the backoff.
+            drop(self.log_in(&mut backoff).await);
+            return;
         }
 
         let full_lifetime = token.times.map(|times| times.full_lifetime);
-        let renewed = self.login.renew(&token.secret).await;
-        match renewed {
+        let result = self.login.renew(&token.secret).await;
+        match result {
             Err(error) if is_token_error(&error) => {
-                if gate.failures == 0 {
+                if backoff.failures == 0 {
                     tracing::info!(
                         store = self.store,
                         %error,
@@ -450,35 +464,35 @@ impl<L: Authenticator> SessionInner<L> {
                     );
                 }
 
-                match gate.backoff_error() {
+                match backoff.backoff_error() {
                     // Logins are suspended, so back off and try the renewal again.
-                    Some(_) => gate.record_failure(&error, None),
-                    None => drop(self.log_in(&mut gate).await),
+                    Some(_) => backoff.record_failure(&error, None),
+                    None => drop(self.log_in(&mut backoff).await),
                 }
             }
-            renewed => drop(self.record_login_result(&mut gate, now, full_lifetime, renewed)),
+            result => drop(self.record_login_result(&mut backoff, now, full_lifetime, result)),
         }
     }
 
     fn record_login_result(
         &self,
-        gate: &mut LoginBackoff,
-        asked_at: Instant,
+        backoff: &mut LoginBackoff,
+        requested_at: Instant,
         full_lifetime: Option<Duration>,
         result: Result<IssuedToken<L::Secret>, RemoteError>,
     ) -> Result<Arc<Token<L::Secret>>, RemoteError> {
         match result {
             Ok(issued) => {
-                gate.failures = 0;
-                gate.last_error = None;
+                backoff.failures = 0;
+                backoff.last_error = None;
 
-                let token = Arc::new(Token::new(issued, asked_at, full_lifetime));
+                let token = Arc::new(Token::new(issued, requested_at, full_lifetime));
                 self.current.store(Some(Arc::clone(&token)));
                 self.replaced.notify_one();
                 Ok(token)
             }
             Err(error) => {
-                if gate.failures == 0 {
+                if backoff.failures == 0 {
                     tracing::warn!(
                         store = self.store,
                         %error,
@@ -486,7 +500,7 @@ impl<L: Authenticator> SessionInner<L> {
                     );
                 }
 
-                gate.record_failure(&error, self.login.pause_after(&error));
+                backoff.record_failure(&error, self.login.pause_after(&error));
                 Err(error)
             }
         }
@@ -497,23 +511,25 @@ impl LoginBackoff {
     /// Returns the last login error while the backoff lasts, or `None` if another login is allowed.
     fn backoff_error(&self) -> Option<RemoteError> {
         let now = Instant::now();
-        let locked = self.locked.as_ref().filter(|(until, _)| now < *until);
-        let paused = self.last_error.as_ref().filter(|_| now < self.not_before);
-        locked.map(|(_, error)| error).or(paused).cloned()
+        match &self.lockout {
+            Some((until, error)) if now < *until => Some(error.clone()),
+            _ if now < self.not_before => self.last_error.clone(),
+            _ => None,
+        }
     }
 
-    /// Returns the earliest time for the next login, or for the next token renewal if `renews` is
-    /// true.
-    fn next_attempt_at(&self, renews: bool) -> Instant {
-        match &self.locked {
-            Some((until, _)) if !renews => self.not_before.max(*until),
+    /// Returns the earliest time for the next login, or for the next token renewal if `is_renewal`
+    /// is true.
+    fn next_attempt_at(&self, is_renewal: bool) -> Instant {
+        match &self.lockout {
+            Some((until, _)) if !is_renewal => self.not_before.max(*until),
             _ => self.not_before,
         }
     }
 
-    /// Records a failed login or renewal and starts the backoff. If `own` is set, logins are also
-    /// suspended for that service-specific duration.
-    fn record_failure(&mut self, error: &RemoteError, own: Option<Duration>) {
+    /// Records a failed login or renewal and starts the backoff. If `lockout_pause` is set, logins
+    /// are also suspended for that service-specific duration.
+    fn record_failure(&mut self, error: &RemoteError, lockout_pause: Option<Duration>) {
         let pause_max = if error.is_refusal() {
             LOGIN_REFUSED_PAUSE_MAX
         } else {
@@ -532,13 +548,13 @@ impl LoginBackoff {
         self.failures = self.failures.saturating_add(1);
         self.not_before = now + pause;
         self.last_error = Some(error.clone());
-        if let Some(own) = own {
-            self.locked = Some((now + with_jitter(own, 0.1), error.clone()));
+        if let Some(lockout_pause) = lockout_pause {
+            self.lockout = Some((now + with_jitter(lockout_pause, 0.1), error.clone()));
         }
     }
 
-    fn record_relogin_result(&mut self, helped: bool) {
-        if helped {
+    fn record_relogin_result(&mut self, is_accepted: bool) {
+        if is_accepted {
             self.failed_relogins = 0;
             return;
         }
@@ -570,12 +586,12 @@ async fn run_token_refresh<L: Authenticator>(shared: Arc<SessionInner<L>>) {
         let replaced = shared.replaced.notified();
         let current = shared.current.load_full();
         let refresh_at = current.as_ref().and_then(|token| token.refresh_at());
-        let renews = current.is_some_and(|token| token.may_be_renewed());
+        let is_renewal = current.is_some_and(|token| token.may_be_renewed());
 
         match refresh_at {
             None => replaced.await,
             Some(at) => {
-                let at = at.max(shared.gate.lock().await.next_attempt_at(renews));
+                let at = at.max(shared.backoff.lock().await.next_attempt_at(is_renewal));
                 if timeout_at(at, replaced).await.is_err() {
                     shared.refresh().await;
                 }

@@ -150,6 +150,7 @@ pub fn presented_chain(
     let mut session =
         rustls::ClientConnection::new(Arc::new(configs.remote), name).map_err(io::Error::other)?;
 
+    // Connect to the first address that accepts, or else keep the last error.
     let mut socket = Err(io::ErrorKind::NotFound.into());
     for address in Resolver::system().resolve_blocking(host, port, Security::Tls)? {
         socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
@@ -158,10 +159,12 @@ pub fn presented_chain(
     socket.set_read_timeout(Some(timeout))?;
 
     let handshake = session.complete_io(&mut socket);
-    match session.peer_certificates() {
-        Some(chain @ [_, ..]) => Ok(chain.to_vec()),
-        _ => handshake.and(Err(io::ErrorKind::TimedOut.into())),
+    // The chain is useful even if the handshake has failed afterwards.
+    if let Some(chain @ [_, ..]) = session.peer_certificates() {
+        return Ok(chain.to_vec());
     }
+    handshake?;
+    Err(io::ErrorKind::TimedOut.into())
 }
 
 fn server_verifier(
@@ -276,14 +279,14 @@ fn certified_key(
 
     // Compare the keys by hand, because `CertifiedKey::keys_match` can't parse X.509 version 1
     // certificates.
-    let own = chain
+    let leaf = chain
         .first()
         .ok_or(Error::NoCertificatesPresented)
         .map_err(|error| unusable(&error))?;
-    let certified = certificate::spki_of(own).map_err(|error| unusable(&error))?;
+    let certified_public_key = certificate::spki_of(leaf).map_err(|error| unusable(&error))?;
     // Some signing keys don't expose their public key. In that case the server detects a mismatch.
     let key = signing_key.public_key();
-    if key.is_some_and(|key| key.as_ref() != certified) {
+    if key.is_some_and(|key| key.as_ref() != certified_public_key) {
         return Err(TlsError::KeyMismatch);
     }
 

@@ -42,11 +42,11 @@ async fn a_retry_hides_a_single_fault() {
     ];
     for fault in faults {
         server.inject(&fault, 1);
-        let answer = client
+        let response = client
             .send(&get("/"))
             .await
             .unwrap_or_else(|error| panic!("{fault:?}: {error}"));
-        assert_eq!(answer.status, 200, "{fault:?}");
+        assert_eq!(response.status, 200, "{fault:?}");
     }
     assert_eq!(client.circuit().failures, 0);
 }
@@ -56,7 +56,10 @@ async fn connections_are_reused() {
     let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
     for _ in 0..20 {
-        assert_eq!(client.send(&get("/")).await.expect("an answer").status, 200);
+        assert_eq!(
+            client.send(&get("/")).await.expect("a response").status,
+            200
+        );
     }
     assert_eq!(server.connections(), 1);
 }
@@ -71,7 +74,7 @@ async fn a_retry_uses_a_new_connection() {
     assert!(both.0.is_ok() && both.1.is_ok());
     assert_eq!(server.connections(), 2);
     server.inject(&Fault::Hang, 1);
-    client.send(&get("/")).await.expect("an answer");
+    client.send(&get("/")).await.expect("a response");
     assert_eq!(server.connections(), 3);
 }
 
@@ -80,7 +83,10 @@ async fn the_last_response_is_returned_when_all_retries_fail() {
     let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
     server.inject(&Fault::Answer(FakeResponse::empty(500)), 10);
-    assert_eq!(client.send(&get("/")).await.expect("an answer").status, 500);
+    assert_eq!(
+        client.send(&get("/")).await.expect("a response").status,
+        500
+    );
     assert_eq!(server.count("GET"), REMOTE_ATTEMPTS_MAX);
 }
 
@@ -96,35 +102,35 @@ async fn a_request_with_an_unknown_outcome_is_retried_only_if_safe() {
     assert_eq!(server.count("POST"), 1);
 
     server.inject(&Fault::Answer(FakeResponse::empty(429)), 1);
-    let answer = client.send(&post).await.expect("an answer");
-    assert_eq!((answer.status, answer.may_have_been_done), (200, false));
+    let response = client.send(&post).await.expect("a response");
+    assert_eq!((response.status, response.may_have_been_done), (200, false));
 
     server.inject(&Fault::ResetAfter, 1);
-    let answer = client
+    let response = client
         .send(&post.retry_policy(RetryPolicy::Always))
         .await
-        .expect("an answer");
-    assert!(answer.may_have_been_done);
+        .expect("a response");
+    assert!(response.may_have_been_done);
 }
 
 #[tokio::test]
 async fn the_outcome_stays_unknown_if_the_last_attempt_cannot_connect() {
-    let (server, gone, gone_too) = (
+    let (server, stopped, also_stopped) = (
         FakeServer::start(respond_ok),
         FakeServer::start(respond_ok),
         FakeServer::start(respond_ok),
     );
-    let client = client(&[&server, &gone, &gone_too]);
-    drop((gone, gone_too));
+    let client = client(&[&server, &stopped, &also_stopped]);
+    drop((stopped, also_stopped));
     server.inject(&Fault::ResetAfter, 1);
     let put = Request::new(Method::PUT, "/");
-    let error = client.send(&put).await.err().expect("no answer");
-    assert_eq!(server.count("PUT"), 1, "it was done");
+    let error = client.send(&put).await.err().expect("no response");
+    assert_eq!(server.count("PUT"), 1, "the first attempt took effect");
     assert!(error.may_have_been_done(), "{error}");
     assert!(error.to_string().contains("refused"), "{error}");
 
     drop(server);
-    let error = client.send(&put).await.err().expect("nobody there");
+    let error = client.send(&put).await.err().expect("no server");
     assert!(!error.may_have_been_done(), "{error}");
 }
 
@@ -134,7 +140,10 @@ async fn a_request_is_not_retried_if_retry_after_is_too_long() {
     let client = client(&[&server]);
     let busy = FakeResponse::empty(429).header("Retry-After", "120");
     server.inject(&Fault::Answer(busy), 5);
-    assert_eq!(client.send(&get("/")).await.expect("an answer").status, 429);
+    assert_eq!(
+        client.send(&get("/")).await.expect("a response").status,
+        429
+    );
     assert_eq!(server.count("GET"), 1);
 }
 
@@ -161,10 +170,10 @@ async fn a_request_ends_within_its_timeout() {
     let limit = settings.attempt_timeout;
     let client = HttpClient::new(settings).expect("a client");
     server.inject(&Fault::Hang, 10);
-    let (result, took) = with_paused_clock(client.send(&get("/"))).await;
-    let error = result.err().expect("no answer");
+    let (result, duration) = with_paused_clock(client.send(&get("/"))).await;
+    let error = result.err().expect("no response");
     assert!(matches!(error, RemoteError::TimedOut { .. }), "{error}");
-    assert!(took < limit, "{took:?}");
+    assert!(duration < limit, "{duration:?}");
 }
 
 #[tokio::test]
@@ -173,12 +182,18 @@ async fn requests_fail_over_to_another_address() {
     let client = client(&[&first, &second]);
     first.inject(&Fault::Answer(FakeResponse::empty(503)), 1000);
     for _ in 0..5 {
-        assert_eq!(client.send(&get("/")).await.expect("an answer").status, 200);
+        assert_eq!(
+            client.send(&get("/")).await.expect("a response").status,
+            200
+        );
     }
     assert_eq!((first.count("GET"), second.count("GET")), (1, 5));
     drop(second);
     first.clear_faults();
-    assert_eq!(client.send(&get("/")).await.expect("an answer").status, 200);
+    assert_eq!(
+        client.send(&get("/")).await.expect("a response").status,
+        200
+    );
     assert_eq!(
         client.preferred_address().port(),
         Some(first.address().port())
@@ -194,23 +209,23 @@ async fn timed_the_circuit_opens_during_an_outage_and_closes_after_recovery() {
 
     drop(server);
     for _ in 0..CIRCUIT_FAILURES {
-        let error = client.send(&get("/")).await.err().expect("nobody there");
+        let error = client.send(&get("/")).await.err().expect("no server");
         assert!(matches!(error, RemoteError::Connect { .. }), "{error}");
         assert!(error.to_string().contains("refused"), "{error}");
     }
 
     let began = Instant::now();
     loop {
-        let asked = Instant::now();
-        let error = client.send(&get("/")).await.err().expect("nobody there");
-        let is_given_up = matches!(
+        let sent_at = Instant::now();
+        let error = client.send(&get("/")).await.err().expect("no server");
+        let is_circuit_open = matches!(
             error,
             RemoteError::CircuitOpen {
                 is_unreachable: true,
                 ..
             }
         );
-        if is_given_up && asked.elapsed() < Duration::from_millis(300) {
+        if is_circuit_open && sent_at.elapsed() < Duration::from_millis(300) {
             break;
         }
         // The circuit breaker lets a probe through after a pause, which may already have passed on
@@ -220,9 +235,12 @@ async fn timed_the_circuit_opens_during_an_outage_and_closes_after_recovery() {
     assert_eq!(client.circuit().phase, CircuitPhase::Open);
 
     let server = FakeServer::start_at(address, None, Arc::new(respond_ok));
-    let back = Instant::now();
+    let restarted_at = Instant::now();
     while client.send(&get("/")).await.is_err() {
-        assert!(back.elapsed() < CIRCUIT_PAUSE_MAX * 2, "not noticed");
+        assert!(
+            restarted_at.elapsed() < CIRCUIT_PAUSE_MAX * 2,
+            "the circuit stays open"
+        );
         polling::pause().await;
     }
     assert_eq!(client.circuit().phase, CircuitPhase::Closed);
@@ -236,10 +254,13 @@ async fn a_service_that_responds_with_errors_is_unavailable_not_unreachable() {
     server.inject(&Fault::Answer(FakeResponse::empty(503)), 1000);
 
     for _ in 0..CIRCUIT_FAILURES {
-        assert_eq!(client.send(&get("/")).await.expect("an answer").status, 503);
+        assert_eq!(
+            client.send(&get("/")).await.expect("a response").status,
+            503
+        );
     }
 
-    let error = client.send(&get("/")).await.err().expect("given up");
+    let error = client.send(&get("/")).await.err().expect("an open circuit");
     assert!(
         matches!(
             error,
@@ -251,13 +272,13 @@ async fn a_service_that_responds_with_errors_is_unavailable_not_unreachable() {
         "{error}"
     );
 
-    let good = client
-        .probe_addresses(&get("/"), |answer| answer.status == 200)
+    let probe = client
+        .probe_addresses(&get("/"), |response| response.status == 200)
         .await;
     assert_eq!(
-        good.expect("an answer").status,
+        probe.expect("a response").status,
         503,
-        "the circuit does not stop questions"
+        "health checks bypass the circuit breaker"
     );
 }
 
@@ -267,12 +288,15 @@ async fn redirects_are_followed_once_and_only_if_enabled() {
     let location = format!("{}/there", target.url());
     let source = FakeServer::start(move |_| FakeResponse::empty(307).header("Location", &location));
     let strict = client(&[&source]);
-    assert_eq!(strict.send(&get("/")).await.expect("an answer").status, 307);
+    assert_eq!(
+        strict.send(&get("/")).await.expect("a response").status,
+        307
+    );
     let mut following = settings(&[&source]);
     following.redirects = crate::Redirects::AnyHost;
     let following = HttpClient::new(following).expect("a client");
     let put = Request::new(Method::PUT, "/").json(&"body").expect("JSON");
-    assert_eq!(following.send(&put).await.expect("an answer").status, 200);
+    assert_eq!(following.send(&put).await.expect("a response").status, 200);
     assert_eq!(target.log(), ["PUT /there"]);
 }
 
@@ -289,7 +313,7 @@ async fn errors_show_only_the_origin_of_an_address() {
         .send(&get("/x?token=geheim"))
         .await
         .err()
-        .expect("nobody there");
+        .expect("no server");
     assert!(
         !format!("{error} {error:?}").contains("geheim"),
         "{error:?}"
@@ -305,15 +329,15 @@ async fn concurrent_requests_are_limited() {
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..300 {
         let client = Arc::clone(&client);
-        tasks.spawn(async move { client.send(&get("/")).await.map(|answer| answer.status) });
+        tasks.spawn(async move { client.send(&get("/")).await.map(|response| response.status) });
     }
     while let Some(status) = tasks.join_next().await {
-        assert_eq!(status.expect("no panic").expect("an answer"), 200);
+        assert_eq!(status.expect("no panic").expect("a response"), 200);
     }
     // Count requests, not connections: a connection may return to the pool just after the next
     // request has started.
-    let most = server.peak_in_flight();
-    assert!((2..=REMOTE_REQUESTS_MAX).contains(&most), "{most}");
+    let peak = server.peak_in_flight();
+    assert!((2..=REMOTE_REQUESTS_MAX).contains(&peak), "{peak}");
 }
 
 #[tokio::test]

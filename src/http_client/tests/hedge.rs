@@ -38,7 +38,7 @@ async fn reads_that_occupy_all_slots_at_a_silent_address_move_to_the_next() {
 }
 
 #[tokio::test]
-async fn a_quick_failure_does_not_win() {
+async fn a_failed_hedge_does_not_replace_a_slower_success() {
     for status in [401, 403, 429, 500, 503] {
         let failing = server_with(&Fault::Answer(FakeResponse::empty(status)));
         for (first, last) in [(SLOW, Fault::Hang), (Fault::Hang, SLOW)] {
@@ -127,9 +127,10 @@ async fn rejected_requests_do_not_wait_for_addresses_that_are_known_to_be_silent
     let client = HttpClient::new(settings).expect("a client");
 
     let read = get("/");
+    // Let one attempt time out, so that the address counts as silent.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(1);
-    let first = client.attempt(&read, &client.addresses()[1], false, deadline);
-    assert!(first.await.is_err());
+    let first_attempt = client.attempt(&read, &client.addresses()[1], false, deadline);
+    assert!(first_attempt.await.is_err());
 
     let change = Request::new(Method::POST, "/");
     let requests = [&read, &change].repeat(REMOTE_REQUESTS_MAX);

@@ -31,9 +31,9 @@ struct Service {
     failing_until: AtomicUsize,
     failure: RemoteError,
     /// Result of `Authenticator::is_token_valid`.
-    is_known: bool,
+    is_token_valid: bool,
     /// Result of `Authenticator::pause_after`.
-    own_pause: Option<Duration>,
+    lockout_pause: Option<Duration>,
 }
 
 impl Service {
@@ -47,8 +47,8 @@ impl Service {
             permits: Semaphore::new(usize::MAX >> 4),
             failing_until: AtomicUsize::new(0),
             failure: unreachable(),
-            is_known: false,
-            own_pause: None,
+            is_token_valid: false,
+            lockout_pause: None,
         }
     }
 
@@ -83,11 +83,11 @@ impl Authenticator for FakeServiceAuthenticator {
     }
 
     fn pause_after(&self, _error: &RemoteError) -> Option<Duration> {
-        self.0.own_pause
+        self.0.lockout_pause
     }
 
     fn is_token_valid<'a>(&'a self, _token: &'a SecretString) -> TokenCheckFuture<'a> {
-        Box::pin(async { self.0.is_known })
+        Box::pin(async { self.0.is_token_valid })
     }
 
     fn renew<'a>(&'a self, token: &'a SecretString) -> LogInFuture<'a> {
@@ -192,14 +192,14 @@ async fn a_failed_log_in_is_shared_and_followed_by_a_pause() {
     );
 
     service.fail_from_now_on(false);
-    let back = Instant::now();
+    let recovered_at = Instant::now();
     while session.token().await.is_err() {
         advance(Duration::from_millis(10)).await;
     }
     assert!(
-        back.elapsed() < Duration::from_secs(2),
+        recovered_at.elapsed() < Duration::from_secs(2),
         "{:?}",
-        back.elapsed()
+        recovered_at.elapsed()
     );
 }
 
@@ -208,8 +208,11 @@ async fn startup_waits_for_a_service_that_does_not_respond_yet() {
     let (startup_timeout, began) = (Duration::from_secs(30), Instant::now());
     let mut service = Service::new(None);
     service.failing_until = AtomicUsize::new(10);
-    let (_, at_last) = session(service);
-    at_last.first_token(startup_timeout).await.expect("a token");
+    let (_, slow_session) = session(service);
+    slow_session
+        .first_token(startup_timeout)
+        .await
+        .expect("a token");
     assert!(began.elapsed() < startup_timeout);
     for (failure, waits) in [(unreachable(), true), (refused(403), false)] {
         let mut service = Service::new(None);
@@ -245,7 +248,7 @@ async fn rejected_credentials_are_retried_with_a_long_backoff() {
 async fn logins_are_suspended_for_the_lockout_pause_of_the_service() {
     let mut service = Service::new(None);
     service.failure = refused(400);
-    service.own_pause = Some(Duration::from_secs(3600));
+    service.lockout_pause = Some(Duration::from_secs(3600));
     let (service, session) = session(service);
     service.fail_from_now_on(true);
     for _ in 0..600 {
@@ -365,7 +368,7 @@ async fn a_renewal_without_a_response_is_retried() {
 async fn a_rejected_token_causes_one_shared_login() {
     let (service, session) = session(Service::new(None));
     token(&session).await;
-    let good_only = |token: Arc<Token>| async move {
+    let reject_first_token = |token: Arc<Token>| async move {
         tokio::task::yield_now().await;
         Ok(response_with_status(if token.expose() == "token-1" {
             403
@@ -376,10 +379,10 @@ async fn a_rejected_token_causes_one_shared_login() {
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..200 {
         let session = Arc::clone(&session);
-        tasks.spawn(async move { session.call(good_only).await });
+        tasks.spawn(async move { session.call(reject_first_token).await });
     }
     for result in tasks.join_all().await {
-        assert_eq!(result.map(|answer| answer.status), Ok(200));
+        assert_eq!(result.map(|response| response.status), Ok(200));
     }
     assert_eq!(service.log_ins(), 2);
 }
@@ -393,7 +396,7 @@ async fn persistent_rejections_cause_no_login_flood() {
         let refused = session
             .call(|_| async { Ok(response_with_status(403)) })
             .await;
-        assert_eq!(refused.map(|answer| answer.status), Ok(403));
+        assert_eq!(refused.map(|response| response.status), Ok(403));
         calls += 1;
         advance(Duration::from_millis(10)).await;
     }
@@ -407,19 +410,19 @@ async fn persistent_rejections_cause_no_login_flood() {
     let allowed = session
         .call(|_| async { Ok(response_with_status(200)) })
         .await;
-    assert_eq!(allowed.map(|answer| answer.status), Ok(200));
+    assert_eq!(allowed.map(|response| response.status), Ok(200));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_token_that_is_still_valid_is_not_replaced() {
     let mut service = Service::new(None);
-    service.is_known = true;
+    service.is_token_valid = true;
     let (service, session) = session(service);
     for _ in 0..100 {
         let refused = session
             .call(|_| async { Ok(response_with_status(403)) })
             .await;
-        assert_eq!(refused.map(|answer| answer.status), Ok(403));
+        assert_eq!(refused.map(|response| response.status), Ok(403));
         advance(Duration::from_secs(1)).await;
     }
     assert_eq!(service.log_ins(), 1);

@@ -16,37 +16,37 @@ async fn status(
     let mut settings = settings(&[&server]);
     settings.tls = tls;
     let client = HttpClient::new(settings).expect("a client");
-    client.send(&get("/")).await.map(|answer| answer.status)
+    client.send(&get("/")).await.map(|response| response.status)
 }
 
 #[tokio::test]
 async fn the_server_certificate_must_be_from_a_trusted_ca() {
     let pki = TempCertificateDirectory::generate();
-    let of = |roots| TlsOptions {
+    let options = |roots| TlsOptions {
         roots,
         client_certificate: None,
     };
-    let stranger = status(&pki, false, of(Roots::System))
+    let error = status(&pki, false, options(Roots::System))
         .await
         .expect_err("not trusted");
     assert!(
-        matches!(&stranger, RemoteError::Connect { .. }) && !stranger.may_end_by_itself(),
-        "{stranger}"
+        matches!(&error, RemoteError::Connect { .. }) && !error.may_end_by_itself(),
+        "{error}"
     );
-    assert!(stranger.to_string().contains("UnknownIssuer"), "{stranger}");
+    assert!(error.to_string().contains("UnknownIssuer"), "{error}");
     assert_eq!(
-        status(&pki, false, of(Roots::Only(pki.path("ca.pem")))).await,
+        status(&pki, false, options(Roots::Only(pki.path("ca.pem")))).await,
         Ok(200)
     );
     assert_eq!(
-        status(&pki, false, of(Roots::SystemAnd(pki.path("ca.pem")))).await,
+        status(&pki, false, options(Roots::SystemAnd(pki.path("ca.pem")))).await,
         Ok(200)
     );
 
     std::fs::create_dir_all(pki.path("folder/..data")).expect("a directory");
     std::fs::copy(pki.path("ca.pem"), pki.path("folder/ca.crt")).expect("copied");
     assert_eq!(
-        status(&pki, false, of(Roots::Only(pki.path("folder")))).await,
+        status(&pki, false, options(Roots::Only(pki.path("folder")))).await,
         Ok(200)
     );
 }
@@ -61,11 +61,11 @@ async fn the_client_presents_its_certificate() {
     };
     assert!(status(&pki, true, anonymous).await.is_err());
     let files = (pki.path("client.pem"), pki.path("client.key"));
-    let known = TlsOptions {
+    let with_certificate = TlsOptions {
         roots,
         client_certificate: Some(files),
     };
-    assert_eq!(status(&pki, true, known).await, Ok(200));
+    assert_eq!(status(&pki, true, with_certificate).await, Ok(200));
 }
 
 #[test]

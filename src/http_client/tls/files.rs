@@ -16,21 +16,21 @@ pub(super) fn load_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'st
         return certificates(path);
     }
 
-    let mut all = Vec::new();
+    let mut loaded = Vec::new();
     let unreadable =
         |error: &std::io::Error| TlsError::File(os_error::describe("open", path, error));
     for entry in std::fs::read_dir(path).map_err(|error| unreadable(&error))? {
         let file = entry.map_err(|error| unreadable(&error))?.path();
         // Skip subdirectories, such as the `..data` that Kubernetes creates in a mounted volume.
         if !file.is_dir() {
-            all.extend(certificates(&file)?);
+            loaded.extend(certificates(&file)?);
         }
     }
 
-    if all.is_empty() {
+    if loaded.is_empty() {
         Err(no_certificate(path))
     } else {
-        Ok(all)
+        Ok(loaded)
     }
 }
 
@@ -53,10 +53,10 @@ pub(super) fn client_certificate(
     identity: Option<&Identity>,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let chain = certificates(path)?;
-    let found = chain
+    let leaf_identity = chain
         .first()
-        .and_then(|own| certificate::identity_of(own).ok());
-    if identity.is_some() && identity != found.as_ref() {
+        .and_then(|leaf| certificate::identity_of(leaf).ok());
+    if identity.is_some() && identity != leaf_identity.as_ref() {
         return Err(TlsError::File(format!(
             "'{}' has another identity, which needs a restart",
             path.display()

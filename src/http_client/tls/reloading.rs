@@ -32,7 +32,7 @@ pub(super) struct ReloadingVerifier(pub(super) Reloaded<Arc<TrustedServerVerifie
 impl ServerCertVerifier for ReloadingVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
@@ -40,7 +40,7 @@ impl ServerCertVerifier for ReloadingVerifier {
     ) -> Result<ServerCertVerified, Error> {
         self.0
             .current()
-            .verify_server_cert(own, intermediates, name, ocsp, now)
+            .verify_server_cert(end_entity, intermediates, name, ocsp, now)
     }
 
     keswick_crypto::standard_signature_methods!();
