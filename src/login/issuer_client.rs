@@ -113,20 +113,22 @@ impl IssuerClient {
         })
     }
 
-    /// Sends `request` to `server` once, and parses a successful response. `if_denied` is the
-    /// advice for 401 and 403.
+    /// Sends `request` to `server` once, and parses a successful response. `denial_advice` is the
+    /// error message for 401 and 403.
     pub(crate) async fn call<T: DeserializeOwned>(
         &self,
         server: &Url,
         request: Request,
-        if_denied: &str,
+        denial_advice: &str,
     ) -> Result<T, RemoteError> {
         let mut request = request.response_bytes_max(RESPONSE_BYTES_MAX);
 
         // A discovery document may name any public server, which must not get the token.
         let is_trusted = server.origin() == self.address().origin()
             || (self.has_own_ca && server.scheme() == "https");
-        if let Some(token) = self.own_token().filter(|_| is_trusted) {
+        if let Some(token) = self.own_token()
+            && is_trusted
+        {
             let value = Zeroizing::new(["Bearer ", token.expose()].concat());
             request = request.secret_header(AUTHORIZATION, &value)?;
         }
@@ -135,7 +137,7 @@ impl IssuerClient {
         // Don't quote the body of an error, because it may repeat a JWT.
         let advice = match response.status {
             200 | 201 => return response.json(),
-            401 | 403 => if_denied,
+            401 | 403 => denial_advice,
             300..=399 => "only one redirect is followed, and only to the same host and port",
             _ => "unexpected status",
         };

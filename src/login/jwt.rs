@@ -73,13 +73,15 @@ impl JwtVerifier {
         };
 
         let mut claims = self.decode(jwt, &header, &keys, role)?;
-        if let Some(set) = self.remote_keys().filter(|_| claims.is_none()) {
+        if claims.is_none()
+            && let Some(set) = self.remote_keys()
+        {
             // The issuer may have a new key, even under a known ID. Only a successful fetch proves
             // that it doesn't.
-            let refreshed = set.refresh_for_login().await;
+            let refresh_result = set.refresh_for_login().await;
             claims = self.decode(jwt, &header, &set.cached(), role)?;
             if claims.is_none() {
-                refreshed?;
+                refresh_result?;
             }
         }
         let claims = claims.ok_or_else(|| {
@@ -89,9 +91,9 @@ impl JwtVerifier {
             ))
         })?;
 
-        let latest = Timestamp::now().seconds + i64::from(CLOCK_TOLERANCE);
+        let latest_issue_time = Timestamp::now().seconds + i64::from(CLOCK_TOLERANCE);
         match claims["iat"].as_f64() {
-            Some(issued_at) if issued_at > latest as f64 => {
+            Some(issued_at) if issued_at > latest_issue_time as f64 => {
                 Err(LoginError::rejected(NOT_YET_VALID))
             }
             _ => Ok(claims),
@@ -147,14 +149,13 @@ impl JwtVerifier {
 /// Parses the header of `jwt`, and rejects what no key could make acceptable. Keys and URLs in the
 /// header are ignored.
 fn parse_header(jwt: &str) -> Result<Header, LoginError> {
-    Err(LoginError::rejected(
-        match jsonwebtoken::decode_header(jwt) {
-            Err(_) => "the JWT is malformed, or its algorithm is not supported",
-            Ok(header) if header.alg.family() == AlgorithmFamily::Hmac => {
-                "the algorithm of the JWT is not supported, because it uses a shared secret"
-            }
-            Ok(header) if header.crit.is_some() => "the JWT requires an extension ('crit')",
-            Ok(header) => return Ok(header),
-        },
-    ))
+    let reason = match jsonwebtoken::decode_header(jwt) {
+        Err(_) => "the JWT is malformed, or its algorithm is not supported",
+        Ok(header) if header.alg.family() == AlgorithmFamily::Hmac => {
+            "the algorithm of the JWT is not supported, because it uses a shared secret"
+        }
+        Ok(header) if header.crit.is_some() => "the JWT requires an extension ('crit')",
+        Ok(header) => return Ok(header),
+    };
+    Err(LoginError::rejected(reason))
 }

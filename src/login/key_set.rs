@@ -26,7 +26,7 @@ const FETCH_BURST: u32 = 5;
 /// Interval at which JWTs with unknown keys may cause further fetches.
 const FETCH_INTERVAL: Duration = Duration::from_secs(5);
 
-const IF_DENIED: &str = "the issuer requires a valid token in 'token_file'";
+const DENIAL_ADVICE: &str = "the issuer requires a valid token in 'token_file'";
 
 /// The public keys that an issuer publishes.
 pub(crate) struct RemoteKeySet {
@@ -151,7 +151,7 @@ impl RemoteKeySet {
             .join("/")
             .map_err(|error| RemoteError::Unusable(error.to_string()))?;
 
-        self.client.call(&server, request, IF_DENIED).await
+        self.client.call(&server, request, DENIAL_ADVICE).await
     }
 }
 
@@ -190,12 +190,12 @@ mod tests {
             ca: None,
             token_file: Some(token.path().to_owned()),
         };
-        let set_of = |name: &str| {
+        let key_set_for = |name: &str| {
             let client = IssuerClient::new(&parse_url(&issuer.url()).expect("a URL"), &access);
             RemoteKeySet::new(client.expect("a client"), Some(name.to_owned()))
         };
 
-        let error = set_of("name/")
+        let error = key_set_for("name/")
             .refresh_for_login()
             .await
             .expect_err("another issuer");
@@ -204,7 +204,7 @@ mod tests {
             "{error}"
         );
 
-        let set = set_of("name");
+        let set = key_set_for("name");
         assert_eq!(
             (set.refresh_for_login().await, set.cached().len()),
             (Ok(()), 1)

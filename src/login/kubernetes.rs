@@ -37,8 +37,8 @@ const JWT_FAILURE_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum length of the API server's reason for a rejection in the log.
 const REASON_BYTES_MAX: usize = 300;
 
-const IF_DENIED: &str = "'token_file' must have a valid token of an account with the cluster role \
-                         system:auth-delegator";
+const DENIAL_ADVICE: &str = "'token_file' must have a valid token of an account with the cluster \
+                             role system:auth-delegator";
 
 #[derive(Serialize)]
 struct ReviewRequest<'a> {
@@ -102,22 +102,23 @@ impl TokenReviewer {
     ) -> Result<Value, LoginError> {
         // Skip the review if the JWT can't pass anyway. The unverified claims are used for nothing
         // else.
-        let claimed = insecure_decode_claims(jwt)
+        let unverified_claims = insecure_decode_claims(jwt)
             .map_err(|_| LoginError::rejected("the JWT is malformed"))?;
-        role.admit(&claimed)?;
+        role.admit(&unverified_claims)?;
 
+        // Count the review as a failure in advance, and refund it below if it succeeds.
         let index = |hash: u64| usize::from(hash.to_le_bytes()[0]) % RATE_LIMITS;
-        let of_client = &self.failures_of_clients[index(self.hasher.hash_one(client))];
-        let of_jwt = &self.failures_of_jwts[index(self.hasher.hash_one(jwt))];
+        let client_limit = &self.failures_of_clients[index(self.hasher.hash_one(client))];
+        let jwt_limit = &self.failures_of_jwts[index(self.hasher.hash_one(jwt))];
 
         let _waiting = self.client.begin_waiting()?;
-        if !of_jwt.try_acquire() {
+        if !jwt_limit.try_acquire() {
             return Err(LoginError::Unavailable(
                 "too many failed or concurrent logins with this JWT".to_owned(),
             ));
         }
-        if !of_client.try_acquire() {
-            of_jwt.refund();
+        if !client_limit.try_acquire() {
+            jwt_limit.refund();
             return Err(LoginError::Unavailable(
                 "too many failed or concurrent logins from this address".to_owned(),
             ));
@@ -126,6 +127,7 @@ impl TokenReviewer {
         let audiences = role.audience.as_slice();
         let status = self.client.record(self.review(jwt, audiences).await)?;
         if !status.authenticated {
+            // The reason may quote the JWT, which must not be logged. Very short parts are kept.
             let reason = jwt
                 .split('.')
                 .filter(|part| part.len() > 8)
@@ -145,8 +147,8 @@ impl TokenReviewer {
             ));
         }
 
-        of_client.refund();
-        of_jwt.refund();
+        client_limit.refund();
+        jwt_limit.refund();
         Ok(json!({ "sub": status.user["username"], "uid": status.user["uid"] }))
     }
 
@@ -165,7 +167,7 @@ impl TokenReviewer {
 
         let response: ReviewResponse = self
             .client
-            .call(self.client.address(), request, IF_DENIED)
+            .call(self.client.address(), request, DENIAL_ADVICE)
             .await?;
         Ok(response.status)
     }

@@ -78,12 +78,11 @@ impl Logins {
     /// one rejects.
     pub fn ended_tokens(&self, previous: &Self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if !self.mounts.is_empty()
-            && previous
-                .secret_ids
-                .first()
-                .is_some_and(|id| !self.secret_ids.contains(id))
-        {
+        let lacks_signing_secret = previous
+            .secret_ids
+            .first()
+            .is_some_and(|id| !self.secret_ids.contains(id));
+        if !self.mounts.is_empty() && lacks_signing_secret {
             warnings.push(
                 "'transit.token_secrets' lacks the secret that has signed so far, so its tokens \
                  end now"

@@ -89,14 +89,18 @@ impl Mount {
         ip: Option<IpAddr>,
     ) -> Result<(LoginToken, Value), LoginError> {
         let jwt = jwt.trim();
-        let (role, digest) = match self.roles.get(role_name) {
-            None if role_name.is_empty() => Err("missing role"),
+        let Some((role, digest)) = self.roles.get(role_name) else {
             // Don't repeat the name, because a client may have swapped the role and the JWT.
-            None => Err("invalid role name"),
-            Some(_) if jwt.is_empty() => Err("missing jwt"),
-            Some(role) => Ok(role),
+            let problem = if role_name.is_empty() {
+                "missing role"
+            } else {
+                "invalid role name"
+            };
+            return Err(LoginError::InvalidRequest(problem));
+        };
+        if jwt.is_empty() {
+            return Err(LoginError::InvalidRequest("missing jwt"));
         }
-        .map_err(LoginError::InvalidRequest)?;
 
         let claims = match &*self.verifier {
             Verifier::Kubernetes(reviewer) => reviewer.verify(jwt, role, (ip, role_name)).await?,
@@ -110,15 +114,15 @@ impl Mount {
             role: *digest,
         };
 
-        let metadata = match service_account(subject).filter(|_| self.is_kubernetes()) {
-            None => json!({ "role": role_name }),
-            Some((namespace, name)) => json!({
+        let metadata = match service_account(subject) {
+            Some((namespace, name)) if self.is_kubernetes() => json!({
                 "role": role_name,
                 "service_account_name": name,
                 "service_account_namespace": namespace,
                 "service_account_secret_name": "",
                 "service_account_uid": claims["uid"].as_str().unwrap_or_default(),
             }),
+            _ => json!({ "role": role_name }),
         };
 
         Ok((token, metadata))

@@ -42,17 +42,18 @@ impl PublicKey {
             ("OKP", Some("Ed25519")) => vec![Algorithm::EdDSA],
             _ => return None,
         };
-        if let Some(only) = jwk["alg"].as_str() {
-            algorithms.retain(|algorithm| only.parse().ok() == Some(*algorithm));
+        if let Some(declared_algorithm) = jwk["alg"].as_str() {
+            algorithms.retain(|algorithm| declared_algorithm.parse().ok() == Some(*algorithm));
         }
 
         let is_for_signatures = jwk
             .get("use")
             .is_none_or(|purpose| purpose == "sig" || purpose == "jwt-svid");
-        let jwk = Jwk::deserialize(jwk)
-            .ok()
-            .filter(|_| is_for_signatures && !algorithms.is_empty())?;
+        if !is_for_signatures || algorithms.is_empty() {
+            return None;
+        }
 
+        let jwk = Jwk::deserialize(jwk).ok()?;
         Some(Self {
             key: match &jwk.algorithm {
                 AlgorithmParameters::RSA(rsa) => {
@@ -130,8 +131,9 @@ pub(crate) fn read_files(paths: &[PathBuf]) -> Result<Vec<PublicKey>, String> {
     let mut keys = Vec::new();
     for path in paths {
         let file = std::fs::read(path).map_err(|error| os_error::describe("open", path, &error))?;
-        let of_file: Option<Vec<_>> = pem::blocks(&file).iter().map(PublicKey::from_pem).collect();
-        keys.extend(of_file.filter(|keys| !keys.is_empty()).ok_or_else(|| {
+        let file_keys: Option<Vec<_>> =
+            pem::blocks(&file).iter().map(PublicKey::from_pem).collect();
+        keys.extend(file_keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
             format!(
                 "{}: expected public keys or certificates in PEM format: RSA with 2048 to 8192 \
                  bits, P-256, P-384 or Ed25519",

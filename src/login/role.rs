@@ -103,21 +103,23 @@ impl Role {
                 Some((_, name)) => (!names.matches(name))
                     .then(|| format!("its name is not in 'service_accounts' {names}")),
             },
-            Binding::Claims(bound) => bound.iter().find_map(|(name, patterns)| {
-                let claim = if name.starts_with('/') {
-                    claims.pointer(name)
-                } else {
-                    claims.get(name)
-                };
-                let matches = claim.is_some_and(|claim| patterns.matches_claim(claim));
-                (!matches).then(|| {
-                    let value = claim.map_or_else(|| "missing".to_owned(), Value::to_string);
-                    format!(
-                        "its claim '{name}' is {}, and the role requires one of {patterns}",
-                        truncate(&value, LOGGED_BYTES_MAX)
-                    )
+            Binding::Claims(required_claims) => {
+                required_claims.iter().find_map(|(name, patterns)| {
+                    let claim = if name.starts_with('/') {
+                        claims.pointer(name)
+                    } else {
+                        claims.get(name)
+                    };
+                    let matches = claim.is_some_and(|claim| patterns.matches_claim(claim));
+                    (!matches).then(|| {
+                        let value = claim.map_or_else(|| "missing".to_owned(), Value::to_string);
+                        format!(
+                            "its claim '{name}' is {}, and the role requires one of {patterns}",
+                            truncate(&value, LOGGED_BYTES_MAX)
+                        )
+                    })
                 })
-            }),
+            }
         };
 
         match mismatch {
@@ -129,10 +131,10 @@ impl Role {
     }
 
     /// Returns the digest that ties a token to this role. The hashed fields must not change between
-    /// releases, or an upgrade would end all tokens.
+    /// releases, or an upgrade would invalidate all tokens.
     ///
     /// The lifetime, addresses and keys are left out, so that operators can change them without
-    /// ending tokens.
+    /// invalidating tokens.
     pub(crate) fn digest(&self, method: &Method) -> RoleDigest {
         let issuer = match method {
             Method::Kubernetes { .. } => None,
@@ -140,7 +142,7 @@ impl Role {
         };
         let binding = match &self.binding {
             Binding::ServiceAccounts { namespaces, names } => json!([namespaces.0, names.0]),
-            Binding::Claims(bound) => bound
+            Binding::Claims(required_claims) => required_claims
                 .iter()
                 .map(|(name, patterns)| json!([name, patterns.0]))
                 .collect(),

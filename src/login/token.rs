@@ -49,14 +49,17 @@ impl LoginToken {
 
     /// Returns the content of the token `text`, or `None` if none of `keys` has signed it.
     pub(crate) fn verify(text: &str, keys: &[HmacKey]) -> Option<Self> {
-        let encoded = text
-            .strip_prefix(LOGIN_TOKEN_PREFIX)
-            .filter(|_| text.len() <= TOKEN_BYTES_MAX)?;
+        if text.len() > TOKEN_BYTES_MAX {
+            return None;
+        }
+        let encoded = text.strip_prefix(LOGIN_TOKEN_PREFIX)?;
         let bytes = Zeroizing::new(base64::decode(encoded.as_bytes()).ok()?);
 
         let (content, hmac) = bytes.split_last_chunk::<32>()?;
-        keys.iter()
-            .find(|key| key.sum(content).ct_eq(hmac).into())?;
+        let is_authentic = keys.iter().any(|key| key.sum(content).ct_eq(hmac).into());
+        if !is_authentic {
+            return None;
+        }
 
         let (expiry, rest) = content.split_first_chunk()?;
         let (role, identity) = rest.split_first_chunk()?;
