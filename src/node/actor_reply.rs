@@ -9,15 +9,16 @@ use super::error::NodeError;
 /// A pending reply from an actor.
 pub(crate) struct PendingReply {
     actor: &'static str,
-    replied: oneshot::Receiver<()>,
+    receiver: oneshot::Receiver<()>,
 }
 
 impl PendingReply {
     /// Waits for the reply, and fails if the actor dies. There is no timeout, because one could
     /// fire spuriously when the machine resumes from suspend.
     pub(crate) async fn wait(self) -> Result<(), NodeError> {
-        let died = |_| NodeError::ActorUnresponsive(self.actor);
-        self.replied.await.map_err(died)
+        self.receiver
+            .await
+            .map_err(|_| NodeError::ActorUnresponsive(self.actor))
     }
 }
 
@@ -33,13 +34,13 @@ where
     M: Message + Send + 'static,
     M::Result: Send + MessageResponse<A, M>,
 {
-    let (reply, replied) = oneshot::channel();
+    let (reply, receiver) = oneshot::channel();
     actor
         .try_send(message(reply))
         .map_err(|_| NodeError::ActorUnresponsive(name))?;
     Ok(PendingReply {
         actor: name,
-        replied,
+        receiver,
     })
 }
 
@@ -52,28 +53,28 @@ mod tests {
     use super::*;
 
     /// Actor that replies after an hour, or dies.
-    struct Slow;
+    struct SlowActor;
 
-    impl Actor for Slow {
+    impl Actor for SlowActor {
         type Context = Context<Self>;
     }
 
     #[derive(Message)]
     #[rtype(result = "()")]
-    struct Take {
+    struct Request {
         reply: oneshot::Sender<()>,
         dies: bool,
     }
 
-    impl Handler<Take> for Slow {
+    impl Handler<Request> for SlowActor {
         type Result = ();
 
-        fn handle(&mut self, message: Take, context: &mut Self::Context) {
+        fn handle(&mut self, message: Request, context: &mut Self::Context) {
             if message.dies {
                 return context.stop();
             }
             context.run_later(Duration::from_secs(3600), |_, _| {
-                message.reply.send(()).expect("somebody waits");
+                message.reply.send(()).expect("a waiting receiver");
             });
         }
     }
@@ -83,16 +84,16 @@ mod tests {
     #[actix::test]
     async fn a_reply_has_no_timeout_and_fails_if_the_actor_dies() {
         tokio::time::pause();
-        let actor = Slow.start();
-        let ask = |dies| send_with_reply(&actor, "slow", |reply| Take { reply, dies });
-        let answer = ask(false).expect("it is taken").wait().await;
-        assert!(answer.is_ok(), "{answer:?}");
-        let death = ask(true)
-            .expect("it is taken")
+        let actor = SlowActor.start();
+        let send = |dies| send_with_reply(&actor, "slow", |reply| Request { reply, dies });
+        let result = send(false).expect("a sent message").wait().await;
+        assert!(result.is_ok(), "{result:?}");
+        let error = send(true)
+            .expect("a sent message")
             .wait()
             .await
-            .expect_err("nobody answers")
+            .expect_err("no reply")
             .to_string();
-        assert_eq!(death, "the slow actor does not respond");
+        assert_eq!(error, "the slow actor does not respond");
     }
 }

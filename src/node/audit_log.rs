@@ -60,10 +60,10 @@ pub(crate) fn check(
 ) -> Result<Option<AuditLogError>, NodeError> {
     match audit::check(settings) {
         Err(error) if error.is_transient() => return Ok(Some(error)),
-        checked => checked?,
+        result => result?,
     }
 
-    let can_create = |operation, path: &Path| {
+    let check_creatable = |operation, path: &Path| {
         let directory = parent_of(path);
         // Creating a directory also creates its parents.
         if !directory.exists() && created.iter().any(|path| path.starts_with(directory)) {
@@ -77,51 +77,56 @@ pub(crate) fn check(
     };
 
     if !settings.key.exists() {
-        can_create("create", &settings.key)?;
+        check_creatable("create", &settings.key)?;
     }
 
-    match can_create("write", &settings.file.path) {
+    match check_creatable("write", &settings.file.path) {
         Err(error) if error.is_transient() => Ok(Some(error)),
-        checked => Ok(checked.map(|()| None)?),
+        result => Ok(result.map(|()| None)?),
     }
 }
 
-/// Starts auditing requests. Audit events go to `console`, and also to the audit log if `trail` is
-/// set. `watch` creates the guards that stop the node if a component dies. `data` is the data
-/// directory of a cluster node.
+/// Starts auditing requests. Audit events go to `console`, and also to the audit log if
+/// `log_settings` is set. `watch` creates the guards that stop the node if a component dies. `data`
+/// is the data directory of a cluster node.
 ///
 /// # Errors
 ///
 /// [`NodeError::Audit`] if the audit log can't be opened.
 pub(crate) async fn start(
-    (console, shown): (Console, AuditConsoleSettings),
-    trail: Option<AuditLogSettings>,
+    (console, console_settings): (Console, AuditConsoleSettings),
+    log_settings: Option<AuditLogSettings>,
     data: Option<&Path>,
     metrics: &Arc<Metrics>,
     watch: impl Fn(&'static str) -> ActorExitGuard,
 ) -> Result<AuditSink, NodeError> {
-    let sink = AuditActor::start_with(console, shown, Arc::clone(metrics), watch("audit"));
+    let sink = AuditActor::start_with(
+        console,
+        console_settings,
+        Arc::clone(metrics),
+        watch("audit"),
+    );
 
-    let Some(mut settings) = trail else {
+    let Some(mut settings) = log_settings else {
         return Ok(sink.with_audit_log(None));
     };
 
     let _notice = data.map(SlowStepNotice::for_data_directory);
     let data = data.map(Path::to_owned);
-    let figures = metrics.enable_audit_metrics();
-    let watch = watch("audit log");
-    let started = task::spawn_blocking(move || {
+    let audit_metrics = metrics.enable_audit_metrics();
+    let exit_guard = watch("audit log");
+    let start_task = task::spawn_blocking(move || {
         // Read the data directory now, because `begin_run` may change it before the log is open.
         if let Some(data) = &data {
-            settings.previous_chain = AuditedRun::in_data(data).previous_chain();
-            settings.has_worked = audited_run::has_worked(data, &settings.file.path);
+            settings.previous_chain = AuditedRun::in_data_directory(data).previous_chain();
+            settings.has_worked = audited_run::is_working_path(data, &settings.file.path);
         }
 
-        let locate = move |settings: &mut _| Some(locate(settings, data.as_deref()));
-        writer::start(settings, locate, figures, watch)
+        let lock_log = move |settings: &mut _| Some(locate(settings, data.as_deref()));
+        writer::start(settings, lock_log, audit_metrics, exit_guard)
     });
 
-    let log = started
+    let log = start_task
         .await
         .map_err(|error| AuditLogError::Thread(error.into()))??;
     Ok(sink.with_audit_log(Some(log)))
@@ -140,7 +145,7 @@ fn locate(settings: &mut AuditLogSettings, data: Option<&Path>) -> LogLocation {
             let is_same_disk = device_of(data) == device_of(&location.path);
             settings.file.neighbor = is_same_disk.then(|| data.to_owned());
         }
-        None => settings.previous_chain = AuditedRun::beside(&location.path).previous_chain(),
+        None => settings.previous_chain = AuditedRun::next_to_log(&location.path).previous_chain(),
     }
     location
 }
@@ -157,19 +162,23 @@ pub(crate) async fn begin_run(audit: &AuditSink, data: Option<&Path>) {
         run.begin().await;
     }
 
-    let working = audit.audit_log().filter(|log| log.facts().error.is_none());
-    if let (Some(data), Some(location)) = (data, working.and_then(AuditLog::location)) {
+    let working_log = audit.audit_log().filter(|log| log.facts().error.is_none());
+    if let (Some(data), Some(location)) = (data, working_log.and_then(AuditLog::location)) {
         audited_run::record_working_path(data, &location.configured).await;
     }
 }
 
 /// Waits a limited time for changes in flight to finish and be recorded, then closes the audit log.
 pub(crate) async fn close(audit: &AuditSink, data: Option<&Path>) {
-    let trail = audit.audit_log();
-    let limit = trail.map_or(SHUTDOWN_GRACE, |_| SHUTDOWN_CHANGES_TIMEOUT);
+    let log = audit.audit_log();
+    let limit = if log.is_some() {
+        SHUTDOWN_CHANGES_TIMEOUT
+    } else {
+        SHUTDOWN_GRACE
+    };
     let drained = tokio::time::timeout(limit, audit.wait_until_drained()).await;
 
-    let Some(trail) = trail else { return };
+    let Some(log) = log else { return };
     if drained.is_err() {
         let changes = audit.queue_len();
         tracing::error!(
@@ -178,8 +187,8 @@ pub(crate) async fn close(audit: &AuditSink, data: Option<&Path>) {
         );
     }
 
-    trail.close(SHUTDOWN_GRACE).await;
-    if let Some(chain) = trail.closed_chain()
+    log.close(SHUTDOWN_GRACE).await;
+    if let Some(chain) = log.closed_chain()
         && let Some(run) = AuditedRun::locate(data, path(audit))
     {
         run.end(chain).await;

@@ -1,8 +1,12 @@
-//! Remembers outside of the audit log whether that log covers the server's last run.
+//! Keeps two marker files with facts about the audit log that the log itself can't hold.
 //!
-//! A file is emptied before the server serves keys, which works on a full disk too. It gets the ID
-//! and length of the log's chain when the log has been closed. A start that finds anything else
-//! there writes a gap into the log.
+//! The run marker, [`AuditedRun`], shows whether the log has all records of the server's last run.
+//! It is emptied before the server serves keys, which also works on a full disk. After the log has
+//! been closed, the marker gets the ID and length of the log's hash chain. If the next start finds
+//! a marker that doesn't match the log, it records a gap in the log.
+//!
+//! The file `audit-path` has the path at which the log was last opened successfully. If that path
+//! is missing at a start, the cause is an unmounted disk and not a typo in the configuration.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -14,26 +18,26 @@ use keswick_base::os::system;
 use keswick_base::tasks::task;
 use keswick_storage::replace_file;
 
-/// File in the data directory with the last `audit.file.path` that has worked.
+/// File in the data directory with the last `audit.file.path` at which the log could be opened.
 const WORKING_PATH_FILE: &str = "audit-path";
 
-/// Returns whether the node with the directory `data` has last written its audit log at `path`.
+/// Returns whether `path` is the audit log path that [`record_working_path`] has last recorded.
 /// Blocks.
-pub(crate) fn has_worked(data: &Path, path: &Path) -> bool {
-    let recorded = std::fs::read(data.join(WORKING_PATH_FILE));
+pub(crate) fn is_working_path(data_directory: &Path, path: &Path) -> bool {
+    let recorded = std::fs::read(data_directory.join(WORKING_PATH_FILE));
     recorded.is_ok_and(|recorded| recorded == path.as_os_str().as_encoded_bytes())
 }
 
-/// Records in the directory `data` that the audit log at `path` works.
-pub(crate) async fn record_working_path(data: &Path, path: &Path) {
-    let data = data.to_owned();
+/// Records in the data directory that the audit log at `path` was opened successfully.
+pub(crate) async fn record_working_path(data_directory: &Path, path: &Path) {
+    let data_directory = data_directory.to_owned();
     let path = path.to_owned();
     let write = task::spawn_blocking(move || {
-        if has_worked(&data, &path) {
+        if is_working_path(&data_directory, &path) {
             return Ok(());
         }
         replace_file(
-            &data.join(WORKING_PATH_FILE),
+            &data_directory.join(WORKING_PATH_FILE),
             path.as_os_str().as_encoded_bytes(),
         )
     });
@@ -42,27 +46,30 @@ pub(crate) async fn record_working_path(data: &Path, path: &Path) {
     let _ = tokio::time::timeout(SHUTDOWN_GRACE, write).await;
 }
 
-/// The file that names the chain of the last run.
+/// Path of the run marker, which names the audit log's hash chain at the end of the last run.
 pub(crate) struct AuditedRun(PathBuf);
 
 impl AuditedRun {
-    /// Chooses a file in the `data` directory, or else beside the `log`. Returns `None` if the
-    /// server has neither.
-    pub(crate) fn locate(data: Option<&Path>, log: Option<&Path>) -> Option<Self> {
-        data.map(Self::in_data).or_else(|| log.map(Self::beside))
+    /// Returns the marker in the data directory or, on a server without one, next to the audit log.
+    /// Returns `None` if the server has no audit log either.
+    pub(crate) fn locate(data_directory: Option<&Path>, log: Option<&Path>) -> Option<Self> {
+        data_directory
+            .map(Self::in_data_directory)
+            .or_else(|| log.map(Self::next_to_log))
     }
 
-    pub(crate) fn in_data(data: &Path) -> Self {
-        Self(data.join("audited-run"))
+    pub(crate) fn in_data_directory(data_directory: &Path) -> Self {
+        Self(data_directory.join("audited-run"))
     }
 
-    pub(crate) fn beside(log: &Path) -> Self {
+    pub(crate) fn next_to_log(log: &Path) -> Self {
         let name = log.file_name().unwrap_or_default().display();
         Self(log.with_file_name(format!(".{name}.run")))
     }
 
-    /// Returns the chain that covers the previous run, which is empty if no chain is known to do
-    /// so. Returns `None` if no run has left the file. Blocks.
+    /// Returns the end of the hash chain that has all records of the previous run. The string is
+    /// empty if that run didn't close an audit log, or the marker is unreadable. Returns `None` if
+    /// there is no marker. Blocks.
     pub(crate) fn previous_chain(&self) -> Option<String> {
         match std::fs::read_to_string(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -70,7 +77,7 @@ impl AuditedRun {
         }
     }
 
-    /// Records that the server is about to serve keys.
+    /// Empties the marker, to record that the server is about to serve keys.
     pub(crate) async fn begin(&self) {
         if let Err(error) = self.write(String::new()).await {
             let file = self.0.display();
@@ -78,12 +85,14 @@ impl AuditedRun {
         }
     }
 
-    /// Records that `chain` covers this run.
+    /// Records that the hash chain that ends at `chain` has all records of this run.
     pub(crate) async fn end(&self, chain: &str) {
         // Ignore the error of a full or failing disk: the next start then reports a gap.
         let _ = self.write(chain.to_owned()).await;
     }
 
+    /// Durably replaces the content of the marker. Only [`Self::begin`], whose `content` is empty,
+    /// creates the file.
     async fn write(&self, content: String) -> io::Result<()> {
         let path = self.0.clone();
         let write = task::spawn_blocking(move || {

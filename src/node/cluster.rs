@@ -51,7 +51,7 @@ use super::secrets::unseal::UnwrapRetry;
 use super::startup::level_age;
 use super::startup::waiting::{SlowStepNotice, retry_while_unavailable};
 
-fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
+fn root_key_ids(keyring: &Keyring) -> Vec<RootKeyId> {
     keyring.keys().iter().map(RootKey::id).collect()
 }
 
@@ -70,14 +70,14 @@ fn root_key_error(error: SealError) -> NodeError {
 /// Opens the data directory. Also returns for how long this node has supported its feature level.
 async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     let _notice = SlowStepNotice::for_data_directory(&path);
-    let opened = task::spawn_blocking(move || {
+    let open_task = task::spawn_blocking(move || {
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks))?;
         super::startup::former_directory::warn_if_present(&path);
         let level_age = level_age::read(&storage.handle);
         Ok::<_, OpenError>((storage, level_age))
     });
 
-    opened
+    open_task
         .await
         .map_err(|error| NodeError::ClusterComponent(error.into()))?
         .map_err(|error| {
@@ -98,28 +98,28 @@ async fn wait_for_storage(
     retry_while_unavailable(async || open_storage(path.to_owned()).await, on_wait).await
 }
 
-/// Waits for the root keys that `state` uses, and checks them. In the meantime, `handed_back`
-/// requests them from other members.
+/// Waits for the root keys that `state` uses, and checks them. In the meantime,
+/// `fetch_from_members` requests them from other members.
 async fn unseal(
-    given: &ConfiguredRootKeys,
+    configured_keys: &ConfiguredRootKeys,
     state: &State,
     key_holders: &KeyShareCollector,
-    handed_back: impl Future<Output = Infallible>,
+    fetch_from_members: impl Future<Output = Infallible>,
 ) -> Result<Arc<RecordSealer>, NodeError> {
-    let used: Vec<_> = state
+    let used_ids: Vec<_> = state
         .roots()
         .iter()
         .map(|root| RootKeyId(root.key_id))
         .collect();
 
     let _notice = SlowStepNotice::new("the root key");
-    let keyring = given.keyring(None, &used, key_holders, UnwrapRetry::UntilSuccess);
+    let keyring = configured_keys.keyring(None, &used_ids, key_holders, UnwrapRetry::UntilSuccess);
     let keyring = tokio::select! {
         // Poll `keyring` first: it registers the root keys that `fetch_root_keys_from_members`
         // requests from other members.
         biased;
         keyring = keyring => keyring?,
-        never = handed_back => match never {},
+        never = fetch_from_members => match never {},
     };
 
     let seals = Arc::new(RecordSealer::new(keyring));
@@ -139,13 +139,13 @@ pub(crate) struct RunningCluster {
     /// Whether this node can take part in a migration.
     can_migrate: Published<bool>,
     /// This node's progress in copying keys during a migration.
-    copying: Arc<MigrationProgress>,
+    migration_progress: Arc<MigrationProgress>,
     /// Where this node's root keys are configured.
-    root_key_place: Published<RootKeySource>,
+    root_key_source: Published<RootKeySource>,
     /// File with this node's join secrets, if there is one.
     join_secret_file: Published<Option<PathBuf>>,
     /// Results of the periodic check that the root keys would be available at a restart.
-    kept_root_keys: Arc<RootKeyAvailability>,
+    root_key_availability: Arc<RootKeyAvailability>,
     /// Collects the key shares that may be needed to unlock the root keys.
     key_holders: KeyShareCollector,
     /// The external keystore, if there is one.
@@ -174,7 +174,7 @@ impl RunningCluster {
             mut settings,
             listen,
             path,
-            root_keys: given,
+            root_keys: configured_keys,
             join_secrets,
             external,
             can_migrate,
@@ -185,7 +185,7 @@ impl RunningCluster {
         // Bind only. Connections are refused until the socket starts listening.
         let listener = bind(listen)?;
 
-        let is_alone = settings
+        let is_only_founder = settings
             .founders
             .iter()
             .all(|(name, _)| *name == settings.name);
@@ -195,19 +195,26 @@ impl RunningCluster {
         let state = storage.handle.applied().load().state.clone();
         let members = (&storage.handle, &settings);
         let port = (&listener, listen);
-        let handed_back =
+        let fetch_from_members =
             fetch_root_keys_from_members(&path, members, &join_secrets, &key_holders, port);
-        let seals = unseal(&given, &state, &key_holders, Box::pin(handed_back)).await?;
+        let seals = unseal(
+            &configured_keys,
+            &state,
+            &key_holders,
+            Box::pin(fetch_from_members),
+        )
+        .await?;
 
         settings.former_directory = super::startup::former_directory::find_any(&path);
+        // A node that expects an existing cluster, but has no data, doesn't bootstrap a new one.
         let awaits_volume = settings.expects_cluster() && state.cluster_id().is_none();
         let keys_elsewhere = external.is_some();
         check_key_location(&state, keys_elsewhere, can_migrate)?;
 
-        let founder = Arc::clone(&seals);
-        let found = Arc::new(move || founder.bootstrap_op(keys_elsewhere));
-        let root_keys = Published::new(ids(&seals.keyring()));
-        let can_migrate_seen = Published::new(can_migrate);
+        let sealer = Arc::clone(&seals);
+        let bootstrap_op = Arc::new(move || sealer.bootstrap_op(keys_elsewhere));
+        let root_keys = Published::new(root_key_ids(&seals.keyring()));
+        let published_can_migrate = Published::new(can_migrate);
 
         let authority_seeds = join_secrets.authority_seeds(&seals.keyring());
         let storage = Box::pin(takeover::take_over_if_prepared(
@@ -227,15 +234,15 @@ impl RunningCluster {
             authority_seeds,
             keyring: seals.keyring(),
             root_keys: root_keys.clone(),
-            can_migrate: can_migrate_seen.clone(),
-            found,
+            can_migrate: published_can_migrate.clone(),
+            found: bootstrap_op,
         };
         let node = ClusterNode::start(parts, &Handle::current(), watch)
             .await
             .map_err(|error| NodeError::ClusterComponent(error.into()))?;
         drop(notice);
 
-        if is_alone && !awaits_volume {
+        if is_only_founder && !awaits_volume {
             let _notice = SlowStepNotice::new("a leader");
             node.until_bootstrapped().await;
         }
@@ -257,11 +264,11 @@ impl RunningCluster {
             node,
             seals,
             root_keys,
-            can_migrate: can_migrate_seen,
-            copying: Arc::default(),
-            root_key_place: Published::new(given.restart_source()),
+            can_migrate: published_can_migrate,
+            migration_progress: Arc::default(),
+            root_key_source: Published::new(configured_keys.restart_source()),
             join_secret_file: Published::new(join_secrets.file.clone()),
-            kept_root_keys: Arc::default(),
+            root_key_availability: Arc::default(),
             key_holders,
             external: Published::new(None),
             rules,
@@ -275,21 +282,21 @@ impl RunningCluster {
         // Write `node.key` only after installing the request handlers, because other nodes may be
         // waiting for a response.
         running
-            .update_node_key_file(&given, &join_secrets, running.seals.keyring())
+            .update_node_key_file(&configured_keys, &join_secrets, running.seals.keyring())
             .await;
 
-        let store = running.store(external, can_migrate);
+        let store = running.build_keystore(external, can_migrate);
         Ok((running, store))
     }
 
     /// Responds from now on to sealed members that request root keys or key shares.
     fn serve_root_keys(&self) {
-        let known = Arc::clone(&self.seals);
+        let sealer = Arc::clone(&self.seals);
         self.node
             .handle()
             .root_keys()
             .set_root_key_request_handler(move |node, request| {
-                node_key::handle_root_key_request(&known.keyring(), node, request)
+                node_key::handle_root_key_request(&sealer.keyring(), node, request)
             });
         self.offer_key_shares();
     }
@@ -314,12 +321,12 @@ impl RunningCluster {
         let external = external.map(|external| self.shared_keystore(external));
         self.external.publish(external.clone());
 
-        let known = self.external.clone();
+        let current_keystore = self.external.clone();
         self.node
             .handle()
             .members()
             .set_probe_handler(move |probe| {
-                let external = known.load_full();
+                let external = current_keystore.load_full();
                 async move {
                     match &*external {
                         Some(external) => Arc::clone(external).respond_to_probe(probe).await,
@@ -333,20 +340,21 @@ impl RunningCluster {
 
     /// Starts the periodic checks that a restart would find the root keys and the `join_secrets`.
     fn monitor_secrets(&self, join_secrets: &JoinSecrets) {
-        self.kept_root_keys.record_join_secrets(join_secrets.ids());
+        self.root_key_availability
+            .record_join_secrets(join_secrets.ids());
 
         let monitor = RootKeyMonitor {
             raft: self.raft(),
-            source: self.root_key_place.clone(),
+            source: self.root_key_source.clone(),
             seals: Arc::clone(&self.seals),
             shares: self.key_holders.clone(),
-            results: Arc::clone(&self.kept_root_keys),
+            results: Arc::clone(&self.root_key_availability),
         };
         drop(task::spawn(monitor.run()));
 
         drop(task::spawn(join_secrets::monitor(
             self.join_secret_file.clone(),
-            Arc::clone(&self.kept_root_keys),
+            Arc::clone(&self.root_key_availability),
         )));
     }
 
@@ -375,8 +383,8 @@ impl RunningCluster {
         ClusterAdmin::new(
             raft,
             Arc::clone(&self.seals),
-            Arc::clone(&self.kept_root_keys),
-            Arc::clone(&self.copying),
+            Arc::clone(&self.root_key_availability),
+            Arc::clone(&self.migration_progress),
             self.external.clone(),
             Handle::current(),
         )
@@ -403,9 +411,9 @@ impl RunningCluster {
         let revision = policies::follow(raft.clone(), authz.clone(), watch).await?;
         raft.reads().register_policy_progress(revision.clone());
 
-        let in_force = EnforcedRevisionTracker::new(raft, revision);
-        authorizer.set_policy_source(in_force.clone());
-        Ok(PolicyAdmin::new(authorizer.clone(), in_force))
+        let revision_tracker = EnforcedRevisionTracker::new(raft, revision);
+        authorizer.set_policy_source(revision_tracker.clone());
+        Ok(PolicyAdmin::new(authorizer.clone(), revision_tracker))
     }
 
     /// Returns the error message if the storage has failed.

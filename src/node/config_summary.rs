@@ -43,19 +43,19 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
             .map(|(name, value)| (name.to_owned(), redact_keys(&value).into_owned()))
             .collect(),
         listing: config.listing.clone(),
-        resources: super::resources::of(config),
+        resources: super::resources::from_config(config),
     }
 }
 
 /// Returns the summary of a node that has reloaded its configuration. Settings that need a restart
 /// keep their values.
 pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> ConfigSummary {
-    let kept = running
+    let startup_values = running
         .shared
         .clone()
         .into_iter()
         .filter(|(name, _)| name.starts_with("cluster.") || name == "audit");
-    next.shared.extend(kept);
+    next.shared.extend(startup_values);
 
     let is_audit = |folder: &Folder| folder.kind == FolderFacts::AUDIT;
     next.resources.folders.retain(|folder| !is_audit(folder));

@@ -73,15 +73,15 @@ pub fn local_addresses(address: SocketAddr) -> Result<Vec<IpAddr>, NodeError> {
         what: "the list of network interfaces",
         source,
     })?;
-    let mut all: Vec<IpAddr> = interfaces
+    let mut candidates: Vec<IpAddr> = interfaces
         .into_iter()
         .map(|interface| interface.ip())
         .collect();
-    all.retain(|ip| !is_link_local(ip) && !ip.is_multicast());
+    candidates.retain(|ip| !is_link_local(ip) && !ip.is_multicast());
 
-    let mut addresses: Vec<IpAddr> = all.iter().copied().filter(IpAddr::is_ipv4).collect();
+    let mut addresses: Vec<IpAddr> = candidates.iter().copied().filter(IpAddr::is_ipv4).collect();
     if addresses.is_empty() {
-        addresses = all;
+        addresses = candidates;
     }
     addresses.sort_by_key(|ip| (*ip != IpAddr::V4(Ipv4Addr::LOCALHOST), *ip));
     addresses.dedup();

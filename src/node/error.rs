@@ -182,7 +182,7 @@ impl NodeError {
         redact_urls(&redact_keys(&text))
     }
 
-    /// Returns whether the error can end without a change to this node.
+    /// Returns whether the error is transient, so that a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::KeystoreUnavailable(_)

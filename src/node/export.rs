@@ -51,21 +51,24 @@ pub(crate) fn settings(
     if let Some(traces) = config.traces {
         exports.traces = Some(TraceSettings {
             sampling: traces.sampling,
-            export: receiver(traces.export, node)?,
+            export: receiver_settings(traces.export, node)?,
         });
     }
 
     if let Some(metrics) = config.metrics {
         exports.metrics = Some(MetricExportSettings {
             interval: metrics.interval,
-            export: receiver(metrics.export, node)?,
+            export: receiver_settings(metrics.export, node)?,
         });
     }
 
     Ok(exports)
 }
 
-fn receiver(config: ExportConfig, node: Option<&str>) -> Result<ExportSettings, NodeError> {
+fn receiver_settings(
+    config: ExportConfig,
+    node: Option<&str>,
+) -> Result<ExportSettings, NodeError> {
     if let Some(path) = &config.ca {
         std::fs::read(path).map_err(|source| NodeError::ReceiverCa {
             path: path.clone(),
@@ -74,14 +77,14 @@ fn receiver(config: ExportConfig, node: Option<&str>) -> Result<ExportSettings, 
     }
 
     let mut resource = config.resource;
-    let mut add = |key: &str, value: &str| {
-        if !resource.iter().any(|(known, _)| known == key) {
+    let mut add_if_absent = |key: &str, value: &str| {
+        if !resource.iter().any(|(existing, _)| existing == key) {
             resource.push((key.to_owned(), value.to_owned()));
         }
     };
-    add("service.version", env!("CARGO_PKG_VERSION"));
+    add_if_absent("service.version", env!("CARGO_PKG_VERSION"));
     if let Some(node) = node {
-        add("service.instance.id", node);
+        add_if_absent("service.instance.id", node);
     }
 
     Ok(ExportSettings {

@@ -61,8 +61,9 @@ impl FolderCheck {
             .get_or_insert_with(|| DetachedWork::start("folder-check", measure));
     }
 
-    /// Waits until the running measurement has the age `limit`, and adds the last result to `all`.
-    pub(crate) async fn report(&mut self, limit: Duration, all: &mut ResourceFacts) {
+    /// Waits for the running measurement until it is `limit` old, and adds the latest result to
+    /// `facts`. Reports the folder as unresponsive if the measurement hangs.
+    pub(crate) async fn report(&mut self, limit: Duration, facts: &mut ResourceFacts) {
         if let Some(running) = &mut self.running {
             if let Some(result) = running.result_by(limit).await {
                 self.last = result.unwrap_or_default();
@@ -72,9 +73,9 @@ impl FolderCheck {
             }
         }
 
-        all.folders.extend(self.last.facts.clone());
+        facts.folders.extend(self.last.facts.clone());
         if let Some(time) = &self.last.oldest_audit_record {
-            all.oldest_audit_record = Some(time.clone());
+            facts.oldest_audit_record = Some(time.clone());
         }
     }
 }

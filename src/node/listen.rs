@@ -32,7 +32,7 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
 
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let ip = match host {
-        "" => unspecified(),
+        "" => wildcard_ip(),
         host => IpAddr::from_str(host)
             .map_err(|_| NodeError::Address(format!("'{host}' is not a valid IP address")))?,
     };
@@ -41,7 +41,7 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
 
 /// Returns the wildcard address for all interfaces. It covers IPv4 and IPv6 if the host supports
 /// IPv6.
-fn unspecified() -> IpAddr {
+fn wildcard_ip() -> IpAddr {
     match TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)) {
         Ok(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         Err(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -64,20 +64,24 @@ fn listen_port(port: &str) -> Result<u16, NodeError> {
 
 /// Looks up the TCP port of a service name, in a built-in list and then in `/etc/services`.
 fn service_port(name: &str) -> Option<u16> {
-    let services = std::fs::read_to_string("/etc/services").ok();
-    let known = [("http", 80), ("https", 443)];
-    let built_in = known
-        .iter()
-        .find_map(|(service, port)| (*service == name).then_some(*port));
+    match name {
+        "http" => return Some(80),
+        "https" => return Some(443),
+        _ => {}
+    }
 
-    built_in.or_else(|| {
-        services?.lines().find_map(|line| {
-            let mut fields = line.split('#').next()?.split_whitespace();
-            let service = fields.next()?;
-            let (port, protocol) = fields.next()?.split_once('/')?;
-            (protocol == "tcp" && (service == name || fields.any(|alias| alias == name)))
-                .then(|| port.parse().ok())?
-        })
+    // A line has the form `name port/protocol aliases... # comment`.
+    let services = std::fs::read_to_string("/etc/services").ok()?;
+    services.lines().find_map(|line| {
+        let mut fields = line.split('#').next()?.split_whitespace();
+        let service = fields.next()?;
+        let (port, protocol) = fields.next()?.split_once('/')?;
+        let has_name = service == name || fields.any(|alias| alias == name);
+        if protocol == "tcp" && has_name {
+            port.parse().ok()
+        } else {
+            None
+        }
     })
 }
 

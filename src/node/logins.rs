@@ -59,11 +59,11 @@ pub(crate) fn load(config: &Config, root_keys: &[RootKeyId]) -> Result<Logins, N
 /// Returns the files that [`load`] reads.
 pub(crate) fn files(config: &Config) -> impl Iterator<Item = PathBuf> {
     config.transit.iter().flat_map(|transit| {
-        let of_mounts = transit
+        let mount_files = transit
             .login
             .values()
             .flat_map(|mount| mount.method.files());
-        transit.token_secrets.iter().cloned().chain(of_mounts)
+        transit.token_secrets.iter().cloned().chain(mount_files)
     })
 }
 
@@ -83,15 +83,18 @@ pub(crate) fn roles(config: &Config) -> impl Iterator<Item = (&str, &str, &str)>
 
 /// Contacts the issuers of the current configuration periodically, and logs each new problem.
 pub(crate) async fn monitor_issuers(routes: Published<RouteSettingsTable>) {
-    let mut logged = Vec::new();
+    let mut logged_problems = Vec::new();
     loop {
         routes.load_full().logins.probe().await;
 
         let problems = routes.load().logins.issuer_problems().collect::<Vec<_>>();
-        for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+        for problem in problems
+            .iter()
+            .filter(|problem| !logged_problems.contains(*problem))
+        {
             tracing::warn!("{problem}");
         }
-        logged = problems;
+        logged_problems = problems;
 
         tokio::time::sleep(PROBE_INTERVAL).await;
     }

@@ -1,9 +1,11 @@
 //! Keeps the members that this node has seen in its data directory, so that an audit search knows
 //! whose logs it needs.
 //!
-//! The history follows the membership instead of the commands, and so covers every way to leave. It
-//! is not replicated: if all witnesses of a departure have left too, their own departures are later
-//! gaps.
+//! The history is derived from the membership, not from commands, so it covers every way in which a
+//! member can leave.
+//!
+//! The history is not replicated. If all nodes that saw a member leave have left too, that member
+//! is forgotten. An audit search then still reports a gap, because those nodes left later.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,20 +40,20 @@ pub(crate) async fn follow(cluster: Option<&RunningCluster>) -> Published<Member
     let mut history = load(&path).await;
     let published = Published::new(history.clone());
 
-    let latest = published.clone();
+    let publisher = published.clone();
     let raft = cluster.raft();
     drop(task::spawn(async move {
         let mut views = raft.local().watch_view();
-        let mut stored = history.clone();
+        let mut stored_history = history.clone();
         loop {
             if let Some(serving) = serving_nodes(&raft) {
                 update(&mut history, serving, Timestamp::now().seconds);
-                latest.publish(history.clone());
+                publisher.publish(history.clone());
             }
 
             // The storage reports a full or failing disk, and the next round retries the write.
-            if history != stored && store(&path, &history).await.is_some() {
-                stored.clone_from(&history);
+            if history != stored_history && store(&path, &history).await {
+                stored_history.clone_from(&history);
             }
 
             tokio::time::sleep(UPDATE_PAUSE).await;
@@ -65,25 +67,27 @@ pub(crate) async fn follow(cluster: Option<&RunningCluster>) -> Published<Member
 }
 
 async fn load(path: &Path) -> MemberHistory {
-    let new = |was_lost| MemberHistory {
+    let empty_history = |was_lost| MemberHistory {
         since: Timestamp::now().seconds,
         was_lost,
         members: BTreeMap::new(),
     };
 
     match tokio::fs::read(path).await {
-        Ok(content) => serde_json::from_slice(&content).unwrap_or_else(|_| new(true)),
-        Err(error) => new(error.kind() != io::ErrorKind::NotFound),
+        Ok(content) => serde_json::from_slice(&content).unwrap_or_else(|_| empty_history(true)),
+        Err(error) => empty_history(error.kind() != io::ErrorKind::NotFound),
     }
 }
 
-/// Returns `None` if the file can't be written.
-async fn store(path: &Path, history: &MemberHistory) -> Option<()> {
+/// Writes `history` to the file at `path`. Returns whether that has succeeded.
+async fn store(path: &Path, history: &MemberHistory) -> bool {
     let path = path.to_owned();
-    let content = serde_json::to_vec(history).ok()?;
-    task::spawn_blocking(move || replace_file(&path, &content).ok())
+    let Ok(content) = serde_json::to_vec(history) else {
+        return false;
+    };
+    task::spawn_blocking(move || replace_file(&path, &content).is_ok())
         .await
-        .ok()?
+        .unwrap_or(false)
 }
 
 /// Returns the names of the nodes that may serve keys, by their IDs. Returns `None` if this node is
@@ -96,20 +100,21 @@ fn serving_nodes(raft: &RaftHandle) -> Option<BTreeMap<String, String>> {
     former.retain(|record| {
         view.members
             .iter()
-            .all(|one| one.member.cluster_address != record.address)
+            .all(|entry| entry.member.cluster_address != record.address)
     });
 
     let former = former.into_iter().map(|record| (record.node, record.name));
     let current = view
         .members
         .iter()
-        .map(|one| (one.id, one.member.name.clone()));
+        .map(|entry| (entry.id, entry.member.name.clone()));
     let nodes = current
         .chain(former)
         .map(|(id, name)| (format!("{id:016x}"), name));
     view.is_member().then(|| nodes.collect())
 }
 
+/// Records the `serving` nodes in `history`, and marks all other members as having left by `now`.
 fn update(history: &mut MemberHistory, serving: BTreeMap<String, String>, now: i64) {
     let members = &mut history.members;
     for member in members.values_mut() {

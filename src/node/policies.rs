@@ -56,7 +56,7 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
 }
 
 /// Returns whether a configured policy has a rule that can match requests for keys or KV secrets.
-pub(crate) fn grant_key_access(config: &Config) -> bool {
+pub(crate) fn grants_key_access(config: &Config) -> bool {
     let matches_keys = |rule: &String| {
         [routes::KEY_PREFIX, SECRET_RIGHTS_PATH].iter().any(|path| {
             rule.starts_with(path)
@@ -132,11 +132,11 @@ pub(crate) async fn follow(
     // Catch up first, so that changes made while this node was down apply from its first request.
     // Without a quorum, use the local policies. A node that has never been in the cluster has
     // missed nothing.
-    let has_past = raft
+    let has_history = raft
         .local()
         .with_state(|state| state.cluster_id().is_some());
     if let Err(error) = catch_up(&raft).await
-        && (has_past || !matches!(error, ClusterError::NotMember))
+        && (has_history || !matches!(error, ClusterError::NotMember))
     {
         tracing::warn!(%error, "failed to confirm the cluster policies with a quorum; they may be \
                                 stale");
@@ -146,10 +146,10 @@ pub(crate) async fn follow(
     changes.mark_unchanged();
     let mut revision = apply_policy_changes(&raft, &authz, None).await?;
 
-    let known = raft.clone();
-    drop(task::spawn_blocking(move || log_implied_rights(&known)));
+    let node = raft.clone();
+    drop(task::spawn_blocking(move || log_implied_rights(&node)));
 
-    let (in_force, receiver) = watch::channel(revision);
+    let (revision_sender, receiver) = watch::channel(revision);
     task::spawn(async move {
         // The loop ends when Raft stops.
         while changes.changed().await.is_ok() {
@@ -160,7 +160,7 @@ pub(crate) async fn follow(
                     return;
                 }
             };
-            in_force.send_replace(revision);
+            revision_sender.send_replace(revision);
         }
         watch.disarm();
     });
@@ -185,22 +185,22 @@ async fn catch_up(raft: &RaftHandle) -> Result<(), ClusterError> {
                     return Err(error);
                 }
             }
-            answer => return answer,
+            result => return result,
         }
     }
 }
 
-/// Applies the policy changes made since revision `known`, or all policies if it is `None`. Returns
-/// the new revision.
+/// Applies the policy changes made since revision `applied_revision`, or all policies if it is
+/// `None`. Returns the new revision.
 async fn apply_policy_changes(
     raft: &RaftHandle,
     authz: &Addr<AuthzActor>,
-    known: Option<u64>,
+    applied_revision: Option<u64>,
 ) -> Result<u64, NodeError> {
     let raft = raft.clone();
     // Use a blocking thread, because there may be many policies.
-    let built = task::spawn_blocking(move || replicated_update(&raft, known)).await;
-    let (update, revision) = built.map_err(|error| NodeError::ClusterComponent(error.into()))?;
+    let result = task::spawn_blocking(move || replicated_update(&raft, applied_revision)).await;
+    let (update, revision) = result.map_err(|error| NodeError::ClusterComponent(error.into()))?;
 
     send_with_reply(authz, "authorization", |reply| UpdateReplicatedPolicies {
         update,

@@ -24,11 +24,12 @@ use super::folder_check::FolderCheck;
 /// Time between two checks, unless a diagnosis requests one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long the other results wait for a folder. It is below the time that a diagnosis waits.
+/// How long a check waits for the measurement of a folder before it publishes the other results.
+/// This is shorter than the timeout of a diagnosis.
 const FOLDER_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns the resources of a server with `config`. Accesses no folder, because it may hang.
-pub(crate) fn of(config: &Config) -> Resources {
+pub(crate) fn from_config(config: &Config) -> Resources {
     let folder = |kind, path: &Path, mib_min: u64, mib_enough: u64| Folder {
         kind,
         path: path.to_owned(),
@@ -68,7 +69,7 @@ pub(crate) fn of(config: &Config) -> Resources {
 
 /// Checks the resources of `config` once.
 pub(crate) async fn check(config: &Config) -> ResourceFacts {
-    let resources = of(config);
+    let resources = from_config(config);
     let data_device = config
         .cluster
         .as_ref()
@@ -83,8 +84,8 @@ pub(crate) async fn check(config: &Config) -> ResourceFacts {
     facts
 }
 
-/// Keeps `results` up to date for the resources of `config`. Logs the warnings once a day, and when
-/// there are more. `data_device` is the device of the data directory, if there is one.
+/// Keeps `results` up to date for the resources of `config`. Logs the warnings once a day, and
+/// whenever their number grows. `data_device` is the device of the data directory, if there is one.
 pub(crate) async fn monitor(
     config: Published<ConfigSummary>,
     audit: AuditSink,
@@ -122,7 +123,7 @@ pub(crate) async fn monitor(
             }
         }
 
-        results.update(|known| *known = facts);
+        results.update(|current| *current = facts);
         let _ = tokio::time::timeout(CHECK_INTERVAL, results.until_check_is_requested()).await;
     }
 }

@@ -95,8 +95,8 @@ pub(crate) fn main_port_allows_anonymous(config: &Config) -> bool {
     table(config).is_any_open() || addresses(config).any(|address| address.is_none())
 }
 
-/// Returns a warning for each mount and each kind of token that works with the `previous`
-/// routes only.
+/// Returns a warning for each mount and each kind of token that works with the `previous` routes,
+/// but not with the `next` ones.
 pub(crate) fn lost_access_warnings(
     previous: &RouteSettingsTable,
     next: &RouteSettingsTable,
@@ -131,12 +131,12 @@ pub(crate) fn unmatched_path_warnings(config: &Config) -> Vec<String> {
         .map(|api| api.path.as_str())
         .filter(|path| !RouteSettingsTable::has(path))
         .map(|path| {
-            let meant = match path.strip_suffix('/') {
+            let suggestion = match path.strip_suffix('/') {
                 Some(shorter) => shorter.to_owned(),
                 None => format!("{path}/"),
             };
-            let hint = if RouteSettingsTable::has(&meant) {
-                format!("; did you mean '{meant}'?")
+            let hint = if RouteSettingsTable::has(&suggestion) {
+                format!("; did you mean '{suggestion}'?")
             } else {
                 String::new()
             };

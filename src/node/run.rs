@@ -89,11 +89,12 @@ pub struct Node {
     /// The TLS settings in use, which only the ingress actor replaces.
     tls: Published<TlsState>,
     draining: DrainSignal,
+    /// Name of the first actor that has died, if any.
     deaths: watch::Receiver<Option<&'static str>>,
     audit: AuditSink,
-    trail_settings: Option<AuditLogSettings>,
+    audit_log_settings: Option<AuditLogSettings>,
     cluster: Option<RunningCluster>,
-    at_start: StartupSettings,
+    startup_settings: StartupSettings,
     applied: Published<AppliedSettings>,
     migration: CurrentMigration,
     summary: Published<ConfigSummary>,
@@ -196,8 +197,8 @@ impl Node {
         let needs_restart = self.changes_needing_restart(&prepared);
 
         let applied = self.applied.load_full();
-        let prints = prepared.keystore.prints;
-        let next = self.prepare_keystore(
+        let fingerprints = prepared.keystore.fingerprints;
+        let next_keystore = self.prepare_keystore(
             prepared.keystore,
             &prepared.predefined_keys,
             &prepared.creator,
@@ -208,7 +209,7 @@ impl Node {
         let mut cut_over_warning = None;
         // Send all messages before waiting for any reply, so that a slow actor doesn't delay the
         // others.
-        match next.await {
+        match next_keystore.await {
             Ok(NextKeystore {
                 store, migration, ..
             }) => {
@@ -216,9 +217,9 @@ impl Node {
                     ReplaceStore { store, reply }
                 }));
                 cut_over_warning = self.migration.cut_over_warning();
-                self.migration.set_current(migration, prints);
+                self.migration.set_current(migration, fingerprints);
             }
-            Err(error) if applied.keystore == prints => {
+            Err(error) if applied.keystore == fingerprints => {
                 keystore_error = Some(NodeError::KeystoreNotReloaded(Box::new(error)));
             }
             Err(error) => return Err(error),
@@ -255,7 +256,7 @@ impl Node {
         ]);
 
         self.applied.publish(AppliedSettings {
-            keystore: prints,
+            keystore: fingerprints,
             tls: prepared.tls_settings,
             ..(*applied).clone()
         });
@@ -308,12 +309,14 @@ impl Node {
     fn changes_needing_restart(&self, prepared: &PreparedConfig) -> Vec<&'static str> {
         let cluster = self.cluster.as_ref();
         let is_member = cluster.is_some_and(|cluster| cluster.raft().local().view().is_member());
-        let mut changes = self.at_start.changes_needing_restart(prepared, is_member);
+        let mut changes = self
+            .startup_settings
+            .changes_needing_restart(prepared, is_member);
 
         let traces = &self.telemetry.traces;
         let metrics = self.metric_export.as_ref();
         changes.extend(prepared.exports.changes_needing_restart(traces, metrics));
-        if prepared.audit != self.trail_settings {
+        if prepared.audit != self.audit_log_settings {
             changes.push("changes to 'audit' require a restart");
         }
 
@@ -367,17 +370,21 @@ impl Node {
             biased;
             () = supervision::until_panic() => FatalFailure::Panic,
             // Each actor holds a sender, so the channel closes only when all actors are gone.
-            died = deaths.wait_for(Option::is_some) => {
-                FatalFailure::Actor(died.ok().and_then(|died| *died).unwrap_or("last"))
+            dead_actor = deaths.wait_for(Option::is_some) => {
+                FatalFailure::Actor(dead_actor.ok().and_then(|name| *name).unwrap_or("last"))
             }
         };
 
         // Prefer reporting a storage failure, because it makes several components die in no fixed
         // order.
-        self.cluster
+        match self
+            .cluster
             .as_ref()
             .and_then(RunningCluster::storage_failure)
-            .map_or(failure, FatalFailure::Storage)
+        {
+            Some(message) => FatalFailure::Storage(message),
+            None => failure,
+        }
     }
 
     /// Shuts the node down: stops accepting connections, gives active requests time to finish,
@@ -395,10 +402,10 @@ impl Node {
         let data = self.cluster.as_ref().map(RunningCluster::data_directory);
         audit_log::close(&self.audit, data).await;
         self.migration.stop().await;
-        let closed = gateway::actor::close(&self.gateway_actor, &self.gateway);
-        let _ = tokio::time::timeout(SHUTDOWN_GRACE, closed).await;
+        let close_keystore = gateway::actor::close(&self.gateway_actor, &self.gateway);
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, close_keystore).await;
 
-        if let Some(restarts) = self.restarts.filter(|_| !has_failed) {
+        if !has_failed && let Some(restarts) = self.restarts {
             restarts.record_shutdown().await;
         }
         if let Some(cluster) = self.cluster {

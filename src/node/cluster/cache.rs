@@ -24,34 +24,37 @@ impl RunningCluster {
     /// Also starts key maintenance, whose changes `recorder` writes to the audit log.
     pub(crate) fn cache(&self, gateway: KeystoreHandle, recorder: OwnChangeRecorder) -> KeyCache {
         let raft = self.node.handle().clone();
-        let known = raft.clone();
+        let node = raft.clone();
         // Keys from an external keystore need no quorum. Cache expiry limits how stale they can
         // get.
         let is_external = |state: &State| state.key_location() == KeyLocation::Elsewhere;
         let is_outdated = move || {
-            known.reads().has_lost_contact()
-                && (known.recovery().is_removed() || !known.local().with_state(is_external))
+            node.reads().has_lost_contact()
+                && (node.recovery().is_removed() || !node.local().with_state(is_external))
         };
         let cache = KeyCache::with_outdated_check(gateway.clone(), is_outdated);
 
-        let records = self.raft_keystore();
-        let forgets = cache.clone();
+        let keystore = self.raft_keystore();
+        let maintained_cache = cache.clone();
         let uses = Arc::clone(cache.uses());
         // Drop a rotated key from the cache immediately, so that this node doesn't lag behind the
         // others.
-        let forget = move |name: &str| forgets.invalidate(name);
+        let invalidate = move |name: &str| maintained_cache.invalidate(name);
         drop(task::spawn(run_key_maintenance(
-            records,
+            keystore,
             ClusterHourDuration::default(),
             uses,
             recorder,
-            forget,
+            invalidate,
         )));
 
-        let (followed, index) = watch::channel(0);
-        raft.reads().register_key_cache_progress(index);
-        let following = follow_changes(raft.clone(), cache.clone(), followed);
-        drop(task::spawn(following));
+        let (progress_sender, progress_receiver) = watch::channel(0);
+        raft.reads().register_key_cache_progress(progress_receiver);
+        drop(task::spawn(follow_changes(
+            raft.clone(),
+            cache.clone(),
+            progress_sender,
+        )));
         drop(task::spawn(follow_staleness(raft, gateway)));
 
         cache
@@ -59,19 +62,19 @@ impl RunningCluster {
 
     /// Reports to the cluster when keys were last used on this node. Called at shutdown.
     pub(crate) async fn report_key_uses(&self, uses: &UnreportedKeyUses) {
-        let records = self.raft_keystore();
-        let told = records.record_key_uses(uses);
+        let keystore = self.raft_keystore();
+        let report = keystore.record_key_uses(uses);
         // Ignore a timeout: the only consequence is that some uses are not recorded.
-        let _ = tokio::time::timeout(SHUTDOWN_GRACE, told).await;
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, report).await;
     }
 }
 
 /// Drops changed keys from the cache, or all keys if their names are unknown. A change is applied
 /// before this task sees it, so later loads include the change.
 ///
-/// `followed` receives the index of the last log entry that the cache reflects.
-async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Sender<u64>) {
-    let seen = || {
+/// `progress_sender` receives the index of the last log entry that the cache reflects.
+async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watch::Sender<u64>) {
+    let delete_epoch_and_is_external = || {
         raft.local().with_state(|state| {
             (
                 state.delete_epoch(),
@@ -81,39 +84,41 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
     };
 
     let mut index = raft.local().applied_index();
-    let (mut epoch, mut was_external) = seen();
+    let (mut epoch, mut was_external) = delete_epoch_and_is_external();
     let mut revision = raft.local().version_changes().revision();
     loop {
-        followed.send_replace(index);
+        progress_sender.send_replace(index);
         if !raft.local().wait_for_applied(index + 1).await {
             return;
         }
 
         index = raft.local().applied_index();
         let versions = raft.local().version_changes();
-        let rotated = versions.keys_changed_since(revision);
+        let changed_keys = versions.keys_changed_since(revision);
         revision = versions.revision();
-        let (now, is_external) = seen();
+        let (new_epoch, is_external) = delete_epoch_and_is_external();
 
-        // Each deletion in an external keystore releases a claim on the name. The other keys must
-        // stay, because the keystore may be unreachable.
-        let has_all = |count: usize| {
-            now == epoch || (was_external && is_external && now.wrapping_sub(epoch) <= count as u64)
+        // The delete epoch counts deletions. With an external keystore, each deletion also appears
+        // in `changed_keys`, because it releases the lock (claim) on the name. Drop only those keys
+        // then: the keystore may be unreachable, so that the others couldn't be reloaded.
+        let covers_all_deletions = |count: usize| {
+            new_epoch == epoch
+                || (was_external && is_external && new_epoch.wrapping_sub(epoch) <= count as u64)
         };
-        match rotated {
-            Some(names) if has_all(names.len()) => {
+        match changed_keys {
+            Some(names) if covers_all_deletions(names.len()) => {
                 names.iter().for_each(|name| cache.invalidate(name));
             }
             _ => cache.gateway().start_new_generation(),
         }
 
-        epoch = now;
+        epoch = new_epoch;
         was_external = is_external;
     }
 }
 
 /// Logs when this node will stop serving keys, once for each loss of the quorum that outlasts an
-/// election. `checks` counts the consecutive calls that have found such a loss.
+/// election. `checks` counts the consecutive calls that have found the quorum lost for that long.
 fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
     const LOGGED_AFTER: Duration = Duration::from_secs(5);
 
@@ -135,14 +140,14 @@ fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
 /// Keys stored in the cluster can't be reloaded during that time. Keys from an external keystore
 /// are reloaded periodically. A node that rejects its leader loads no keys.
 async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
-    let kept_at_most = raft
+    let reload_interval = raft
         .local()
         .settings()
         .stale_reads_max
         .max(STALENESS_INTERVAL);
     let mut was_stale = raft.reads().is_stale();
     let mut was_refusing = false;
-    let mut renewed_at = Instant::now();
+    let mut invalidated_at = Instant::now();
     let mut checks_without_quorum = 0;
 
     loop {
@@ -162,11 +167,11 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
         }
 
         let keys_elsewhere = raft.local().with_state(State::keys_elsewhere);
-        let is_old = keys_elsewhere && renewed_at.elapsed() >= kept_at_most;
-        let has_begun = !was_stale || (is_refusing && !was_refusing);
-        if is_stale && (is_old || has_begun) {
+        let is_reload_due = keys_elsewhere && invalidated_at.elapsed() >= reload_interval;
+        let has_just_begun = !was_stale || (is_refusing && !was_refusing);
+        if is_stale && (is_reload_due || has_just_begun) {
             gateway.start_new_generation();
-            renewed_at = Instant::now();
+            invalidated_at = Instant::now();
         }
 
         was_stale = is_stale;

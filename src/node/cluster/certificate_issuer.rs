@@ -26,17 +26,17 @@ pub(super) struct AuthorityPlan {
     /// The first root key.
     root_key: RootKeyId,
     /// Names of the members that would reject the preferred CA, because they lack `root_key`.
-    lacking: Vec<String>,
+    members_lacking_key: Vec<String>,
 }
 
 /// Replaces the CAs of a running node.
 pub(super) struct CertificateIssuer {
     raft: RaftHandle,
     authorities: NodeAuthorities,
-    current: Mutex<Current>,
+    current: Mutex<IssuerState>,
 }
 
-struct Current {
+struct IssuerState {
     /// Seed of the CA that has issued this node's certificate.
     seed: Option<Key256>,
     /// The plan whose preferred CA is not used yet.
@@ -53,7 +53,7 @@ impl CertificateIssuer {
         Arc::new(Self {
             raft,
             authorities,
-            current: Mutex::new(Current {
+            current: Mutex::new(IssuerState {
                 seed,
                 postponed: None,
             }),
@@ -71,7 +71,7 @@ impl CertificateIssuer {
         let root_key = keyring.preferred().id();
 
         let is_changed = self.current().seed.as_ref() != seeds.first();
-        let lacking = if is_changed && join_secrets.prefers_root_key() {
+        let members_lacking_key = if is_changed && join_secrets.prefers_root_key() {
             self.members_without(root_key, &[]).await
         } else {
             Vec::new()
@@ -80,7 +80,7 @@ impl CertificateIssuer {
         AuthorityPlan {
             seeds,
             root_key,
-            lacking,
+            members_lacking_key,
         }
     }
 
@@ -92,10 +92,13 @@ impl CertificateIssuer {
     pub(super) fn apply(self: &Arc<Self>, plan: &Arc<AuthorityPlan>) -> Result<(), StartError> {
         let mut current = self.current();
         let mut seeds = plan.seeds.clone();
+        // Keep the current CA only if the plan still has it, but prefers another one that some
+        // member would reject.
         let position = seeds
             .iter()
             .position(|seed| Some(seed) == current.seed.as_ref());
-        let Some(position) = position.filter(|position| *position > 0 && !plan.lacking.is_empty())
+        let Some(position) =
+            position.filter(|position| *position > 0 && !plan.members_lacking_key.is_empty())
         else {
             return self.use_preferred(&mut current, plan);
         };
@@ -107,31 +110,34 @@ impl CertificateIssuer {
              key until it is. Add the key there, enter its key shares if it has any, and reload \
              these nodes",
             plan.root_key,
-            plan.lacking.join(", ")
+            plan.members_lacking_key.join(", ")
         );
 
         current.postponed = Some(Arc::clone(plan));
-        drop(task::spawn(Arc::clone(self).finish(Arc::clone(plan))));
+        drop(task::spawn(
+            Arc::clone(self).switch_when_accepted(Arc::clone(plan)),
+        ));
         Ok(())
     }
 
     /// Switches to the preferred CA of `plan` once all members have its root key. Ends early after
     /// another reload.
-    async fn finish(self: Arc<Self>, plan: Arc<AuthorityPlan>) {
-        let is_active = |state: &State| {
+    async fn switch_when_accepted(self: Arc<Self>, plan: Arc<AuthorityPlan>) {
+        let is_current_root_key = |state: &State| {
             state
                 .current_root()
                 .is_some_and(|root| root.key_id == plan.root_key.0)
         };
 
-        let mut lacking = plan.lacking.clone();
+        let mut members_lacking_key = plan.members_lacking_key.clone();
         loop {
             tokio::time::sleep(QUERY_INTERVAL).await;
             // A rotation begins only if all members have the key.
-            lacking = if self.raft.local().with_state(is_active) {
+            members_lacking_key = if self.raft.local().with_state(is_current_root_key) {
                 Vec::new()
             } else {
-                self.members_without(plan.root_key, &lacking).await
+                self.members_without(plan.root_key, &members_lacking_key)
+                    .await
             };
 
             let mut current = self.current();
@@ -143,7 +149,7 @@ impl CertificateIssuer {
                 return;
             }
 
-            if lacking.is_empty()
+            if members_lacking_key.is_empty()
                 && let Err(error) = self.use_preferred(&mut current, &plan)
             {
                 return tracing::error!("{error}; reload this node");
@@ -151,9 +157,13 @@ impl CertificateIssuer {
         }
     }
 
-    fn use_preferred(&self, current: &mut Current, plan: &AuthorityPlan) -> Result<(), StartError> {
+    fn use_preferred(
+        &self,
+        current: &mut IssuerState,
+        plan: &AuthorityPlan,
+    ) -> Result<(), StartError> {
         self.authorities.replace(&plan.seeds)?;
-        *current = Current {
+        *current = IssuerState {
             seed: plan.seeds.first().cloned(),
             postponed: None,
         };
@@ -162,12 +172,12 @@ impl CertificateIssuer {
 
     /// Returns the names of the other members that lack `root_key`.
     ///
-    /// A member that doesn't respond counts only if it is in `known`. The others may be rejecting
-    /// this node's current certificate, in which case only the new one helps.
-    async fn members_without(&self, root_key: RootKeyId, known: &[String]) -> Vec<String> {
-        let lacks = |member: &MemberRootKeys| match &member.loaded {
+    /// A member that doesn't respond counts only if it is in `known_to_lack`. The others may be
+    /// rejecting this node's current certificate, in which case only the new one helps.
+    async fn members_without(&self, root_key: RootKeyId, known_to_lack: &[String]) -> Vec<String> {
+        let lacks_key = |member: &MemberRootKeys| match &member.loaded {
             Some(loaded) => !loaded.contains(&root_key),
-            None => known.contains(&member.name),
+            None => known_to_lack.contains(&member.name),
         };
 
         self.raft
@@ -176,12 +186,12 @@ impl CertificateIssuer {
             .await
             .into_iter()
             .skip(1)
-            .filter(lacks)
+            .filter(lacks_key)
             .map(|member| member.name)
             .collect()
     }
 
-    fn current(&self) -> MutexGuard<'_, Current> {
+    fn current(&self) -> MutexGuard<'_, IssuerState> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -38,65 +38,73 @@ pub(super) async fn watch(
 ) {
     let local = raft.local();
     while !local.settings().site.is_empty() {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let applied = local.applied_index();
         let state = local.state();
         let name = local.settings().name.clone();
         let data = data.clone();
         let seals = Arc::clone(&seals);
-        let last = published.load_full();
+        let previous = published.load_full();
 
         let listing = overview.load_full();
         let awaits_listing = listing.is_none() && schedule.load().is_some();
-        let newest = Option::as_ref(&listing)
-            .filter(|_| state.awaits_merge())
-            .and_then(|known| Some(Path::new(&known.directory).join(&known.files.first()?.name)));
+        let newest = match &*listing {
+            Some(snapshots) if state.awaits_merge() => newest_file(snapshots),
+            _ => None,
+        };
 
         if state.cluster_id().is_some()
-            && let Ok(found) = spawn_blocking(move || {
-                inspect(&data, &name, newest, (applied, &state), &seals, &last)
+            && let Ok(former_data) = spawn_blocking(move || {
+                inspect(&data, &name, newest, (applied, &state), &seals, &previous)
             })
             .await
         {
             published.publish(FormerData {
                 awaits_listing,
-                ..found
+                ..former_data
             });
         }
 
-        sleep(PAUSE.max(began.elapsed() * PAUSE_FACTOR)).await;
+        sleep(PAUSE.max(started_at.elapsed() * PAUSE_FACTOR)).await;
     }
 }
 
-/// Looks for the former data of the node `name`. Reuses the `last` results that still hold. Blocks.
+/// Returns the path of the newest scheduled snapshot, or `None` if there is none yet.
+fn newest_file(snapshots: &ScheduledSnapshots) -> Option<PathBuf> {
+    let newest = snapshots.files.first()?;
+    Some(Path::new(&snapshots.directory).join(&newest.name))
+}
+
+/// Looks for the former data of the node `name`. Reuses the `previous` results that still hold.
+/// Blocks.
 fn inspect(
     data: &Path,
     name: &str,
     newest_scheduled: Option<PathBuf>,
     (applied, state): (u64, &State),
     seals: &RecordSealer,
-    last: &FormerData,
+    previous: &FormerData,
 ) -> FormerData {
     let files = former_directory::snapshots(data, name);
     let is_saved = |directory: &Path| {
         DataDir::node_id_in(directory)
             .is_some_and(|id| files.contains(&former_directory::snapshot_path(data, name, id)))
     };
-    let unsaved = former_directory::with_data(data)
+    let unsaved_directories = former_directory::with_data(data)
         .into_iter()
         .filter(|directory| !is_saved(directory));
 
     let compare = |file: &PathBuf| {
-        let known = last.snapshots.iter().find(|known| {
-            last.applied == applied && known.error.is_none() && Path::new(&known.file) == file
+        let reusable = previous.snapshots.iter().find(|result| {
+            previous.applied == applied && result.error.is_none() && Path::new(&result.file) == file
         });
-        known
+        reusable
             .cloned()
             .unwrap_or_else(|| compare_former_snapshot(file, state, seals))
     };
 
-    // A file in a bucket is left out. Only missing keys and errors count, because the file may also
-    // be this site's own.
+    // Skip a scheduled file that is in a bucket. Report only its missing keys and errors, not its
+    // conflicts and differences, because this site may have written the file itself.
     let scheduled = newest_scheduled
         .filter(|file| file.is_file())
         .map(|file| FormerSnapshot {
@@ -107,7 +115,7 @@ fn inspect(
 
     FormerData {
         applied,
-        unsaved: unsaved
+        unsaved: unsaved_directories
             .map(|directory| directory.display().to_string())
             .collect(),
         snapshots: files.iter().map(compare).chain(scheduled).collect(),

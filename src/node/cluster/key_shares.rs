@@ -32,7 +32,7 @@ impl RunningCluster {
     pub(super) fn offer_key_shares(&self) {
         let seals = Arc::clone(&self.seals);
         let holders = self.key_holders.clone();
-        let relay = move |id| {
+        let transport_key_of = move |id| {
             seals
                 .keyring()
                 .get(id)
@@ -40,7 +40,10 @@ impl RunningCluster {
         };
         let raft = self.node.handle().clone();
         raft.root_keys()
-            .set_key_share_source(node_key::key_share_handler(holders.clone(), relay));
+            .set_key_share_source(node_key::key_share_handler(
+                holders.clone(),
+                transport_key_of,
+            ));
 
         // The task runs until the runtime shuts down.
         drop(task::spawn(async move {
@@ -67,23 +70,24 @@ impl RunningCluster {
     /// secret.
     pub(super) async fn update_node_key_file(
         &self,
-        given: &ConfiguredRootKeys,
+        configured_keys: &ConfiguredRootKeys,
         join_secrets: &JoinSecrets,
         keyring: Arc<Keyring>,
     ) {
         let path = self.path.clone();
         let node = self.node.handle().local().view().node_id;
-        let is_of_use = given.have_shares() && !join_secrets.seeds_without_root_key().is_empty();
+        let is_file_needed =
+            configured_keys.have_shares() && !join_secrets.seeds_without_root_key().is_empty();
 
-        let kept = task::spawn_blocking(move || {
-            if is_of_use {
+        let update_task = task::spawn_blocking(move || {
+            if is_file_needed {
                 node_key::write_file(&path, node, &keyring)
             } else {
                 node_key::remove_file(&path);
                 Ok(())
             }
         });
-        if let Ok(Err(error)) = kept.await {
+        if let Ok(Err(error)) = update_task.await {
             tracing::warn!("this node will need key shares after a restart: {error}");
         }
     }
@@ -99,19 +103,22 @@ pub(super) async fn fetch_root_keys_from_members(
     (listener, listen): (&TcpListener, SocketAddr),
 ) -> Infallible {
     let seeds = join_secrets.seeds_without_root_key();
-    let Some(kept) = node_key::read(path).filter(|_| !seeds.is_empty()) else {
+    if seeds.is_empty() {
+        return pending().await;
+    }
+    let Some(key_file) = node_key::read(path) else {
         return pending().await;
     };
 
-    let opened = async {
+    let setup = async {
         start_listening(listener, listen)?;
         let listener = tokio::net::TcpListener::from_std(listener.try_clone()?)?;
-        let others = SealedNodePeerClient::from_storage(storage, settings, &seeds)?;
-        Ok::<_, Box<dyn std::error::Error>>((listener, others))
+        let peers = SealedNodePeerClient::from_storage(storage, settings, &seeds)?;
+        Ok::<_, Box<dyn std::error::Error>>((listener, peers))
     };
-    match opened.await {
-        Ok((listener, others)) => {
-            node_key::request_root_keys(kept, storage.node_id(), &others, key_holders, listener)
+    match setup.await {
+        Ok((listener, peers)) => {
+            node_key::request_root_keys(key_file, storage.node_id(), &peers, key_holders, listener)
                 .await
         }
         Err(error) => {

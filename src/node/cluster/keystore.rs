@@ -26,27 +26,33 @@ impl RunningCluster {
 
     /// Builds this node's keystore. It is backed by the external keystore, by the cluster's own
     /// storage, or by both if keys may migrate between them.
-    pub(super) fn store(
+    pub(super) fn build_keystore(
         &self,
         external: Option<Arc<SharedKeyStore>>,
         can_migrate: bool,
     ) -> Arc<dyn KeyStore> {
         let raft = self.node.handle().clone();
-        let records = self.raft_keystore();
+        let raft_keystore = self.raft_keystore();
         match external {
             Some(external) if can_migrate => {
-                let copying = Arc::clone(&self.copying);
-                let fronted = CoordinatedKeyStore::open_migratable(
-                    records.clone(),
+                let progress = Arc::clone(&self.migration_progress);
+                let coordinated_keystore = CoordinatedKeyStore::open_migratable(
+                    raft_keystore.clone(),
                     external.clone(),
                     Some(external),
-                    copying,
+                    progress,
                     &Handle::current(),
                 );
-                Arc::new(MigratableKeyStore::new(raft, records, fronted))
+                Arc::new(MigratableKeyStore::new(
+                    raft,
+                    raft_keystore,
+                    coordinated_keystore,
+                ))
             }
-            Some(external) => CoordinatedKeyStore::open(records, external, &Handle::current()),
-            None => Arc::new(records),
+            Some(external) => {
+                CoordinatedKeyStore::open(raft_keystore, external, &Handle::current())
+            }
+            None => Arc::new(raft_keystore),
         }
     }
 
@@ -62,15 +68,15 @@ impl RunningCluster {
 /// passes before the cluster is bootstrapped.
 pub(super) fn check_key_location(
     state: &State,
-    external: bool,
+    is_external: bool,
     can_migrate: bool,
 ) -> Result<(), NodeError> {
-    let wrong = match (state.key_location(), external) {
+    let mismatch = match (state.key_location(), is_external) {
         _ if can_migrate || state.cluster_id().is_none() => return Ok(()),
         (KeyLocation::InCluster, false) | (KeyLocation::Elsewhere, true) => return Ok(()),
         (KeyLocation::InCluster, true) => KeyLocationMismatch::InCluster,
         (KeyLocation::Elsewhere, false) => KeyLocationMismatch::Elsewhere,
         (KeyLocation::Migrating(_), _) => KeyLocationMismatch::Migrating,
     };
-    Err(NodeError::Cluster(wrong.to_string()))
+    Err(NodeError::Cluster(mismatch.to_string()))
 }

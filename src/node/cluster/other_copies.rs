@@ -1,6 +1,7 @@
 //! Finds the copies of keys that repairs and scheduled snapshots have left on this node's disk.
 //!
-//! An erasure never deletes them, because the operator may need them. The status names them.
+//! The erasure of deleted keys never removes these copies, because the operator may need them. The
+//! node's status lists them instead.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,14 +28,15 @@ pub(super) async fn watch(
     loop {
         let data = data.clone();
         let name = raft.local().settings().name.clone();
-        if let Ok(mut found) = spawn_blocking(move || left_by_repairs(&data, &name)).await {
-            // Scheduled snapshots are wanted, so they need no mention until a key is gone.
-            if raft.local().with_state(State::may_have_deleted_keys) {
-                found
-                    .paths
-                    .extend(Option::as_ref(&scheduled.load()).map(|own| own.directory.clone()));
+        if let Ok(mut copies) = spawn_blocking(move || find_repair_copies(&data, &name)).await {
+            // Scheduled snapshots are intended copies. List them only if they may contain a deleted
+            // key.
+            if raft.local().with_state(State::may_have_deleted_keys)
+                && let Some(snapshots) = &**scheduled.load()
+            {
+                copies.paths.push(snapshots.directory.clone());
             }
-            raft.old_records().set_other_copies(found);
+            raft.old_records().set_other_copies(copies);
         }
 
         sleep(PAUSE).await;
@@ -42,22 +44,22 @@ pub(super) async fn watch(
 }
 
 /// Returns the copies in and beside the data directory of node `name`. Blocks.
-fn left_by_repairs(data: &Path, name: &str) -> OtherCopies {
+fn find_repair_copies(data: &Path, name: &str) -> OtherCopies {
     let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-    let mut inside = match copies_kept_by_repairs(&data) {
+    let mut inner_paths = match copies_kept_by_repairs(&data) {
         Ok(names) => names.iter().map(|name| data.join(name)).collect(),
         // A directory that can't be listed may contain copies.
         Err(_) => vec![data.join("before-recovery*"), data.join("quarantine")],
     };
-    inside.sort();
+    inner_paths.sort();
 
-    let mut beside = former_directory::all(&data);
-    beside.extend(former_directory::snapshots(&data, name));
-    beside.sort();
+    let mut sibling_paths = former_directory::all(&data);
+    sibling_paths.extend(former_directory::snapshots(&data, name));
+    sibling_paths.sort();
 
-    let paths = inside.iter().chain(&beside);
+    let paths = inner_paths.iter().chain(&sibling_paths);
     OtherCopies {
         paths: paths.map(|path| path.display().to_string()).collect(),
-        inside_count: Some(inside.len() as u64),
+        inside_count: Some(inner_paths.len() as u64),
     }
 }

@@ -121,10 +121,11 @@ impl PreparedCluster {
             return Ok(None);
         };
 
-        let is_single =
+        let is_only_founder =
             matches!(&self.settings.founders[..], [(name, _)] if *name == self.settings.name);
+        // A node is new if its data directory has no `node.json` yet.
         match self.path.join("node.json").try_exists() {
-            Ok(false) if !is_single => Err(NodeError::Cluster(wildcard.to_string())),
+            Ok(false) if !is_only_founder => Err(NodeError::Cluster(wildcard.to_string())),
             _ => Ok(Some(wildcard.to_string())),
         }
     }
@@ -165,10 +166,11 @@ impl PreparedCluster {
     pub(crate) async fn check_root_keys(self) -> Result<(PathBuf, Vec<String>), NodeError> {
         let mut warnings = self.root_keys.check().await?;
 
-        // Only warn, because the record lags behind a rotation by some seconds.
-        let missing =
+        // Only warn, because the stored ID of the last active root key lags behind a rotation by
+        // some seconds.
+        let missing_key =
             last_active_root_key(&self.path).filter(|id| !self.root_keys.ids().contains(id));
-        warnings.extend(missing.map(|id| {
+        warnings.extend(missing_key.map(|id| {
             format!(
                 "this node has last used root key {id}, which `cluster.root_key` lacks. \
                  It will not start, unless a rotation has just replaced that key"

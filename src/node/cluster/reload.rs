@@ -11,7 +11,7 @@ use keswick_state_machine::State;
 
 use super::certificate_issuer::AuthorityPlan;
 use super::keystore::check_key_location;
-use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
+use super::{ExternalKeystore, PreparedCluster, RunningCluster, root_key_ids};
 use crate::error::NodeError;
 use crate::keystore::{KeystoreOpening, ensure_has_keys_of};
 use crate::secrets::root_key_file::IN_MEMORY;
@@ -30,10 +30,15 @@ impl RunningCluster {
         &self,
         prepared: PreparedCluster,
     ) -> Result<(Arc<dyn KeyStore>, ReloadedClusterSecrets), NodeError> {
-        let given = &prepared.root_keys;
-        let known = self.seals.keyring();
-        let keyring = given
-            .keyring(Some(&known), &[], &self.key_holders, UnwrapRetry::Once)
+        let configured_keys = &prepared.root_keys;
+        let current_keyring = self.seals.keyring();
+        let keyring = configured_keys
+            .keyring(
+                Some(&current_keyring),
+                &[],
+                &self.key_holders,
+                UnwrapRetry::Once,
+            )
             .await
             .map_err(|error| match error {
                 NodeError::SharesNeeded(problem) => NodeError::Cluster(format!(
@@ -46,19 +51,19 @@ impl RunningCluster {
         let raft = self.node.handle();
         let is_external = prepared.external.is_some();
         let can_migrate = prepared.can_migrate;
-        let fits = |state: &State| {
+        let check_state = |state: &State| {
             check_key_location(state, is_external, can_migrate)?;
             next.check(state)
                 .map_err(|error| self.missing_root_key_error(state, &error))
         };
-        if raft.local().with_state(fits).is_err() {
+        if raft.local().with_state(check_state).is_err() {
             // Catch up first, because this node may not have seen a migration or root key rotation
             // finish. Ignore the error: without a quorum, the local state is used.
             let _ = raft.reads().read_barrier().await;
         }
-        raft.local().with_state(fits)?;
+        raft.local().with_state(check_state)?;
 
-        if ids(&known)
+        if root_key_ids(&current_keyring)
             .iter()
             .any(|id| next.keyring().get(*id).is_none())
         {
@@ -77,25 +82,26 @@ impl RunningCluster {
         };
 
         let keyring = next.keyring();
-        self.update_node_key_file(given, &prepared.join_secrets, keyring)
+        self.update_node_key_file(configured_keys, &prepared.join_secrets, keyring)
             .await;
 
         // The following changes stay in effect even if the rest of the reload fails.
-        self.root_key_place.publish(given.restart_source());
+        self.root_key_source
+            .publish(configured_keys.restart_source());
         self.join_secret_file
             .publish(prepared.join_secrets.file.clone());
         self.can_migrate.publish(prepared.can_migrate);
         self.snapshots.set_schedule(prepared.snapshots);
         self.external.publish(external.clone());
 
-        let store = self.store(external, prepared.can_migrate);
+        let store = self.build_keystore(external, prepared.can_migrate);
         let keyring = next.keyring();
         let authorities = self.issuer.plan(&prepared.join_secrets, &keyring).await;
         Ok((
             store,
             ReloadedClusterSecrets {
                 seals: next,
-                with_shares: given.ids_with_shares(),
+                with_shares: configured_keys.ids_with_shares(),
                 join_secrets: prepared.join_secrets.ids(),
                 authorities: Arc::new(authorities),
             },
@@ -105,11 +111,12 @@ impl RunningCluster {
     /// Checks that no member still needs a former root key that `next` lacks.
     async fn check_former_keys_unused(&self, next: &RecordSealer) -> Result<(), NodeError> {
         let raft = self.node.handle();
-        let loaded = self.seals.keyring();
-        let kept = next.keyring();
+        let current_keyring = self.seals.keyring();
+        let next_keyring = next.keyring();
 
-        let is_dropped = |id: &RootKeyId| loaded.get(*id).is_some() && kept.get(*id).is_none();
-        let Some(former) = raft
+        let is_dropped =
+            |id: &RootKeyId| current_keyring.get(*id).is_some() && next_keyring.get(*id).is_none();
+        let Some(former_key) = raft
             .root_keys()
             .used_root_keys()
             .into_iter()
@@ -118,20 +125,20 @@ impl RunningCluster {
             return Ok(());
         };
 
-        match raft
+        let names = raft
             .members()
             .members_unaware_of(Withdrawal::OfRootKey)
             .await
-            .join(", ")
-        {
-            names if names.is_empty() => Ok(()),
-            names => Err(NodeError::Cluster(format!(
-                "root key {former} may still be in use on: {names}, which did not confirm the end \
-                 of the rotation. Keep the key in `cluster.root_key`; start these members, wait \
-                 for their `cluster.stale_reads`, or remove them with 'kes cluster remove', and \
-                 try again"
-            ))),
+            .join(", ");
+        if names.is_empty() {
+            return Ok(());
         }
+
+        Err(NodeError::Cluster(format!(
+            "root key {former_key} may still be in use on: {names}, which did not confirm the end \
+             of the rotation. Keep the key in `cluster.root_key`; start these members, wait for \
+             their `cluster.stale_reads`, or remove them with 'kes cluster remove', and try again"
+        )))
     }
 
     /// Prepares `next` to replace the current external keystore. Unless missing keys are allowed,
@@ -169,9 +176,9 @@ impl RunningCluster {
     /// Builds the error for a root key that the cluster uses but the new configuration lacks. Warns
     /// against a restart if this node still has the key in memory, because it may be the last copy.
     fn missing_root_key_error(&self, state: &State, error: &SealError) -> NodeError {
-        let is_known = self.seals.check(state).is_ok();
+        let is_in_memory = self.seals.check(state).is_ok();
         NodeError::Cluster(match error {
-            SealError::UnknownRootKey { .. } if is_known => format!(
+            SealError::UnknownRootKey { .. } if is_in_memory => format!(
                 "{error}. To replace that key, run 'kes cluster root-key rotate' before you remove \
                  it. If that key is lost, do not restart this node, which still has it; write \
                  '{IN_MEMORY}' in place of the key, and rotate to the new one"
@@ -196,9 +203,9 @@ impl RunningCluster {
             .map_err(|error| NodeError::ClusterComponent(error.into()))?;
 
         self.seals.replace(&next.seals);
-        let ids = ids(&next.seals.keyring());
+        let ids = root_key_ids(&next.seals.keyring());
         self.key_holders.retain(|id| next.with_shares.contains(&id));
-        self.kept_root_keys
+        self.root_key_availability
             .record_join_secrets(next.join_secrets.clone());
         self.root_keys.publish(ids);
         Ok(())

@@ -1,5 +1,6 @@
-//! Runs the task that writes scheduled snapshots, counts the keys in them, and compares former
-//! data.
+//! Runs a node's background work on snapshots in one task: writes the scheduled snapshots, counts
+//! the keys in them, compares former data with the cluster, and lists other copies of keys on the
+//! disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ impl SnapshotTask {
         let coverage = BackupCoverage::default();
         let former_data = Published::new(FormerData::default());
 
-        let comparing = super::former_data::watch(
+        let compare_former_data = super::former_data::watch(
             raft.clone(),
             Arc::clone(&seals),
             data.clone(),
@@ -68,7 +69,8 @@ impl SnapshotTask {
             overview.clone(),
             former_data.clone(),
         );
-        let listing = super::other_copies::watch(raft.clone(), data.clone(), overview.clone());
+        let list_other_copies =
+            super::other_copies::watch(raft.clone(), data.clone(), overview.clone());
 
         let scheduler = SnapshotScheduler::new(
             raft.clone(),
@@ -78,10 +80,15 @@ impl SnapshotTask {
             coverage.clone(),
         );
         raft.members().set_snapshot_files(scheduler.offered());
-        let writing = scheduler.run(schedule.clone());
-        let counting = coverage.clone().run(raft);
+        let write_snapshots = scheduler.run(schedule.clone());
+        let count_keys = coverage.clone().run(raft);
         let task = task::spawn(async {
-            tokio::join!(writing, counting, comparing, listing);
+            tokio::join!(
+                write_snapshots,
+                count_keys,
+                compare_former_data,
+                list_other_copies
+            );
         });
 
         Self {

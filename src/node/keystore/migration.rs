@@ -20,8 +20,8 @@ const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct StoreFingerprints {
     /// Fingerprint of the authoritative keystore.
-    counting: Option<YamlSubtreeFingerprint>,
-    /// Fingerprint of the migration's target keystore. Equal to `counting` if there is no
+    authoritative: Option<YamlSubtreeFingerprint>,
+    /// Fingerprint of the migration's target keystore. Equal to `authoritative` if there is no
     /// migration.
     target: Option<YamlSubtreeFingerprint>,
     /// Whether the configuration has the section `cluster`.
@@ -30,9 +30,9 @@ pub(crate) struct StoreFingerprints {
 
 impl StoreFingerprints {
     /// Returns the fingerprints of the keystores in `config`.
-    pub(crate) fn of(config: &Config) -> Self {
+    pub(crate) fn from_config(config: &Config) -> Self {
         Self {
-            counting: match &config.migrate {
+            authoritative: match &config.migrate {
                 Some(migrate) => migrate.from_fingerprint,
                 None => config.keystore_fingerprint,
             },
@@ -43,7 +43,7 @@ impl StoreFingerprints {
 
     /// Returns whether `other` is known to have the same authoritative keystore.
     pub(crate) fn has_same_authoritative_store(&self, other: &Self) -> bool {
-        self.counting.is_some() && self.counting == other.counting
+        self.authoritative.is_some() && self.authoritative == other.authoritative
     }
 
     /// Returns whether `other` is known to have the same authoritative keystore and the same
@@ -60,7 +60,7 @@ pub(crate) struct CurrentMigration(Published<Option<RunningMigration>>);
 
 struct RunningMigration {
     store: Arc<LiveMigration>,
-    prints: StoreFingerprints,
+    fingerprints: StoreFingerprints,
 }
 
 impl CurrentMigration {
@@ -87,10 +87,10 @@ impl CurrentMigration {
         &self,
         from: Arc<dyn KeyStore>,
         to: Arc<dyn KeyStore>,
-        prints: &StoreFingerprints,
+        fingerprints: &StoreFingerprints,
         allows_missing_keys: bool,
     ) -> Result<Arc<LiveMigration>, NodeError> {
-        if let Some(running) = self.matching_migration(prints) {
+        if let Some(running) = self.matching_migration(fingerprints) {
             // Keep the running migration with its locks and progress, and close the newly opened
             // keystores.
             let (from, to) = tokio::join!(from.close(), to.close());
@@ -98,7 +98,7 @@ impl CurrentMigration {
             return Ok(running);
         }
 
-        let from = self.cut_over_to(from, prints).await?;
+        let from = self.cut_over_to(from, fingerprints).await?;
         ensure_distinct(&*from, &to).await?;
         ensure_pair(&*from, &*to, allows_missing_keys).await?;
         Ok(LiveMigration::open(from, to, &Handle::current()))
@@ -113,15 +113,15 @@ impl CurrentMigration {
     pub(crate) async fn cut_over_to(
         &self,
         next: Arc<dyn KeyStore>,
-        prints: &StoreFingerprints,
+        fingerprints: &StoreFingerprints,
     ) -> Result<Arc<dyn KeyStore>, NodeError> {
         let running = self.0.load_full();
         let Some(running) = &*running else {
             return Ok(next);
         };
 
-        let is_old = prints.has_same_authoritative_store(&running.prints);
-        match (is_old, running.store.is_cut_over()) {
+        let is_old_keystore = fingerprints.has_same_authoritative_store(&running.fingerprints);
+        match (is_old_keystore, running.store.is_cut_over()) {
             (true, false) => return Ok(next),
             (true, true) => return Err(CutOverError::Done.into()),
             (false, true) => {}
@@ -139,12 +139,12 @@ impl CurrentMigration {
         (store.is_cut_over() && !skipped.is_empty()).then(|| format!("migrate: {skipped}"))
     }
 
-    /// Returns the running migration if its keystore fingerprints match `prints` and it has not
-    /// been cut over yet.
-    fn matching_migration(&self, prints: &StoreFingerprints) -> Option<Arc<LiveMigration>> {
+    /// Returns the running migration if its keystore fingerprints match `fingerprints` and it has
+    /// not been cut over yet.
+    fn matching_migration(&self, fingerprints: &StoreFingerprints) -> Option<Arc<LiveMigration>> {
         let running = self.0.load_full();
         let running = (*running).as_ref()?;
-        let is_same = running.prints.is_same(prints) && !running.store.is_cut_over();
+        let is_same = running.fingerprints.is_same(fingerprints) && !running.store.is_cut_over();
         is_same.then(|| Arc::clone(&running.store))
     }
 
@@ -152,18 +152,21 @@ impl CurrentMigration {
     pub(crate) fn set_current(
         &self,
         migration: Option<Arc<LiveMigration>>,
-        prints: StoreFingerprints,
+        fingerprints: StoreFingerprints,
     ) {
-        if let Some(ended) = &*self.0.load_full() {
-            let goes_on = migration
+        if let Some(previous) = &*self.0.load_full() {
+            let continues = migration
                 .as_ref()
-                .is_some_and(|next| Arc::ptr_eq(next, &ended.store));
-            if !goes_on {
-                ended.store.stop_copying();
+                .is_some_and(|next| Arc::ptr_eq(next, &previous.store));
+            if !continues {
+                previous.store.stop_copying();
             }
         }
 
-        let running = migration.map(|store| RunningMigration { store, prints });
+        let running = migration.map(|store| RunningMigration {
+            store,
+            fingerprints,
+        });
         self.0.publish(running);
     }
 

@@ -50,7 +50,7 @@ pub(crate) enum KeystoreOpening {
 /// The configured keystore and its related settings.
 pub(crate) struct PreparedKeystore {
     pub(crate) store: PreparedKeyLocation,
-    pub(crate) prints: StoreFingerprints,
+    pub(crate) fingerprints: StoreFingerprints,
     pub(crate) opening: KeystoreOpening,
     /// Whether this keystore may replace the current one even if keys would be missing.
     pub(crate) allow_missing_keys: bool,
@@ -99,7 +99,7 @@ impl PreparedKeyLocation {
         opening: KeystoreOpening,
     ) -> Result<Self, NodeError> {
         let Some(cluster) = cluster else {
-            return open(keystore, migrate.map(|migrate| migrate.from), opening).await;
+            return open_standalone(keystore, migrate.map(|migrate| migrate.from), opening).await;
         };
         if matches!(keystore, KeystoreConfig::Cluster) {
             return Ok(Self::Cluster(Box::new(cluster)));
@@ -166,15 +166,16 @@ impl PreparedKeyLocation {
     }
 }
 
-async fn open(
+/// Opens the keystore of a server without a cluster, or both keystores of its migration.
+async fn open_standalone(
     keystore: KeystoreConfig,
     migrate_from: Option<KeystoreConfig>,
     opening: KeystoreOpening,
 ) -> Result<PreparedKeyLocation, NodeError> {
     // A starting node connects later, when it can respond to health checks while it waits.
-    let connects = opening != KeystoreOpening::Start;
+    let connects_now = opening != KeystoreOpening::Start;
     let to = UnconnectedKeystore::new(keystore).await?;
-    if connects {
+    if connects_now {
         to.connect().await?;
     }
 
@@ -186,7 +187,7 @@ async fn open(
     let from = UnconnectedKeystore::existing(from)
         .await
         .map_err(in_section)?;
-    if connects {
+    if connects_now {
         from.connect().await.map_err(in_section)?;
     }
 
@@ -228,18 +229,18 @@ async fn connect_pair(
     let connect = move || {
         let (from, to, problem, is_old_usable) = shared.clone();
         async move {
-            let checked = async {
+            let checks = async {
                 to.connect().await?;
                 ensure_distinct(&*from, &to.store).await?;
                 Ok::<_, NodeError>(ensure_pair(&*from, &*to.store, allow_missing_keys).await?)
             };
-            let checked = checked.await;
+            let result = checks.await;
 
-            if matches!(&checked, Err(error @ NodeError::NotBegun(_)) if !error.is_transient()) {
+            if matches!(&result, Err(error @ NodeError::NotBegun(_)) if !error.is_transient()) {
                 is_old_usable.publish(false);
             }
-            problem.publish(checked.as_ref().err().map(ToString::to_string));
-            checked
+            problem.publish(result.as_ref().err().map(ToString::to_string));
+            result
         }
     };
 
@@ -312,20 +313,21 @@ impl PreparedKeystore {
                 let connect = async || connect_pair(&from, &to, allow_missing_keys).await;
                 let [from, to] = retry_while_unavailable(connect, &on_wait).await?;
                 let store = LiveMigration::open(from, to, &Handle::current());
-                migration.set_current(Some(Arc::clone(&store)), self.prints);
+                migration.set_current(Some(Arc::clone(&store)), self.fingerprints);
                 store
             }
             PreparedKeyLocation::Cluster(cluster) => {
                 let (cluster, store) = RunningCluster::start(*cluster, key_holders, watch).await?;
-                let are_created = cluster.is_ready_single_node()
+                let has_predefined_keys = cluster.is_ready_single_node()
                     && match create_predefined_keys(&*store, names, creator).await {
                         Err(error) if error.is_transient() => false,
-                        created => created.map(|()| true)?,
+                        Err(error) => return Err(error),
+                        Ok(()) => true,
                     };
                 return Ok(StartedKeystore {
                     store,
                     cluster: Some(cluster),
-                    has_predefined_keys: are_created,
+                    has_predefined_keys,
                 });
             }
             PreparedKeyLocation::Unavailable(error) => return Err(*error),
@@ -366,11 +368,13 @@ impl PreparedKeystore {
 
         match ensure_has_keys_of(current, next, names, self.opening).await {
             Err(problem) if self.allow_missing_keys => {
-                let fact = problem.problem_description();
-                tracing::warn!("replacing the keystore, as `allow_missing_keys` permits: {fact}");
+                let description = problem.problem_description();
+                tracing::warn!(
+                    "replacing the keystore, as `allow_missing_keys` permits: {description}"
+                );
                 Ok(())
             }
-            checked => Ok(checked?),
+            result => Ok(result?),
         }
     }
 
@@ -386,7 +390,9 @@ impl PreparedKeystore {
     ) -> Result<NextKeystore, NodeError> {
         match (self.store, cluster) {
             (PreparedKeyLocation::Open(keystore), None) => {
-                let store = migration.cut_over_to(keystore.store, &self.prints).await?;
+                let store = migration
+                    .cut_over_to(keystore.store, &self.fingerprints)
+                    .await?;
                 let store = checked_for_use(store, self.allow_missing_keys).await?;
                 Ok(NextKeystore {
                     store,
@@ -396,7 +402,12 @@ impl PreparedKeystore {
             }
             (PreparedKeyLocation::Migrating { from, to }, None) => {
                 let migration = migration
-                    .resume_or_start(from.store, to.store, &self.prints, self.allow_missing_keys)
+                    .resume_or_start(
+                        from.store,
+                        to.store,
+                        &self.fingerprints,
+                        self.allow_missing_keys,
+                    )
                     .await?;
                 Ok(NextKeystore {
                     store: Arc::clone(&migration) as Arc<dyn KeyStore>,

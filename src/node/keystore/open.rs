@@ -53,7 +53,8 @@ impl UnconnectedKeystore {
         }
     }
 
-    fn of_service<S: KeyStore>(
+    /// Wraps a remote keystore, and the function that logs in to its service.
+    fn remote<S: KeyStore>(
         store: Result<S, RestOpenError>,
         connect: fn(&S) -> BoxFuture<'_, Result<(), RestOpenError>>,
     ) -> Result<Self, NodeError> {
@@ -99,20 +100,16 @@ impl UnconnectedKeystore {
                     .map_err(open_error)
             }
             KeystoreConfig::Vault(vault) => {
-                Self::of_service(VaultStore::new(*vault), |store| Box::pin(store.connect()))
+                Self::remote(VaultStore::new(*vault), |store| Box::pin(store.connect()))
             }
             #[cfg(feature = "aws")]
-            KeystoreConfig::Aws(aws) => {
-                Self::of_service(AwsStore::new(&aws::settings(aws)), |store| {
-                    Box::pin(store.connect())
-                })
-            }
+            KeystoreConfig::Aws(aws) => Self::remote(AwsStore::new(&aws::settings(aws)), |store| {
+                Box::pin(store.connect())
+            }),
             #[cfg(feature = "gcp")]
-            KeystoreConfig::Gcp(gcp) => {
-                Self::of_service(GcpStore::new(gcp::settings(gcp)), |store| {
-                    Box::pin(store.connect())
-                })
-            }
+            KeystoreConfig::Gcp(gcp) => Self::remote(GcpStore::new(gcp::settings(gcp)), |store| {
+                Box::pin(store.connect())
+            }),
             // This keystore also opens while its service is unavailable.
             KeystoreConfig::Azure(azure) => {
                 let environment = AzureEnvironment::read(process_variable);
@@ -121,21 +118,19 @@ impl UnconnectedKeystore {
                     .map(Self::ready)
                     .map_err(open_error)
             }
-            KeystoreConfig::Fortanix(config) => {
-                Self::of_service(FortanixStore::new(config), |store| {
-                    Box::pin(store.connect())
-                })
-            }
+            KeystoreConfig::Fortanix(config) => Self::remote(FortanixStore::new(config), |store| {
+                Box::pin(store.connect())
+            }),
             KeystoreConfig::KeySecure(config) => {
-                Self::of_service(KeySecureStore::new(config), |store| {
+                Self::remote(KeySecureStore::new(config), |store| {
                     Box::pin(store.connect())
                 })
             }
             KeystoreConfig::Entrust(config) => {
-                Self::of_service(EntrustStore::new(config), |store| Box::pin(store.connect()))
+                Self::remote(EntrustStore::new(config), |store| Box::pin(store.connect()))
             }
             KeystoreConfig::Kes(kes) => {
-                Self::of_service(KesStore::new(&kes), |store| Box::pin(store.connect()))
+                Self::remote(KesStore::new(&kes), |store| Box::pin(store.connect()))
             }
             // Only the cluster keystore gets here: `check_supported` has rejected keystores that
             // this build doesn't include.

@@ -21,7 +21,7 @@ use keswick_wire::diagnosis::FolderFacts;
 
 use crate::error::NodeError;
 use crate::keystore::{MIGRATE_FROM, open};
-use crate::secrets::root_key_file::{plain_copy, read_protections};
+use crate::secrets::root_key_file::{plain_copy_warning, read_protections};
 use crate::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use crate::startup::prepare::{NonKeystoreConfig, key_creator};
 use crate::startup::writable::{check_created_directory, check_directory};
@@ -58,18 +58,17 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         audit_log: audit_log::settings(&config).map(|audit| audit.file.path),
     };
 
-    let plain_copy = config
+    let copy_warning = config
         .cluster
         .as_ref()
         .map(|cluster| &cluster.root_keys)
         .and_then(|source| {
             // A pipe can be read only once.
             let file = source.file().filter(|file| file.is_file())?;
-            plain_copy(file, &read_protections(source).ok()?)
+            plain_copy_warning(file, &read_protections(source).ok()?)
         });
 
-    let checked = check_config(config, address).await;
-    let mut findings = match checked {
+    let mut findings = match check_config(config, address).await {
         Ok(findings) => findings,
         Err(error) => return Err(files.explain(error).await),
     };
@@ -77,7 +76,7 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         .warnings
         .extend(resources.warnings(Timestamp::now().seconds));
     findings.warnings.extend(files.warnings());
-    findings.warnings.extend(plain_copy);
+    findings.warnings.extend(copy_warning);
     Ok(findings)
 }
 
@@ -97,9 +96,13 @@ fn skip_unresponsive_folders(config: &mut Config, folders: &[FolderFacts]) {
 }
 
 async fn check_config(config: Config, address: Option<&str>) -> Result<Findings, NodeError> {
-    let parts = NonKeystoreConfig::of(&config, &TlsSettings::of(&config), Timestamp::now())?;
+    let parts = NonKeystoreConfig::from_config(
+        &config,
+        &TlsSettings::from_config(&config),
+        Timestamp::now(),
+    )?;
     let creator = key_creator(&config);
-    let trail = audit_log::settings(&config);
+    let audit_settings = audit_log::settings(&config);
 
     if let Some(address) = address.or(config.address.as_deref()) {
         listen_address(address)?;
@@ -146,31 +149,38 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         ));
     }
 
-    if let Some(settings) = trail {
+    if let Some(settings) = audit_settings {
         let keys = config.keystore.directory().map(Path::to_owned);
-        let created: Vec<PathBuf> = data.into_iter().chain(keys).collect();
-        let waits_for = audit_log::check(&settings, &created)?;
-        findings.warnings.extend(waits_for.map(|problem| {
+        let created_directories: Vec<PathBuf> = data.into_iter().chain(keys).collect();
+        let transient_error = audit_log::check(&settings, &created_directories)?;
+        findings.warnings.extend(transient_error.map(|problem| {
             format!("{problem}; the server would start, and retry until the file is writable")
         }));
     }
 
     let is_migrating = config.migrate.is_some();
-    let mut opened = Vec::new();
-    let checked = async {
+    let mut open_stores = Vec::new();
+    let keystore_checks = async {
         if let Some(migrate) = config.migrate {
-            check_keystore(MIGRATE_FROM, migrate.from, None, &mut opened, &mut findings).await?;
+            check_keystore(
+                MIGRATE_FROM,
+                migrate.from,
+                None,
+                &mut open_stores,
+                &mut findings,
+            )
+            .await?;
         }
         check_keystore(
             "keystore",
             config.keystore,
             Some(&creator),
-            &mut opened,
+            &mut open_stores,
             &mut findings,
         )
         .await?;
 
-        match opened.as_slice() {
+        match open_stores.as_slice() {
             _ if config.allow_missing_keys => {}
             [from, to] => check_pair(&**from, &**to).await?,
             // In a migration this is the old keystore, because the directory of the new one doesn't
@@ -181,15 +191,15 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
                      markers"
                         .to_owned(),
                 ),
-                checked => checked?,
+                result => result?,
             },
             _ => {}
         }
         Ok::<_, NodeError>(())
     };
-    let checked = checked.await;
+    let result = keystore_checks.await;
 
-    for store in opened {
+    for store in open_stores {
         // Close the keystore to end its login session, if it has one.
         let _ = store.close().await;
     }
@@ -200,10 +210,10 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         ));
     }
 
-    checked.map(|()| findings)
+    result.map(|()| findings)
 }
 
-/// Adds a warning if scheduled snapshots can't be written. The server starts all the same.
+/// Adds a warning if scheduled snapshots can't be written. The server starts anyway.
 async fn check_snapshot_destination(destination: SnapshotDestination, findings: &mut Findings) {
     let problem = match destination {
         SnapshotDestination::Directory(path) => check_directory(&path).err().map(|error| {
@@ -247,13 +257,13 @@ fn check_data_directory(path: &Path) -> Result<(), DirError> {
 
 /// Opens the keystore configured in `section`, and checks this server's permissions on it.
 ///
-/// Adds the keystore to `opened`, unless a start would have to create it. With `clients`, also
+/// Adds the keystore to `open_stores`, unless a start would have to create it. With `clients`, also
 /// checks the key used for AWS KMS clients.
 async fn check_keystore(
     section: &str,
     config: KeystoreConfig,
     clients: Option<&KeyCreationSettings>,
-    opened: &mut Vec<Arc<dyn KeyStore>>,
+    open_stores: &mut Vec<Arc<dyn KeyStore>>,
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
     if matches!(config, KeystoreConfig::Cluster) {
@@ -261,7 +271,7 @@ async fn check_keystore(
     }
 
     if let Some(directory) = config.directory().map(Path::to_owned) {
-        let shown = directory.display();
+        let path = directory.display();
         if let KeystoreConfig::EncryptedFs(fs) = &config {
             EncryptedFsStore::check_master_key(&fs.master_key_path, &fs.master_key_cipher)
                 .map_err(|error| NodeError::OpenStore(error.to_string()))?;
@@ -280,11 +290,11 @@ async fn check_keystore(
             check_created_directory(&directory).map_err(|error| {
                 let reason = os_error::reason(&error);
                 NodeError::OpenStore(format!(
-                    "{section}: failed to create directory '{shown}': {reason}"
+                    "{section}: failed to create directory '{path}': {reason}"
                 ))
             })?;
             findings.warnings.push(format!(
-                "{section}: directory '{shown}' does not exist; the server would create an empty \
+                "{section}: directory '{path}' does not exist; the server would create an empty \
                  one"
             ));
             return Ok(());
@@ -295,14 +305,14 @@ async fn check_keystore(
         }
         if check_directory(&directory).is_err() {
             findings.warnings.push(format!(
-                "{section}: this user cannot write to directory '{shown}'; keys cannot be created \
+                "{section}: this user cannot write to directory '{path}'; keys cannot be created \
                  or deleted"
             ));
         }
     }
 
     let store = open::open(config).await?;
-    opened.push(Arc::clone(&store));
+    open_stores.push(Arc::clone(&store));
     check_keystore_access(section, &*store, findings).await?;
     if let Some(creator) = clients {
         let warning = clients_key_warning(&*store, creator).await;

@@ -74,8 +74,8 @@ impl LockedDirectory {
     }
 
     /// Renames the directory, and returns its new path. The cluster `cluster_id` must have
-    /// confirmed that the node is no member. Data of another cluster stays, and gives the inner
-    /// error.
+    /// confirmed that the node is no member. The inner error means that the directory was left in
+    /// place, because it may belong to another cluster.
     pub async fn move_aside(
         self,
         cluster_id: &str,
@@ -83,14 +83,15 @@ impl LockedDirectory {
         // The database takes the lock itself while it is open.
         let Self { path, lock } = self;
         drop(lock);
-        let checked = check_cluster(&path, cluster_id).await;
-        let _locked = Self::lock(&path)?;
+        let cluster_check = check_cluster(&path, cluster_id).await;
+        let _lock = Self::lock(&path)?;
 
-        if let Err(foreign) = checked {
+        if let Err(foreign) = cluster_check {
             return Ok(Err(foreign));
         }
-        let moved = rename_durably(&path).map_err(|error| DataDirectoryError::Move(path, error))?;
-        Ok(Ok(moved))
+        let new_path =
+            rename_durably(&path).map_err(|error| DataDirectoryError::Move(path, error))?;
+        Ok(Ok(new_path))
     }
 }
 
@@ -113,7 +114,7 @@ pub fn cancel_takeover(path: &Path) -> Result<bool, DataDirectoryError> {
         return Ok(false);
     }
 
-    let _locked = LockedDirectory::lock(path)?;
+    let _lock = LockedDirectory::lock(path)?;
     PreparedTakeover::remove(path)?;
     Ok(true)
 }
@@ -128,12 +129,12 @@ async fn check_cluster(path: &Path, cluster_id: &str) -> Result<(), ForeignData>
         Err(error) => return Err(ForeignData::Open(error)),
     };
 
-    let stored = storage.handle.applied().load().state.cluster_id();
+    let stored_id = storage.handle.applied().load().state.cluster_id();
     storage.handle.close().await.map_err(ForeignData::Close)?;
 
-    match stored.map(|id| id.to_string()) {
-        Some(stored) if stored != cluster_id => {
-            Err(ForeignData::OtherCluster(stored, cluster_id.to_owned()))
+    match stored_id.map(|id| id.to_string()) {
+        Some(stored_id) if stored_id != cluster_id => {
+            Err(ForeignData::OtherCluster(stored_id, cluster_id.to_owned()))
         }
         _ => Ok(()),
     }
@@ -142,7 +143,7 @@ async fn check_cluster(path: &Path, cluster_id: &str) -> Result<(), ForeignData>
 /// Returns the paths to which earlier resets have moved the data directory at the absolute `path`,
 /// by their numbers.
 fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
-    let mut found = BTreeMap::new();
+    let mut paths = BTreeMap::new();
     for entry in std::fs::read_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)? {
         let other = entry?.path();
         let number = other
@@ -152,10 +153,10 @@ fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
             .and_then(|text| text.parse().ok())
             .unwrap_or(1);
         if other == former_path(path, number) {
-            found.insert(number, other);
+            paths.insert(number, other);
         }
     }
-    Ok(found)
+    Ok(paths)
 }
 
 fn former_path(path: &Path, number: u32) -> PathBuf {
@@ -171,13 +172,13 @@ fn former_path(path: &Path, number: u32) -> PathBuf {
 /// the newest data can be found.
 fn rename_durably(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
-    let last = former_paths(&path)?.into_keys().next_back().unwrap_or(0);
-    let (Some(parent), Some(number)) = (path.parent(), last.checked_add(1)) else {
+    let last_number = former_paths(&path)?.into_keys().next_back().unwrap_or(0);
+    let (Some(parent), Some(number)) = (path.parent(), last_number.checked_add(1)) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
 
-    let kept = former_path(&path, number);
-    std::fs::rename(&path, &kept)?;
+    let new_path = former_path(&path, number);
+    std::fs::rename(&path, &new_path)?;
     File::open(parent)?.sync_all()?;
-    Ok(kept)
+    Ok(new_path)
 }

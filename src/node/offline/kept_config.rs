@@ -15,7 +15,7 @@ use crate::secrets::protection::KeyProtection;
 use crate::secrets::root_key_file::read_protections;
 
 /// Sections that no report covers, and that often need the variables or files of the node's host.
-const IGNORED: [(&[&str], &str); 5] = [
+const IGNORED_SECTIONS: [(&[&str], &str); 5] = [
     (&[], "keystore"),
     (&[], "telemetry"),
     (&["cluster"], "migrate"),
@@ -45,18 +45,20 @@ impl KeptConfig {
     /// invalid without the variables of its host. Must be called on a runtime.
     pub fn evaluate(text: &str, directory: &Path) -> Option<Self> {
         let mut text = SecretString::new(text.to_owned());
-        for (section, key) in IGNORED {
+        for (section, key) in IGNORED_SECTIONS {
             text = edit::comment_out(text.expose(), section, key, "# ").unwrap_or(text);
         }
 
-        // Invent two sets of values for the variables. A result is known if both sets give it.
+        // The host's environment variables are unknown here. Evaluate the file twice, with
+        // different invented values, and keep only the results that are equal, and so depend on no
+        // variable.
         let [first, second] = ["a", "b"].map(|salt| {
-            let invent = |name: &str| {
+            let invent_value = |name: &str| {
                 let digest = Sha256::digest([salt, name].concat());
                 Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
             };
-            Self::of(
-                config::parse(text.expose().as_bytes(), &invent).ok()?,
+            Self::from_config(
+                config::parse(text.expose().as_bytes(), &invent_value).ok()?,
                 directory,
             )
         });
@@ -72,9 +74,11 @@ impl KeptConfig {
         Some(known)
     }
 
-    fn of(mut config: Config, directory: &Path) -> Option<Self> {
+    /// Extracts the facts from `config`. Reads its secret files from `directory` instead of their
+    /// configured folders. Returns `None` without a cluster.
+    fn from_config(mut config: Config, directory: &Path) -> Option<Self> {
         let mut cluster = config.cluster.take()?;
-        let locate =
+        let relocate =
             |path: &mut PathBuf| *path = directory.join(path.file_name().unwrap_or_default());
         for secret in cluster
             .join_secrets
@@ -82,11 +86,11 @@ impl KeptConfig {
             .chain([&mut cluster.root_keys])
         {
             if let SharedSecretLocation::File(path) = &mut secret.place {
-                locate(path);
+                relocate(path);
             }
         }
         if let Some(transit) = &mut config.transit {
-            transit.token_secrets.iter_mut().for_each(locate);
+            transit.token_secrets.iter_mut().for_each(relocate);
         }
 
         let logins = logins::load(&config, &[]).map(|logins| login_settings(&logins));

@@ -75,17 +75,17 @@ impl RecoveryPreview {
     ///
     /// [`NodeError`] if the file exists or can't be written. No partial file is left behind.
     pub fn save(&self, path: &Path) -> Result<(), NodeError> {
-        let named =
+        let file_error =
             |error: &dyn std::fmt::Display| recovery_error(format!("{}: {error}", path.display()));
         let keyring = self.keyring.clone();
-        let failed = |error: std::io::Error| named(&os_error::reason(&error));
+        let io_error = |error: std::io::Error| file_error(&os_error::reason(&error));
 
-        let file = OutputFile::create(path, PRIVATE, IfExists::Fail).map_err(failed)?;
+        let file = OutputFile::create(path, PRIVATE, IfExists::Fail).map_err(io_error)?;
         let mut output = BufWriter::new(file);
-        write_snapshot(&self.state, keyring, &mut output).map_err(|error| named(&error))?;
+        write_snapshot(&self.state, keyring, &mut output).map_err(|error| file_error(&error))?;
 
         let file = output.into_inner().map_err(|error| error.into_error());
-        file.and_then(OutputFile::finish).map_err(failed)
+        file.and_then(OutputFile::finish).map_err(io_error)
     }
 }
 
@@ -105,35 +105,35 @@ pub async fn recover(
 ) -> Result<RecoveryPreview, NodeError> {
     let config = config::load(path)?;
     let cluster = PreparedCluster::load(&config)?;
-    let missing = || recovery_error("the configuration has no section 'cluster'");
-    let (place, root_keys, join_secrets, settings) =
-        cluster.ok_or_else(missing)?.into_recovery_parts();
-    let place = data.map_or(place, Path::to_owned);
+    let no_cluster_error = || recovery_error("the configuration has no section 'cluster'");
+    let (data_directory, root_keys, join_secrets, settings) =
+        cluster.ok_or_else(no_cluster_error)?.into_recovery_parts();
+    let data_directory = data.map_or(data_directory, Path::to_owned);
 
-    let nobody = KeyShareCollector::default();
+    let no_key_shares = KeyShareCollector::default();
     let keyring = root_keys
-        .keyring(None, &[], &nobody, UnwrapRetry::Once)
+        .keyring(None, &[], &no_key_shares, UnwrapRetry::Once)
         .await?;
     let seeds = join_secrets.authority_seeds(&keyring);
 
-    let (survivors, only_reads) = match &recovery {
+    let (survivors, is_read_only) = match &recovery {
         RecoveryMode::Takeover {
             site, is_dry_run, ..
         } => (Survivors::Site(site.clone()), *is_dry_run),
         other => (Survivors::Alone, *other == RecoveryMode::Inspect),
     };
-    let copied = blocking(move || {
-        let copied = if only_reads {
-            DataDirCopy::create_for_reading(&place)
+    let (copy, file_damage) = blocking(move || {
+        let result = if is_read_only {
+            DataDirCopy::create_for_reading(&data_directory)
         } else {
-            DataDirCopy::create(&place).map(|copy| (copy, None))
+            DataDirCopy::create(&data_directory).map(|copy| (copy, None))
         };
-        copied.map_err(recovery_error)
-    });
-    let (copy, file_damage) = copied.await?;
+        result.map_err(recovery_error)
+    })
+    .await?;
     let mut damage = Vec::from_iter(file_damage.map(|error| error.to_string()));
 
-    let opened = copy.path().to_owned();
+    let copy_path = copy.path().to_owned();
     let other_database = copy.renewal_database();
     let access = MemberAccess {
         authority_seeds: &seeds,
@@ -141,10 +141,10 @@ pub async fn recover(
         connector: None,
     };
 
-    let mut prepared = None;
-    let recovered = async {
+    let mut prepared_takeover = None;
+    let recover_copy = async {
         let open = move || {
-            Storage::open_for_recovery(&opened)
+            Storage::open_for_recovery(&copy_path)
                 .map_err(|error| open_error(&error, other_database.as_deref()))
         };
         let (storage, database_damage) = blocking(open).await?;
@@ -171,12 +171,14 @@ pub async fn recover(
                 .await
                 .map_err(recovery_error)?
                 .map_err(recovery_error)?;
-            prepared = damage.is_empty().then_some(takeover);
+            // A node with a damaged database can't wait for its next start, and takes over now.
+            prepared_takeover = damage.is_empty().then_some(takeover);
         }
 
         Ok((id, remains, state))
     };
-    let recovered = recovered.await;
+    // Keep an error for later, because the copy must be discarded first.
+    let recovery_result = recover_copy.await;
 
     let other_database = copy.renewal_database().filter(|_| !damage.is_empty());
     damage.extend(other_database.as_deref().map(describe_other_database));
@@ -185,28 +187,28 @@ pub async fn recover(
     let is_repeated = recovery == RecoveryMode::SingleNode
         && !copy.has_left_cluster()
         && damage.is_empty()
-        && recovered
+        && recovery_result
             .as_ref()
             .is_ok_and(|(_, remains, state)| remains.others.is_empty() && state.excludes_any());
-    let is_final = recovered.is_ok() && !only_reads && !is_repeated;
+    let changes_node = recovery_result.is_ok() && !is_read_only && !is_repeated;
 
-    let ended = blocking(move || match (is_final, prepared) {
+    let replaced_database = blocking(move || match (changes_node, prepared_takeover) {
         (true, Some(takeover)) => copy
             .prepare(&takeover)
             .map(|()| None)
             .map_err(recovery_error),
         (true, None) => copy.replace_original().map(Some).map_err(recovery_error),
         (false, _) => copy.discard().map(|()| None).map_err(recovery_error),
-    });
-    let ended = ended.await;
+    })
+    .await;
 
-    let (id, remains, state) = recovered?;
+    let (id, remains, state) = recovery_result?;
     Ok(RecoveryPreview {
         id,
         remains,
         state,
         written,
-        replaced: ended?,
+        replaced: replaced_database?,
         is_repeated,
         damage,
         keyring,

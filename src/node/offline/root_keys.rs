@@ -125,21 +125,21 @@ impl RootKeySettings {
     ) -> Result<(WrappedRootKey, Vec<String>), NodeError> {
         let id = key.id();
         let mut warnings = Vec::new();
-        let installed = self.installed_keys().unwrap_or_else(|error| {
+        let installed_keys = self.installed_keys().unwrap_or_else(|error| {
             warnings.push(format!(
                 "{error}; if the root key has key shares there, the result may lack them"
             ));
             Vec::new()
         });
 
-        // The node's file comes first, because a kept copy may name shares that have been replaced
-        // since.
-        let same_key = installed
+        // The node's file comes first, because `protection` may come from an old copy of that file,
+        // whose shares have been replaced since.
+        let lines_of_key = installed_keys
             .iter()
             .filter(|line| line.id() == id)
             .chain([protection])
             .collect::<Vec<_>>();
-        let former_shares = same_key.iter().find_map(|line| line.shares());
+        let former_shares = lines_of_key.iter().find_map(|line| line.shares());
 
         let mut wrapped = self.services.wrap(key, chosen).await?;
         if let Some(shares) = new_shares.or(former_shares) {
@@ -147,24 +147,24 @@ impl RootKeySettings {
         }
 
         let configured = self.services.names();
-        let mut left_out = same_key
+        let mut omitted_services = lines_of_key
             .iter()
             .flat_map(|line| line.services())
             .collect::<BTreeSet<_>>();
-        left_out.extend(configured.iter().map(String::as_str));
-        left_out.retain(|name| wrapped.ciphertext_for(name).is_none());
-        warnings.extend(service_list(left_out).map(|services| {
+        omitted_services.extend(configured.iter().map(String::as_str));
+        omitted_services.retain(|name| wrapped.ciphertext_for(name).is_none());
+        warnings.extend(service_list(omitted_services).map(|services| {
             format!("the result leaves out {services}, which cannot open root key {id} from it")
         }));
 
-        if new_shares.and(former_shares).is_some() {
+        if new_shares.is_some() && former_shares.is_some() {
             warnings.push(format!(
                 "nodes with the new file reject the former shares of root key {id}, but their \
                  holders can still combine them"
             ));
         }
 
-        if let Some(current) = installed
+        if let Some(current) = installed_keys
             .first()
             .filter(|line| line.shares().is_some() && wrapped.shares().is_none())
         {
@@ -175,21 +175,23 @@ impl RootKeySettings {
             ));
         }
 
-        let own = installed
+        let own_key_ids = installed_keys
             .iter()
             .map(KeyProtection::id)
             .chain([id])
             .collect::<Vec<_>>();
-        warnings.extend(self.services.cycle_warnings(&own));
+        warnings.extend(self.services.cycle_warnings(&own_key_ids));
         Ok((wrapped, warnings))
     }
 
     /// Returns the node's root keys. A new cluster has none yet.
     fn installed_keys(&self) -> Result<Vec<KeyProtection>, NodeError> {
         let is_absent = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
-        self.source
-            .as_ref()
-            .filter(|source| !source.file().is_some_and(is_absent))
-            .map_or(Ok(Vec::new()), root_key_file::read_protections)
+        match &self.source {
+            Some(source) if !source.file().is_some_and(is_absent) => {
+                root_key_file::read_protections(source)
+            }
+            _ => Ok(Vec::new()),
+        }
     }
 }

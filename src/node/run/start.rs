@@ -71,7 +71,7 @@ impl CommonParts {
         listener: &TcpListener,
         tls: &Published<TlsState>,
         policies: &PolicySet,
-        blocked: BlockedStartup,
+        blocker: BlockedStartup,
         watch: impl Fn(&'static str) -> ActorExitGuard,
     ) -> Result<StartupServer, NodeError> {
         let context = |authorizer, cache, draining| self.context(authorizer, cache, draining);
@@ -79,7 +79,7 @@ impl CommonParts {
             listener,
             tls.clone(),
             policies,
-            blocked,
+            blocker,
             watch("ingress"),
             context,
         )
@@ -151,10 +151,10 @@ impl StartupWait {
         self.is_waiting.notify_one();
     }
 
-    /// Runs `starting` to its end. Returns `None` as soon as the start is blocked.
-    async fn unless_blocked<T>(&self, starting: impl Future<Output = T>) -> Option<T> {
+    /// Runs `keystore_start` to its end. Returns `None` as soon as the start is blocked.
+    async fn unless_blocked<T>(&self, keystore_start: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
-            started = starting => Some(started),
+            started = keystore_start => Some(started),
             () = self.key_holders.until_startup_is_blocked() => None,
             () = self.is_waiting.notified() => None,
         }
@@ -192,7 +192,7 @@ impl Node {
         telemetry: Telemetry,
         reloader: Reloader,
     ) -> Result<Self, NodeError> {
-        let at_start = StartupSettings::new(&prepared, address);
+        let startup_settings = StartupSettings::new(&prepared, address);
         let applied = Published::new(applied_settings(&prepared, &telemetry));
 
         if let Some(settings) = prepared.exports.traces {
@@ -209,15 +209,18 @@ impl Node {
         let names = &prepared.predefined_keys;
         let creator = &prepared.creator;
         let wait = StartupWait::new();
-        let blocked = wait.cause(&prepared.keystore);
+        let blocker = wait.cause(&prepared.keystore);
         let on_wait = |error: &NodeError| wait.record(error);
 
         let keystore = prepared.keystore;
         let data = keystore.store.data_directory();
         let holders = wait.key_holders.clone();
-        let starting = keystore.start(&migration, names, creator, holders, watch.clone(), on_wait);
-        let mut starting = Box::pin(starting);
-        let started = wait.unless_blocked(&mut starting).await.transpose()?;
+        let keystore_start =
+            keystore.start(&migration, names, creator, holders, watch.clone(), on_wait);
+        let mut keystore_start = Box::pin(keystore_start);
+        // `None` means that the keystore is blocked. Its start then continues below, while a
+        // temporary server responds to clients.
+        let started = wait.unless_blocked(&mut keystore_start).await.transpose()?;
 
         let audit_settings = AuditConsoleSettings::default();
         audit_settings.configure(prepared.audit_severity, prepared.format);
@@ -250,13 +253,13 @@ impl Node {
             None => {
                 let policies = &prepared.policies;
                 let server =
-                    common.serve_without_keys(&listener, &tls, policies, blocked, &watch)?;
-                let started = starting.as_mut().await?;
+                    common.serve_without_keys(&listener, &tls, policies, blocker, &watch)?;
+                let started = keystore_start.as_mut().await?;
                 server.stop().await;
                 started
             }
         };
-        drop(starting);
+        drop(keystore_start);
         audit_log::begin_run(&common.audit, data.as_deref()).await;
 
         let (authz, authorizer) = AuthzActor::start_with(prepared.policies, watch("authorization"));
@@ -276,7 +279,7 @@ impl Node {
         let cache_actor =
             KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
 
-        let (draining, draining_seen) = keswick_api::drain_signal();
+        let (draining, drain_receiver) = keswick_api::drain_signal();
         let config_health = prepared
             .path
             .map(|path| monitor_config(path, cluster.as_ref()));
@@ -295,7 +298,7 @@ impl Node {
                 .as_ref()
                 .map(|record| record.history.clone())
                 .unwrap_or_default(),
-            ..common.context(authorizer, cache.clone(), draining_seen)
+            ..common.context(authorizer, cache.clone(), drain_receiver)
         });
 
         let export = |settings| export_metrics(settings, &common, &api);
@@ -325,9 +328,9 @@ impl Node {
             draining,
             deaths,
             audit: common.audit,
-            trail_settings: prepared.audit,
+            audit_log_settings: prepared.audit,
             cluster,
-            at_start,
+            startup_settings,
             applied,
             migration,
             summary: common.summary,
@@ -340,7 +343,7 @@ impl Node {
 fn applied_settings(prepared: &PreparedConfig, telemetry: &Telemetry) -> AppliedSettings {
     AppliedSettings {
         started_at: telemetry.started_at,
-        keystore: prepared.keystore.prints,
+        keystore: prepared.keystore.fingerprints,
         sidecar_identity: prepared.sidecar_identity.clone(),
         tls: prepared.tls_settings.clone(),
         other_addresses: prepared.other_addresses.clone(),
@@ -466,8 +469,10 @@ fn create_metrics(telemetry: &Telemetry, keys: usize) -> Arc<Metrics> {
     metrics.set_max_counted_keys(keys);
     let metrics = Arc::new(metrics);
 
-    let watched = Arc::clone(&metrics);
-    drop(task::spawn(async move { watched.pauses().watch().await }));
+    let task_metrics = Arc::clone(&metrics);
+    drop(task::spawn(
+        async move { task_metrics.pauses().watch().await },
+    ));
     metrics
 }
 
@@ -515,9 +520,9 @@ fn death_watch(
     let deaths = deaths.clone();
     ActorExitGuard::new(actor, move |actor| {
         // Report only the first actor that dies, because later failures are a consequence of it.
-        deaths.send_if_modified(|died| {
-            let is_first = died.is_none();
-            died.get_or_insert(actor);
+        deaths.send_if_modified(|dead_actor| {
+            let is_first = dead_actor.is_none();
+            dead_actor.get_or_insert(actor);
             is_first
         });
     })

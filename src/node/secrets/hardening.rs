@@ -44,14 +44,18 @@ mod tests {
 
     #[test]
     fn swappable_memory_causes_a_warning() {
-        for (memory_locked, has_swap, is_warned) in [
+        for (memory_locked, has_swap, expects_warning) in [
             (false, true, true),
             (true, true, false),
             (false, false, false),
         ] {
             let hardening = EnabledProtections { memory_locked };
             let warning = hardening.warning_with(has_swap);
-            assert_eq!(warning.is_some(), is_warned, "{memory_locked} {has_swap}");
+            assert_eq!(
+                warning.is_some(),
+                expects_warning,
+                "{memory_locked} {has_swap}"
+            );
         }
     }
 }

@@ -25,6 +25,7 @@ pub(crate) struct JoinSecrets {
 /// One line in a join secret file.
 enum Entry {
     Secret(JoinSecret),
+    /// Placeholder that stands for the root keys.
     RootKeys,
 }
 

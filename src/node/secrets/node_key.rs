@@ -51,9 +51,10 @@ pub(crate) struct NodeKeyFile {
 /// A `node.key` entry for a root key that this node has held.
 struct RootKeyEntry {
     id: RootKeyId,
+    /// Proof that ties the node's key to this root key.
     mark: Vec<u8>,
     /// Secret that encrypts key shares between nodes. `None` in files written by older builds.
-    relay: Option<ShareTransportKey>,
+    transport_key: Option<ShareTransportKey>,
 }
 
 fn path(data: &Path) -> PathBuf {
@@ -72,7 +73,7 @@ pub(crate) fn write_file(
     keyring: &Keyring,
 ) -> Result<(), NodeKeyWriteError> {
     let key = match read(data) {
-        Some(kept) => kept.key,
+        Some(key_file) => key_file.key,
         None => NodeKey::generate()?,
     };
 
@@ -117,13 +118,14 @@ pub(crate) fn read(data: &Path) -> Option<NodeKeyFile> {
         let mut words = line.split(' ');
         let id = u64::from_str_radix(words.next()?, 16).ok()?;
         let mark = URL_SAFE_NO_PAD.decode(words.next()?).ok()?;
-        let relay = words
+        let transport_key = words
             .next()
             .and_then(|word| URL_SAFE_NO_PAD.decode(word).ok());
         Some(RootKeyEntry {
             id: RootKeyId(id.to_be_bytes()),
             mark,
-            relay: relay.and_then(|relay| ShareTransportKey::from_slice(&Zeroizing::new(relay))),
+            transport_key: transport_key
+                .and_then(|bytes| ShareTransportKey::from_slice(&Zeroizing::new(bytes))),
         })
     });
 
@@ -136,46 +138,46 @@ pub(crate) fn read(data: &Path) -> Option<NodeKeyFile> {
 /// Asks the other members for missing root keys or their key shares. Meanwhile, serves the key
 /// shares entered on this node to members that connect to `listener`. Never returns.
 pub(crate) async fn request_root_keys(
-    kept: NodeKeyFile,
+    key_file: NodeKeyFile,
     node: NodeId,
-    others: &SealedNodePeerClient,
+    peers: &SealedNodePeerClient,
     holders: &KeyShareCollector,
     listener: TcpListener,
 ) -> Infallible {
-    let relays: Vec<_> = kept
+    let transport_keys: Vec<_> = key_file
         .root_keys
         .iter()
-        .filter_map(|known| Some((known.id, known.relay.clone()?)))
+        .filter_map(|entry| Some((entry.id, entry.transport_key.clone()?)))
         .collect();
-    let relay = move |id| {
-        let (_, relay) = relays.iter().find(|(known, _)| *known == id)?;
-        Some(relay.clone())
+    let transport_key_of = move |id| {
+        let (_, transport_key) = transport_keys.iter().find(|(key_id, _)| *key_id == id)?;
+        Some(transport_key.clone())
     };
-    let shares = key_share_handler(holders.clone(), relay);
+    let share_handler = key_share_handler(holders.clone(), transport_key_of);
 
     tokio::select! {
-        never = others.serve_key_shares(listener, shares) => never,
-        never = poll_members_for_root_keys(&kept, node, others, holders) => never,
+        never = peers.serve_key_shares(listener, share_handler) => never,
+        never = poll_members_for_root_keys(&key_file, node, peers, holders) => never,
     }
 }
 
-/// Returns a handler that sends locally entered key shares to sealed members. `relay` looks up the
-/// secret that encrypts a root key's shares in transit.
+/// Returns a handler that sends locally entered key shares to sealed members. `transport_key_of`
+/// looks up the secret that encrypts a root key's shares in transit.
 pub(crate) fn key_share_handler(
     holders: KeyShareCollector,
-    relay: impl Fn(RootKeyId) -> Option<ShareTransportKey> + Send + Sync + 'static,
+    transport_key_of: impl Fn(RootKeyId) -> Option<ShareTransportKey> + Send + Sync + 'static,
 ) -> KeyShareRequestHandler {
     // Members ask repeatedly. Remember each member's last request, to avoid logging every one.
-    let told = Mutex::new(BTreeMap::new());
+    let last_requests = Mutex::new(BTreeMap::new());
     Arc::new(move |member, id| {
         let shares = holders.shares(id);
-        let sealed = relay(id)?.seal(&shares)?;
+        let sealed = transport_key_of(id)?.seal(&shares)?;
 
         let name = &member.name;
         let address = &member.cluster_address;
         let count = shares.len();
-        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = told.insert((name.clone(), id, count), Instant::now());
+        let mut last_requests = last_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = last_requests.insert((name.clone(), id, count), Instant::now());
         if last.is_none_or(|last| last.elapsed() >= LOG_REPEAT_INTERVAL) {
             tracing::info!("gave {count} shares of root key {id} to member '{name}' ({address})");
         }
@@ -185,32 +187,32 @@ pub(crate) fn key_share_handler(
 }
 
 async fn poll_members_for_root_keys(
-    kept: &NodeKeyFile,
+    key_file: &NodeKeyFile,
     node: NodeId,
-    others: &SealedNodePeerClient,
+    peers: &SealedNodePeerClient,
     holders: &KeyShareCollector,
 ) -> Infallible {
     let mut pause = UNSEAL_PAUSE_MIN;
     loop {
         let mut received = Vec::new();
         for id in holders.missing() {
-            let Some(known) = kept.root_keys.iter().find(|known| known.id == id) else {
+            let Some(entry) = key_file.root_keys.iter().find(|entry| entry.id == id) else {
                 continue;
             };
-            collect_shares(known, others, holders).await;
+            collect_shares(entry, peers, holders).await;
 
             let request = RootKeyRequest {
                 root_key: id,
-                public: kept.key.public().to_vec(),
-                mark: known.mark.clone(),
+                public: key_file.key.public().to_vec(),
+                mark: entry.mark.clone(),
             };
-            let opened = others
+            let received_keys = peers
                 .fetch_root_key(&request)
-                .filter_map(|(name, answer)| {
-                    let key = kept.key.open(node, id, &answer);
+                .filter_map(|(name, response)| {
+                    let key = key_file.key.open(node, id, &response);
                     ready(key.map(|key| (name, key)))
                 });
-            if let Some((name, key)) = pin!(opened).next().await {
+            if let Some((name, key)) = pin!(received_keys).next().await {
                 tracing::info!("received root key {id} from member '{name}'");
                 received.push(key);
             }
@@ -227,28 +229,28 @@ async fn poll_members_for_root_keys(
 
 /// Fetches the key shares that were entered on other members, and enters them on this node.
 async fn collect_shares(
-    known: &RootKeyEntry,
-    others: &SealedNodePeerClient,
+    entry: &RootKeyEntry,
+    peers: &SealedNodePeerClient,
     holders: &KeyShareCollector,
 ) {
-    let id = known.id;
-    let Some(relay) = &known.relay else {
+    let id = entry.id;
+    let Some(transport_key) = &entry.transport_key else {
         return;
     };
 
-    let mut answers = pin!(others.fetch_key_shares(id));
-    while let Some((name, answer)) = answers.next().await {
-        for share in relay.open(&answer) {
+    let mut responses = pin!(peers.fetch_key_shares(id));
+    while let Some((name, response)) = responses.next().await {
+        for share in transport_key.open(&response) {
             let number = share.number();
             // Ignore a rejected share: the other member may have a different set of shares
             // configured.
-            if let Ok(entered) = holders.add_share(share)
-                && !entered.is_repeated
+            if let Ok(progress) = holders.add_share(share)
+                && !progress.is_repeated
             {
                 tracing::info!(
                     "received share {number} of root key {id} from member '{name}': {} of {}",
-                    entered.shares,
-                    entered.required
+                    progress.shares,
+                    progress.required
                 );
             }
         }
@@ -283,18 +285,18 @@ mod tests {
         write_file(data.path(), 7, &first).expect("written");
         let before = read(data.path()).expect("a key");
         write_file(data.path(), 7, &second).expect("written");
-        let kept = read(data.path()).expect("a key");
-        assert_eq!(kept.key.public(), before.key.public());
+        let key_file = read(data.path()).expect("a key");
+        assert_eq!(key_file.key.public(), before.key.public());
 
         let root_key = second.preferred();
-        let expected = possession_proof(root_key, 7, kept.key.public()).to_vec();
-        let [known] = &kept.root_keys[..] else {
-            panic!("{} root keys", kept.root_keys.len());
+        let expected = possession_proof(root_key, 7, key_file.key.public()).to_vec();
+        let [entry] = &key_file.root_keys[..] else {
+            panic!("{} root keys", key_file.root_keys.len());
         };
-        assert_eq!((known.id, &known.mark), (root_key.id(), &expected));
-        let relay = known.relay.as_ref().expect("a secret");
+        assert_eq!((entry.id, &entry.mark), (root_key.id(), &expected));
+        let transport_key = entry.transport_key.as_ref().expect("a secret");
         assert_eq!(
-            relay.expose(),
+            transport_key.expose(),
             ShareTransportKey::from_root_key(root_key).expose()
         );
 

@@ -45,7 +45,7 @@ impl KeyProtection {
     /// Returns the services that have wrapped the key, but are not among the `configured` ones.
     pub fn unconfigured_services(&self, configured: &[String]) -> Vec<&str> {
         self.services()
-            .filter(|name| !configured.iter().any(|known| known == name))
+            .filter(|name| !configured.iter().any(|other| other == name))
             .collect()
     }
 
@@ -59,20 +59,21 @@ impl KeyProtection {
         })
     }
 
-    /// Names the `configured` services that have not wrapped the key. Returns `None` if all have.
+    /// Returns a warning about the `configured` services that have not wrapped the key. Returns
+    /// `None` if all have.
     pub fn unable_services(&self, configured: &[String]) -> Option<String> {
-        let unable = configured
+        let names = configured
             .iter()
             .map(String::as_str)
-            .filter(|name| self.services().all(|known| known != *name));
-        let unable = service_list(unable)?;
+            .filter(|name| self.services().all(|other| other != *name));
+        let names = service_list(names)?;
 
         let id = self.id();
         Some(match self {
             Self::Plain(_) => {
-                format!("root key {id} is stored in plain text, although {unable} could wrap it")
+                format!("root key {id} is stored in plain text, although {names} could wrap it")
             }
-            Self::Wrapped(_) => format!("{unable} did not wrap root key {id}, and cannot open it"),
+            Self::Wrapped(_) => format!("{names} did not wrap root key {id}, and cannot open it"),
         })
     }
 
@@ -86,7 +87,7 @@ impl KeyProtection {
 }
 
 /// Returns a warning if a root key has several lines in `keys`.
-pub(crate) fn repetition(keys: &[KeyProtection]) -> Option<String> {
+pub(crate) fn repeated_key_warning(keys: &[KeyProtection]) -> Option<String> {
     let (_, key) = keys.iter().enumerate().find(|(index, key)| {
         keys[..*index]
             .iter()

@@ -68,7 +68,8 @@ fn parse(texts: &[SecretString], place: &str) -> Result<Vec<RootKeyLine>, NodeEr
     (1..)
         .zip(texts)
         .map(|(number, text)| {
-            RootKeyLine::parse(text.expose()).map_err(|error| invalid(place, number, error))
+            RootKeyLine::parse(text.expose())
+                .map_err(|error| invalid_key_error(place, number, error))
         })
         .collect()
 }
@@ -81,7 +82,7 @@ pub(crate) fn read_protections(source: &KeySource) -> Result<Vec<KeyProtection>,
         .collect())
 }
 
-pub(super) fn invalid(place: &str, number: usize, error: impl Display) -> NodeError {
+pub(super) fn invalid_key_error(place: &str, number: usize, error: impl Display) -> NodeError {
     NodeError::Cluster(format!("{place}: root key {number}: {error}"))
 }
 
@@ -102,7 +103,7 @@ impl RootKeyFile {
         let place = format!("{origin}: {}", path.display());
         let texts =
             read_key_file(path).map_err(|error| NodeError::Cluster(format!("{place}: {error}")))?;
-        Self::of_lines(&place, &texts)
+        Self::from_lines(&place, &texts)
     }
 
     /// Parses the `content` of a file. Errors begin with `place`.
@@ -113,10 +114,10 @@ impl RootKeyFile {
     pub fn parse(place: &str, content: &[u8]) -> Result<Self, NodeError> {
         let texts = parse_key_file(content)
             .map_err(|error| NodeError::Cluster(format!("{place}: {error}")))?;
-        Self::of_lines(place, &texts)
+        Self::from_lines(place, &texts)
     }
 
-    fn of_lines(place: &str, texts: &[SecretString]) -> Result<Self, NodeError> {
+    fn from_lines(place: &str, texts: &[SecretString]) -> Result<Self, NodeError> {
         let lines = parse(texts, place)?;
         if lines.iter().all(|line| line.id().is_none()) {
             return Err(NodeError::Cluster(format!(
@@ -154,7 +155,7 @@ impl RootKeyFile {
 
 /// Returns a warning if a file beside the root key file `path` has one of the protected `keys` in
 /// plain text, such as the backup of an editor. Blocks.
-pub(crate) fn plain_copy(path: &Path, keys: &[KeyProtection]) -> Option<String> {
+pub(crate) fn plain_copy_warning(path: &Path, keys: &[KeyProtection]) -> Option<String> {
     let ids = keys
         .iter()
         .filter(|key| key.wrapped().is_some())

@@ -47,18 +47,31 @@ impl RootKeySource {
             path.metadata()
                 .is_ok_and(|file| system::is_named_pipe(&file))
         };
-        let read = move || (!source.file().is_some_and(is_pipe)).then(|| read_protections(&source));
-        let read = task::spawn_blocking(read).await.ok()??;
+        let read_unless_pipe = move || {
+            if source.file().is_some_and(is_pipe) {
+                return None;
+            }
+            Some(read_protections(&source))
+        };
+        let keys = task::spawn_blocking(read_unless_pipe).await.ok()??;
 
-        let read = read.map_err(|error| match error {
+        // Remove the path from the message, because the caller gets it separately.
+        let keys = keys.map_err(|error| match error {
             NodeError::Config(ConfigError::Cluster { problem, .. }) => {
                 let prefix = format!("{}: ", path.display());
                 problem.strip_prefix(&prefix).unwrap_or(&problem).to_owned()
             }
             error => error.to_string(),
         });
-        Some((path, read))
+        Some((path, keys))
     }
+}
+
+/// What the last test of the unseal services has covered, and when to repeat it.
+struct LastTest {
+    source: Arc<RootKeySource>,
+    keys: Vec<KeyProtection>,
+    repeat_at: Instant,
 }
 
 /// The periodic checks of a node's root keys.
@@ -80,22 +93,22 @@ impl RootKeyMonitor {
         loop {
             sleep(ROOT_KEY_CHECK_INTERVAL).await;
             let source = self.source.load_full();
-            let Some((path, found)) = source.read_file().await else {
+            let Some((path, content)) = source.read_file().await else {
                 continue;
             };
 
             // After a reload in the meantime, the content may be outdated.
-            if let Ok(lines) = &found
+            if let Ok(lines) = &content
                 && Arc::ptr_eq(&source, &self.source.load_full())
             {
                 self.accept_only_shares_of(lines);
             }
 
             let place = path.display().to_string();
-            let found = found.map(|lines| ids(&lines));
+            let stored_ids = content.map(|lines| ids(&lines));
             self.raft
                 .local()
-                .with_state(|state| self.results.record_stored_keys(state, &place, &found));
+                .with_state(|state| self.results.record_stored_keys(state, &place, &stored_ids));
         }
     }
 
@@ -103,8 +116,8 @@ impl RootKeyMonitor {
     /// `lines` would accept.
     fn accept_only_shares_of(&self, lines: &[KeyProtection]) {
         for key in self.seals.keyring().keys() {
-            let own = lines.iter().filter(|line| line.id() == key.id());
-            match own.rev().find_map(KeyProtection::shares) {
+            let lines_of_key = lines.iter().filter(|line| line.id() == key.id());
+            match lines_of_key.rev().find_map(KeyProtection::shares) {
                 Some(set) => {
                     self.shares.accept_shares_of(key.id(), set);
                     self.shares.mark_available(key);
@@ -116,7 +129,7 @@ impl RootKeyMonitor {
 
     /// Tests the services periodically, after each reload, and when the root key file has changed.
     async fn watch_services(&self) {
-        let mut tested = None::<(Arc<RootKeySource>, Vec<KeyProtection>, Instant)>;
+        let mut last_test = None::<LastTest>;
         loop {
             let source = self.source.load_full();
             let keys = source
@@ -125,12 +138,18 @@ impl RootKeyMonitor {
                 .and_then(|(_, keys)| keys.ok())
                 .unwrap_or_else(|| source.keys.clone());
 
-            let is_due = tested.as_ref().is_none_or(|(former, former_keys, due)| {
-                !Arc::ptr_eq(former, &source) || *former_keys != keys || Instant::now() >= *due
+            let is_due = last_test.as_ref().is_none_or(|last| {
+                !Arc::ptr_eq(&last.source, &source)
+                    || last.keys != keys
+                    || Instant::now() >= last.repeat_at
             });
             if is_due {
                 let pause = self.test(&source.services, &keys).await;
-                tested = Some((source, keys, Instant::now() + pause));
+                last_test = Some(LastTest {
+                    source,
+                    keys,
+                    repeat_at: Instant::now() + pause,
+                });
             }
 
             sleep(ROOT_KEY_CHECK_INTERVAL).await;
@@ -143,25 +162,26 @@ impl RootKeyMonitor {
         let mut problems = Vec::new();
         let mut required = BTreeSet::new();
         for wrapped in keys.iter().filter_map(KeyProtection::wrapped) {
-            let (is_open, found) = services.test(wrapped).await;
-            can_start &= is_open;
-            problems.extend(found);
+            let (can_open, key_problems) = services.test(wrapped).await;
+            can_start &= can_open;
+            problems.extend(key_problems);
             required.extend(services.required_root_keys(wrapped));
         }
 
-        let own = ids(keys);
-        for warning in services.cycle_warnings(&own) {
+        let own_ids = ids(keys);
+        for warning in services.cycle_warnings(&own_ids) {
             tracing::warn!("{warning}");
         }
 
-        // With several keys, a service may be being replaced.
+        // Warn only if there is a single key. With several keys, the operator may be in the middle
+        // of replacing a service.
         if let [key] = keys
             && let Some(problem) = key.unable_services(&services.names())
         {
             tracing::warn!("{problem}; {WRAP_OR_REMOVE_SERVICE}");
         }
 
-        required.retain(|id| !own.contains(id));
+        required.retain(|id| !own_ids.contains(id));
         self.results
             .record_required_by_services(Vec::from_iter(required));
         self.results.record_unwrap_result(can_start, &problems);

@@ -10,7 +10,7 @@ use keswick_crypto::at_rest::{
 use keswick_wire::diagnosis::WRAP_OR_REMOVE_SERVICE;
 
 use super::protection::KeyProtection;
-use super::root_key_file::{RootKeyLine, invalid, read};
+use super::root_key_file::{RootKeyLine, invalid_key_error, read};
 use super::root_key_monitor::RootKeySource;
 use super::unseal::{ConfigFile, UnsealServices, UnwrapRetry};
 use crate::error::NodeError;
@@ -62,8 +62,8 @@ impl ConfiguredRootKeys {
         holders: &KeyShareCollector,
         retry_policy: UnwrapRetry,
     ) -> Result<Keyring, NodeError> {
-        let named = self.ids();
-        let known = in_memory.map(Keyring::keys).unwrap_or_default();
+        let configured_ids = self.ids();
+        let loaded_keys = in_memory.map(Keyring::keys).unwrap_or_default();
 
         // Register all keys first, so that their shares can be entered in any order.
         for (wrapped, shares) in self.with_shares() {
@@ -71,27 +71,27 @@ impl ConfiguredRootKeys {
         }
 
         let mut keys: Vec<RootKey> = Vec::new();
-        for (place, key) in self.keys.iter().enumerate() {
+        for (position, key) in self.keys.iter().enumerate() {
             match key {
                 RootKeyLine::Plain(key) => keys.push(key.clone()),
                 RootKeyLine::Wrapped(wrapped) => {
-                    let known = known.iter().find(|key| key.id() == wrapped.id());
-                    if let Some(known) = known {
-                        holders.mark_available(known);
-                        keys.push(known.clone());
+                    if let Some(key) = loaded_keys.iter().find(|key| key.id() == wrapped.id()) {
+                        holders.mark_available(key);
+                        keys.push(key.clone());
                         continue;
                     }
 
                     // The first key is always needed, because the other nodes may already
                     // authenticate with it.
-                    let is_needed = place == 0 || used.is_empty() || used.contains(&wrapped.id());
+                    let is_needed =
+                        position == 0 || used.is_empty() || used.contains(&wrapped.id());
                     let retry_policy = if is_needed {
                         retry_policy
                     } else {
                         UnwrapRetry::Once
                     };
 
-                    let opened = match wrapped.shares() {
+                    let result = match wrapped.shares() {
                         Some(shares) => self.unlock(wrapped, shares, holders, retry_policy).await,
                         None if retry_policy == UnwrapRetry::Once => {
                             self.services.unwrap(wrapped).await
@@ -103,7 +103,7 @@ impl ConfiguredRootKeys {
                         }
                     };
 
-                    match opened {
+                    match result {
                         Ok(key) => keys.push(key),
                         Err(error) if is_needed => return Err(error),
                         Err(NodeError::SharesNeeded(problem)) => tracing::warn!(
@@ -114,13 +114,15 @@ impl ConfiguredRootKeys {
                     }
                 }
                 RootKeyLine::InMemory => {
-                    let unnamed = known.iter().filter(|key| !named.contains(&key.id()));
-                    keys.extend(unnamed.cloned());
+                    let unconfigured = loaded_keys
+                        .iter()
+                        .filter(|key| !configured_ids.contains(&key.id()));
+                    keys.extend(unconfigured.cloned());
                 }
             }
         }
 
-        Keyring::new(keys).map_err(|error| invalid(self.key_path, 1, error))
+        Keyring::new(keys).map_err(|error| invalid_key_error(self.key_path, 1, error))
     }
 
     /// Returns whether any root key can be unlocked with key shares.
@@ -174,7 +176,7 @@ impl ConfiguredRootKeys {
             "{problem}; the node is sealed until they are entered with 'kes cluster unseal'"
         );
 
-        let unwrapped = async {
+        let unwrap_with_service = async {
             if has_service {
                 self.services.unwrap_with_retries(wrapped, || {}).await
             } else {
@@ -183,7 +185,7 @@ impl ConfiguredRootKeys {
         };
         tokio::select! {
             key = holders.wait_for_key(id) => Ok(key),
-            key = unwrapped => {
+            key = unwrap_with_service => {
                 let key = key?;
                 holders.mark_available(&key);
                 Ok(key)
@@ -224,7 +226,7 @@ impl ConfiguredRootKeys {
     /// [`NodeError::Cluster`] if there is no root key, or one can't be unwrapped in any way.
     pub(crate) async fn check(&self) -> Result<Vec<String>, NodeError> {
         if self.keys.iter().all(|key| key.id().is_none()) {
-            return Err(invalid(self.key_path, 1, RootKeyError::Missing));
+            return Err(invalid_key_error(self.key_path, 1, RootKeyError::Missing));
         }
 
         let mut warnings = Vec::new();
@@ -237,10 +239,11 @@ impl ConfiguredRootKeys {
                     }
                     warnings.extend(problems);
 
-                    let unable = KeyProtection::Wrapped(wrapped.clone())
+                    let service_warning = KeyProtection::Wrapped(wrapped.clone())
                         .unable_services(&self.services.names());
                     warnings.extend(
-                        unable.map(|problem| format!("{problem}; {WRAP_OR_REMOVE_SERVICE}")),
+                        service_warning
+                            .map(|problem| format!("{problem}; {WRAP_OR_REMOVE_SERVICE}")),
                     );
                 }
                 RootKeyLine::Plain(key) if !self.services.is_empty() => warnings.push(format!(
@@ -275,7 +278,7 @@ mod tests {
 
     use super::*;
 
-    fn given(text: &str) -> Result<ConfiguredRootKeys, String> {
+    fn parse_keys(text: &str) -> Result<ConfiguredRootKeys, String> {
         let source = KeySource {
             kind: SharedSecretKind::RootKey,
             place: SharedSecretLocation::Value(SecretString::new(text.to_owned())),
@@ -311,8 +314,8 @@ mod tests {
             (format!("in-memory,{text}"), None, vec![new.id()]),
             (text.to_owned(), Some(&memory), vec![new.id()]),
         ] {
-            let given = given(&line).expect("root keys");
-            let keyring = given
+            let configured_keys = parse_keys(&line).expect("root keys");
+            let keyring = configured_keys
                 .keyring(
                     memory,
                     &[],
@@ -325,8 +328,8 @@ mod tests {
             assert_eq!(ids, expected);
         }
 
-        let nothing = given("in-memory").expect("a word");
-        let error = nothing
+        let only_placeholder = parse_keys("in-memory").expect("a placeholder");
+        let error = only_placeholder
             .keyring(None, &[], &KeyShareCollector::default(), UnwrapRetry::Once)
             .await
             .err()
@@ -338,10 +341,10 @@ mod tests {
     async fn a_wrapped_key_that_is_in_memory_needs_no_service() {
         let key = RootKey::generate().expect("a root key");
         let wrapped = WrappedRootKey::new(key.id(), vec![("vault".to_owned(), vec![1])]);
-        let given = given(&wrapped.to_text()).expect("a wrapped key");
+        let configured_keys = parse_keys(&wrapped.to_text()).expect("a wrapped key");
         let memory = Keyring::new(vec![key.clone()]).expect("a keyring");
 
-        let keyring = given
+        let keyring = configured_keys
             .keyring(
                 Some(&memory),
                 &[],
@@ -351,7 +354,7 @@ mod tests {
             .await;
         assert_eq!(keyring.expect("a keyring").preferred().id(), key.id());
 
-        let lost = given
+        let error = configured_keys
             .keyring(
                 None,
                 &[],
@@ -364,6 +367,6 @@ mod tests {
             .to_string();
         let expected =
             "it was wrapped for 'vault', and `cluster.root_key.unseal` has no such service";
-        assert!(lost.contains(expected), "{lost}");
+        assert!(error.contains(expected), "{error}");
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct UnsealServices {
 type NamedService = (String, Box<dyn WrappingKey>);
 
 /// Creates the clients of the configured services without contacting them.
-fn clients(configs: &[(String, WrappingKeyConfig)]) -> Result<Vec<NamedService>, NodeError> {
+fn create_clients(configs: &[(String, WrappingKeyConfig)]) -> Result<Vec<NamedService>, NodeError> {
     configs
         .iter()
         .map(|(name, config)| {
@@ -80,7 +80,7 @@ impl UnsealServices {
     /// [`NodeError::Cluster`] if a setting is invalid.
     pub(crate) fn new(configs: &[(String, WrappingKeyConfig)]) -> Result<Self, NodeError> {
         Ok(Self {
-            services: Published::new(clients(configs)?),
+            services: Published::new(create_clients(configs)?),
             config_file: None,
         })
     }
@@ -116,7 +116,7 @@ impl UnsealServices {
         key: &RootKey,
         chosen: &[String],
     ) -> Result<WrappedRootKey, NodeError> {
-        let is_known = |name: &String| self.all().iter().any(|(known, _)| known == name);
+        let is_known = |name: &String| self.all().iter().any(|(configured, _)| configured == name);
         if let Some(unknown) = chosen.iter().find(|name| !is_known(name)) {
             let problem = format!("`cluster.root_key.unseal` has no service '{unknown}'");
             return Err(NodeError::Cluster(problem));
@@ -149,7 +149,7 @@ impl UnsealServices {
     pub(crate) async fn unwrap(&self, wrapped: &WrappedRootKey) -> Result<RootKey, NodeError> {
         let mut problems = Vec::new();
         for (name, service) in &*self.all() {
-            match unwrap(name, &**service, wrapped).await {
+            match unwrap_with(name, &**service, wrapped).await {
                 Some(Ok(key)) => return Ok(key),
                 Some(Err(problem)) => problems.push(problem),
                 None => {}
@@ -217,12 +217,13 @@ impl UnsealServices {
     /// Replaces the services with those in the configuration file at `path`, unless the file is
     /// invalid.
     fn reload(&self, path: &Path) {
-        let cluster = config::load(path)
+        let services = config::load(path)
             .map_err(NodeError::from)
-            .map(|config| config.cluster);
-        match cluster
-            .and_then(|cluster| clients(&cluster.map(|cluster| cluster.unseal).unwrap_or_default()))
-        {
+            .and_then(|config| {
+                let configs = config.cluster.map(|cluster| cluster.unseal);
+                create_clients(&configs.unwrap_or_default())
+            });
+        match services {
             Ok(services) => {
                 tracing::info!(
                     "the configuration has changed; using its `cluster.root_key.unseal`"
@@ -233,15 +234,15 @@ impl UnsealServices {
         }
     }
 
-    /// Returns a warning for each service that can't start without one of the root keys `own`.
+    /// Returns a warning for each service that can't start without one of the root keys `own_ids`.
     /// After a power failure, the service and this cluster would wait for each other. Only covers
     /// services that have unwrapped a key.
-    pub(crate) fn cycle_warnings(&self, own: &[RootKeyId]) -> Vec<String> {
+    pub(crate) fn cycle_warnings(&self, own_ids: &[RootKeyId]) -> Vec<String> {
         let warning = |(name, service): &NamedService| {
             let id = service
                 .required_root_keys()
                 .into_iter()
-                .find(|id| own.contains(id))?;
+                .find(|id| own_ids.contains(id))?;
             Some(format!(
                 "cluster.root_key.unseal.{name}: this service cannot start without root key {id}: \
                  it is this cluster, or a cluster that this cluster unseals. If all nodes stop, it \
@@ -277,7 +278,7 @@ impl UnsealServices {
         let mut can_open = wrapped.shares().is_some();
         let mut problems = Vec::new();
         for (name, service) in &*self.all() {
-            match unwrap(name, &**service, wrapped).await {
+            match unwrap_with(name, &**service, wrapped).await {
                 Some(Ok(_)) => can_open = true,
                 Some(Err(problem)) => {
                     problems.push(format!("root key {}: {problem}", wrapped.id()));
@@ -318,10 +319,10 @@ async fn wrap_and_verify(service: &dyn WrappingKey, key: &RootKey) -> Result<Vec
 }
 
 fn no_service_message(wrapped: &WrappedRootKey) -> String {
-    let known: Vec<_> = wrapped.services().collect();
+    let names: Vec<_> = wrapped.services().collect();
     format!(
         "it was wrapped for '{}', and `cluster.root_key.unseal` has no such service",
-        known.join("' and '")
+        names.join("' and '")
     )
 }
 
@@ -338,7 +339,7 @@ fn format_service_error(error: &StoreError) -> String {
 
 /// Unwraps a root key with the named unseal service. Returns `None` if that service didn't wrap the
 /// key.
-async fn unwrap(
+async fn unwrap_with(
     name: &str,
     service: &dyn WrappingKey,
     wrapped: &WrappedRootKey,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// Logs a warning if there is a former data directory next to `data_directory`.
 pub(crate) fn warn_if_present(data_directory: &Path) {
-    if let Some(former) = find(data_directory) {
+    if let Some(former) = find_old_directory(data_directory) {
         tracing::warn!(
             "the former data directory '{0}' may have keys that the cluster lacks. Save them with \
              `kes cluster recover --config FILE --data {0} --save SNAPSHOT`, add them with \
@@ -26,9 +26,9 @@ pub(crate) fn find_any(data_directory: &Path) -> Option<PathBuf> {
 
 /// Returns the former data directories next to `data_directory` that a node has used.
 pub fn with_data(data_directory: &Path) -> Vec<PathBuf> {
-    let mut found = all(data_directory);
-    found.retain(|directory| directory.join("node.json").try_exists().unwrap_or(true));
-    found
+    let mut paths = all(data_directory);
+    paths.retain(|directory| directory.join("node.json").try_exists().unwrap_or(true));
+    paths
 }
 
 /// Returns all former data directories next to `data_directory`.
@@ -37,10 +37,10 @@ pub(crate) fn all(data_directory: &Path) -> Vec<PathBuf> {
         "{}.removed",
         data_directory.file_name().unwrap_or_default().display()
     );
-    let reset = siblings(data_directory, |name| name.starts_with(&prefix));
-    find(data_directory)
+    let left_by_resets = siblings(data_directory, |name| name.starts_with(&prefix));
+    find_old_directory(data_directory)
         .into_iter()
-        .chain(reset.into_iter().filter(|path| path.is_dir()))
+        .chain(left_by_resets.into_iter().filter(|path| path.is_dir()))
         .collect()
 }
 
@@ -62,24 +62,25 @@ pub fn snapshots(data_directory: &Path, name: &str) -> Vec<PathBuf> {
     })
 }
 
-/// Returns the sorted paths of the entries next to `path` whose names are `wanted`.
-fn siblings(path: &Path, wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-    let mut found = std::fs::read_dir(absolute(path).with_file_name(""))
+/// Returns the sorted paths of the entries next to `path` whose names satisfy `is_wanted`.
+fn siblings(path: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let mut paths = std::fs::read_dir(absolute(path).with_file_name(""))
         .into_iter()
         .flatten()
         .flatten()
-        .filter(|entry| wanted(&entry.file_name().to_string_lossy()))
+        .filter(|entry| is_wanted(&entry.file_name().to_string_lossy()))
         .map(|entry| entry.path())
         .collect::<Vec<_>>();
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-fn find(data_directory: &Path) -> Option<PathBuf> {
+/// Returns `<data_directory>.old`, if that is a directory.
+fn find_old_directory(data_directory: &Path) -> Option<PathBuf> {
     let mut name = data_directory.file_name()?.to_owned();
     name.push(".old");
     let former = data_directory.with_file_name(name);
@@ -95,12 +96,16 @@ mod tests {
         let parent = tempfile::tempdir().expect("a directory");
         let former = parent.path().join("kes.data.old");
         std::fs::create_dir(&former).expect("a directory");
-        for (name, found) in [
+        for (name, expected) in [
             ("kes.data", Some(&former)),
             ("kes.data/", Some(&former)),
             ("kes", None),
         ] {
-            assert_eq!(find(&parent.path().join(name)).as_ref(), found, "{name}");
+            assert_eq!(
+                find_old_directory(&parent.path().join(name)).as_ref(),
+                expected,
+                "{name}"
+            );
         }
     }
 }

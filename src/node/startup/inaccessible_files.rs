@@ -30,7 +30,7 @@ impl WrittenFiles {
     /// Returns a warning for each place with files that this user cannot write. Blocks.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let data = self.data.as_deref().and_then(|path| {
-            warning(
+            denied_files_warning(
                 path,
                 &denied_files(path, system::check_writable, 2),
                 "write",
@@ -51,7 +51,8 @@ impl WrittenFiles {
         }
     }
 
-    /// Covers only the files of the audit log, because other programs may use the same directory.
+    /// Returns a warning if this user cannot write a file of the audit log. Ignores other files,
+    /// because other programs may use the same directory.
     fn audit_log_warning(&self) -> Option<String> {
         let path = self.audit_log.as_deref()?;
         let prefix = path.file_name()?.as_encoded_bytes();
@@ -72,7 +73,7 @@ impl WrittenFiles {
 
 /// Returns a warning if this user cannot read all key files in `directory`. Blocks.
 pub(crate) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
-    warning(
+    denied_files_warning(
         directory,
         &denied_files(directory, system::check_readable, 0),
         "read",
@@ -112,7 +113,7 @@ fn denied_files(
 }
 
 /// Returns a warning about the `denied` files of `directory`, or `None` if there are none.
-fn warning(directory: &Path, denied: &[PathBuf], verb: &str) -> Option<String> {
+fn denied_files_warning(directory: &Path, denied: &[PathBuf], verb: &str) -> Option<String> {
     Some(format!(
         "this user cannot {verb} {} of the files in '{directory}', such as '{}'. If they were \
          created by another user, run as root: chown -R {} '{directory}'",

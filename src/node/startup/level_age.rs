@@ -45,6 +45,8 @@ pub(crate) fn read(storage: &StorageHandle) -> Duration {
     })
 }
 
+/// Returns the age that the file at `path` shows at the time `now`. Rewrites the file, which resets
+/// the age, if it names another level or the node was downgraded.
 fn read_at(path: &Path, now: SystemTime, directory: DirectoryState) -> Result<Duration, DirError> {
     let level = format!("level {}\n", supported());
     let level_since_creation = format!("{level}{SINCE_CREATION}");

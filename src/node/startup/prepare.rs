@@ -33,7 +33,7 @@ use crate::keystore::migration::StoreFingerprints;
 use crate::keystore::open::UnconnectedKeystore;
 use crate::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
 use crate::logs::{Telemetry, error_levels, format};
-use crate::secrets::protection::repetition;
+use crate::secrets::protection::repeated_key_warning;
 use crate::secrets::unseal::ConfigFile;
 use crate::startup::sidecar;
 use crate::startup::waiting::SlowStepNotice;
@@ -118,7 +118,7 @@ impl NonKeystoreConfig {
     ///
     /// [`NodeError`] if the TLS files, policies, logins, predefined key names or cluster settings
     /// are invalid, or if this system can't run the configured server.
-    pub(crate) fn of(
+    pub(crate) fn from_config(
         config: &Config,
         tls: &TlsSettings,
         started_at: Timestamp,
@@ -192,7 +192,7 @@ impl NonKeystoreConfig {
         let cluster = PreparedCluster::load(config)?;
         if let Some(cluster) = &cluster {
             warnings.extend(cluster.check_advertised_address()?);
-            warnings.extend(repetition(&cluster.root_keys.protections()));
+            warnings.extend(repeated_key_warning(&cluster.root_keys.protections()));
         }
 
         let root_keys = cluster.as_ref().map(|cluster| cluster.root_keys.ids());
@@ -221,7 +221,7 @@ impl PreparedConfig {
         drop(notice);
         telemetry.configure(error_levels(&config), format(&config));
 
-        let prepared = Self::of(config, file, telemetry.started_at, None).await?;
+        let prepared = Self::from_config(config, file, telemetry.started_at, None).await?;
         Ok(Self {
             path: Some(path.to_owned()),
             ..prepared
@@ -239,10 +239,11 @@ impl PreparedConfig {
     /// Nothing is changed in that case.
     pub async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
         let file = ConfigFile::watch(path);
-        Self::of(config::load(path)?, file, applied.started_at, Some(applied)).await
+        Self::from_config(config::load(path)?, file, applied.started_at, Some(applied)).await
     }
 
-    async fn of(
+    /// Prepares `config`. `applied` is `None` at startup, and the settings in use for a reload.
+    async fn from_config(
         config: Config,
         file: ConfigFile,
         started_at: Timestamp,
@@ -252,11 +253,13 @@ impl PreparedConfig {
         let notice =
             notice_at_start("the TLS files, the root key or another file of the configuration");
 
-        let mut tls_settings = TlsSettings::of(&config);
+        let mut tls_settings = TlsSettings::from_config(&config);
         let other_addresses = routes::checked_addresses(&config)?;
-        let with_other_ports = applied.filter(|applied| applied.other_addresses != other_addresses);
-        if let Some(applied) = with_other_ports.and_then(|applied| applied.tls.as_ref()) {
-            tls_settings.keep_ports_open(applied);
+        if let Some(applied) = applied
+            && applied.other_addresses != other_addresses
+            && let Some(applied_tls) = &applied.tls
+        {
+            tls_settings.keep_ports_open(applied_tls);
         }
 
         let error_levels = error_levels(&config);
@@ -268,11 +271,10 @@ impl PreparedConfig {
             logins,
             warnings,
             sidecar_identity,
-        } = NonKeystoreConfig::of(&config, &tls_settings, started_at)?;
-        let served = applied.and_then(|applied| applied.sidecar_identity.as_ref());
-        if served
-            .zip(sidecar_identity.as_ref())
-            .is_some_and(|(old, new)| old != new)
+        } = NonKeystoreConfig::from_config(&config, &tls_settings, started_at)?;
+        let served_identity = applied.and_then(|applied| applied.sidecar_identity.as_ref());
+        if let (Some(old), Some(new)) = (served_identity, &sidecar_identity)
+            && old != new
         {
             return Err(NodeError::OtherSidecarIdentity);
         }
@@ -281,7 +283,7 @@ impl PreparedConfig {
         let mut routes = routes::table(&config);
         routes.logins = logins;
         let creator = key_creator(&config);
-        let prints = StoreFingerprints::of(&config);
+        let fingerprints = StoreFingerprints::from_config(&config);
         let audit = audit_log::settings(&config);
 
         let has_snapshots = config
@@ -297,7 +299,7 @@ impl PreparedConfig {
         let _notice = notice_at_start("the keystore");
         let opening = match applied {
             None => KeystoreOpening::Start,
-            Some(applied) if applied.keystore.has_same_authoritative_store(&prints) => {
+            Some(applied) if applied.keystore.has_same_authoritative_store(&fingerprints) => {
                 KeystoreOpening::Reload
             }
             Some(_) => KeystoreOpening::Replacement,
@@ -312,7 +314,7 @@ impl PreparedConfig {
             opening,
         );
         let store = match store.await {
-            Err(error) if applied.is_some_and(|applied| applied.keystore == prints) => {
+            Err(error) if applied.is_some_and(|applied| applied.keystore == fingerprints) => {
                 PreparedKeyLocation::Unavailable(Box::new(error))
             }
             store => store?,
@@ -320,7 +322,7 @@ impl PreparedConfig {
 
         let keystore = PreparedKeystore {
             store,
-            prints,
+            fingerprints,
             opening,
             allow_missing_keys,
         };
@@ -384,7 +386,7 @@ impl PreparedConfig {
             keystore: PreparedKeystore {
                 store: PreparedKeyLocation::Open(UnconnectedKeystore::ready(store)),
                 opening: KeystoreOpening::Start,
-                prints: StoreFingerprints::default(),
+                fingerprints: StoreFingerprints::default(),
                 allow_missing_keys: true,
             },
             audit: None,

@@ -18,8 +18,8 @@ use keswick_raft::RaftHandle;
 use keswick_wire::diagnosis::ConfiguredSecrets;
 
 use crate::secrets::join_secrets::JoinSecrets;
-use crate::secrets::protection::{KeyProtection, repetition};
-use crate::secrets::root_key_file::{plain_copy, read_protections};
+use crate::secrets::protection::{KeyProtection, repeated_key_warning};
+use crate::secrets::root_key_file::{plain_copy_warning, read_protections};
 use crate::tls::TlsSettings;
 use crate::{logins, policies, routes};
 
@@ -64,7 +64,7 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
             let mut check = unchanged.unwrap_or_else(|| FileCheck::run(&path));
             if is_search_due {
                 let keys = check.root_key_file.as_ref().zip(check.root_keys.as_ref());
-                check.plain_copy = keys.and_then(|(file, keys)| plain_copy(file, keys));
+                check.plain_copy = keys.and_then(|(file, keys)| plain_copy_warning(file, keys));
             }
             check
         };
@@ -74,10 +74,10 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
         };
 
         let problem = check.problem.map(str::to_owned);
-        let used = raft.as_ref().map(used_root_keys).unwrap_or_default();
-        let problem = problem.or_else(|| check.unavailable_root_key(&used));
+        let used_ids = raft.as_ref().map(used_root_keys).unwrap_or_default();
+        let problem = problem.or_else(|| check.unavailable_root_key(&used_ids));
         health.update(|facts| {
-            facts.secrets = check.secrets(&used).filter(|_| problem.is_none());
+            facts.secrets = check.secrets(&used_ids).filter(|_| problem.is_none());
             facts.restart_problem = problem;
             facts.cluster_id = check.cluster_id.clone();
             facts.grants_key_access = check.grants_key_access;
@@ -131,7 +131,7 @@ impl FileCheck {
             .cluster
             .as_ref()
             .and_then(|cluster| Some(cluster.id?.to_string()));
-        self.grants_key_access = policies::grant_key_access(&config);
+        self.grants_key_access = policies::grants_key_access(&config);
         policies::from_config(&config, Timestamp::now()).map_err(|_| INVALID_CONFIG)?;
         routes::checked_addresses(&config).map_err(|_| INVALID_CONFIG)?;
 
@@ -139,7 +139,7 @@ impl FileCheck {
             return Ok(());
         }
 
-        TlsSettings::of(&config)
+        TlsSettings::from_config(&config)
             .load()
             .map_err(|_| "the file of 'tls.key', 'tls.cert' or 'tls.ca' is missing or invalid")?;
 
@@ -175,11 +175,11 @@ impl FileCheck {
         Ok(())
     }
 
-    /// Returns a message if the files lack one of the `used` root keys, or any way to open a key
-    /// that a start needs.
-    fn unavailable_root_key(&self, used: &[RootKeyId]) -> Option<String> {
+    /// Returns a message if the files lack one of the root keys `used_ids`, or any way to open a
+    /// key that a start needs.
+    fn unavailable_root_key(&self, used_ids: &[RootKeyId]) -> Option<String> {
         let configured = self.root_keys.as_ref()?;
-        if let Some(missing) = used
+        if let Some(missing) = used_ids
             .iter()
             .find(|id| configured.iter().all(|key| key.id() != **id))
         {
@@ -190,21 +190,21 @@ impl FileCheck {
 
         let unusable = configured
             .iter()
-            .filter(|key| used.contains(&key.id()))
+            .filter(|key| used_ids.contains(&key.id()))
             .chain(configured.first())
             .find(|key| !key.can_open_with(&self.services))?;
         Some(unusable.describe_for(&self.services))
     }
 
-    /// Returns the secrets in the files, or `None` if they were not read. The last of the `used`
-    /// root keys is the active one.
-    fn secrets(&self, used: &[RootKeyId]) -> Option<ConfiguredSecrets> {
+    /// Returns the secrets in the files, or `None` if they were not read. The last of `used_ids` is
+    /// the active root key.
+    fn secrets(&self, used_ids: &[RootKeyId]) -> Option<ConfiguredSecrets> {
         let keys = self.root_keys.as_ref()?;
-        let active = keys.iter().find(|key| used.last() == Some(&key.id()));
+        let active = keys.iter().find(|key| used_ids.last() == Some(&key.id()));
         Some(ConfiguredSecrets {
             root_keys: keys.iter().map(|key| key.id().to_string()).collect(),
             join_secrets: self.join_secrets.clone(),
-            repetition: repetition(keys),
+            repetition: repeated_key_warning(keys),
             protections: keys.iter().map(ToString::to_string).collect(),
             plain_copy: self.plain_copy.clone(),
             unconfigured_services: active

@@ -11,7 +11,7 @@ use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::task;
 use keswick_wire::diagnosis::RestartHistory;
 
-/// File with the history as the next start will find it.
+/// Name of the file with the history, in the data directory.
 const FILE: &str = "restarts";
 
 /// Maximum number of restarts that are remembered.
@@ -56,6 +56,7 @@ impl RestartRecord {
             );
         }
 
+        // Store this run as crashed, until a shutdown corrects that.
         record.write(true).await;
         record
     }

@@ -81,10 +81,10 @@ impl StartupServer {
         };
 
         let gateway = KeystoreHandle::new(store, Handle::current());
-        let (draining, draining_seen) = keswick_api::drain_signal();
+        let (draining, drain_receiver) = keswick_api::drain_signal();
         let api = Api::new(keswick_api::Context {
             key_holders,
-            ..context(authorizer, KeyCache::new(gateway), draining_seen)
+            ..context(authorizer, KeyCache::new(gateway), drain_receiver)
         });
 
         Ok(Self {

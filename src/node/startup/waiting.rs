@@ -108,7 +108,7 @@ where
 {
     let problem = Published::new(Some(error.to_string()));
     let store = Arc::new(ConnectingKeyStore::new(store, problem.clone()));
-    let in_use = Arc::downgrade(&store);
+    let weak_store = Arc::downgrade(&store);
 
     drop(task::spawn(async move {
         let mut log = WaitLog::default();
@@ -118,16 +118,16 @@ where
                 "the node starts without this keystore, and will retry",
             );
             sleep(with_jitter(RETRY_PAUSE, 0.5)).await;
-            if in_use.strong_count() == 0 {
+            if weak_store.strong_count() == 0 {
                 return;
             }
 
-            let Err(next) = connect().await else {
+            let Err(next_error) = connect().await else {
                 problem.publish(None);
                 return tracing::info!("the keystore is available now");
             };
-            problem.publish(Some(next.to_string()));
-            error = next;
+            problem.publish(Some(next_error.to_string()));
+            error = next_error;
         }
     }));
 

@@ -77,10 +77,13 @@ mod tests {
     #[tokio::test]
     async fn the_documented_configuration_works() {
         let tokens = Arc::new(Mutex::new(Vec::new()));
-        let seen = Arc::clone(&tokens);
+        let recorded_tokens = Arc::clone(&tokens);
         let server = FakeServer::start(move |request| {
             if let Some(token) = request.header("authorization") {
-                seen.lock().expect("tokens").push(token.to_owned());
+                recorded_tokens
+                    .lock()
+                    .expect("tokens")
+                    .push(token.to_owned());
             }
             FakeResponse::json(200, &serde_json::json!({}))
         });
