@@ -186,9 +186,9 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DirError> {
         create_directory(path)?;
         let lock = lock(path)?;
-        let found = entries(path)?;
-        let level = check_version(path, &found)?;
-        let node_id = read_or_create_node_id(path, &found)?;
+        let names = entries(path)?;
+        let level = read_or_create_version(path, &names)?;
+        let node_id = read_or_create_node_id(path, &names)?;
 
         Ok(Self {
             path: path.to_owned(),
@@ -207,21 +207,22 @@ impl DataDir {
     ///
     /// [`DirError`] if [`Self::open`] would reject the files.
     pub fn check(path: &Path) -> Result<(), DirError> {
-        let found = match entries(path) {
+        let names = match entries(path) {
             Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 return Ok(());
             }
-            found => found?,
+            result => result?,
         };
 
-        read_feature_level(path, &found)?;
-        read_node_id(path, &found).map(drop)
+        read_feature_level(path, &names)?;
+        read_node_id(path, &names).map(drop)
     }
 
     /// Returns the node ID in the directory at `path`, or `None` if it has none that can be read.
     /// Takes no lock.
     pub fn node_id_in(path: &Path) -> Option<NodeId> {
-        read_node_id(path, &entries(path).ok()?).ok()?
+        let names = entries(path).ok()?;
+        read_node_id(path, &names).ok().flatten()
     }
 
     /// Returns the path of the data directory.
@@ -307,11 +308,11 @@ impl DataDir {
 /// Replaces `VERSION` and `node.json` in the data directory at `path` if they are unreadable. The
 /// node may then have another ID, so this is only for a copy whose data is read.
 pub(crate) fn replace_unreadable_files(path: &Path) -> Result<(), DirError> {
-    let found = entries(path)?;
-    if read_feature_level(path, &found).is_err() {
+    let names = entries(path)?;
+    if read_feature_level(path, &names).is_err() {
         replace_file(&path.join(VERSION), version::LEVEL_0_CONTENT.as_bytes())?;
     }
-    if read_node_id(path, &found).is_err() {
+    if read_node_id(path, &names).is_err() {
         create_node_id(path)?;
     }
     Ok(())
@@ -327,11 +328,11 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
 /// Creates the directory and its parents, durably.
 pub(crate) fn create_directory(path: &Path) -> Result<(), DirError> {
     let mut missing = Vec::new();
-    let mut place = path;
-    while !place.as_os_str().is_empty() && !place.exists() {
-        missing.push(place);
-        match place.parent() {
-            Some(parent) => place = parent,
+    let mut ancestor = path;
+    while !ancestor.as_os_str().is_empty() && !ancestor.exists() {
+        missing.push(ancestor);
+        match ancestor.parent() {
+            Some(parent) => ancestor = parent,
             None => break,
         }
     }
@@ -356,6 +357,7 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), DirError> {
 /// [`DirError::Io`] if writing fails. The file then has either its old or its complete new content.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
     let temporary = temporary_path(path);
+    // The action and the path that an error message names.
     let mut step = ("write", temporary.as_path());
     atomic_file::replace(path, &temporary, 0o600, |file| {
         file.write_all(content)?;
@@ -398,15 +400,15 @@ impl Drop for DirectoryLock {
 
 pub(crate) fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
     let file = path.join(LOCK);
-    let opened = system::open_with_mode(
+    let lock_file = system::open_with_mode(
         OpenOptions::new().write(true).create(true).truncate(false),
         &file,
         0o600,
     )
     .map_err(to_dir_error("open", &file))?;
 
-    match opened.try_lock() {
-        Ok(()) => Ok(DirectoryLock(opened)),
+    match lock_file.try_lock() {
+        Ok(()) => Ok(DirectoryLock(lock_file)),
         Err(TryLockError::WouldBlock) => Err(DirError::InUse {
             path: path.to_owned(),
         }),
@@ -428,16 +430,17 @@ fn entries(path: &Path) -> Result<BTreeSet<String>, DirError> {
     Ok(names)
 }
 
-fn check_version(path: &Path, found: &BTreeSet<String>) -> Result<Level, DirError> {
-    match read_feature_level(path, found)? {
+/// Returns the feature level of the directory. In an empty one, creates `VERSION` for level 0.
+fn read_or_create_version(path: &Path, names: &BTreeSet<String>) -> Result<Level, DirError> {
+    match read_feature_level(path, names)? {
         Some(level) => Ok(level),
         None => replace_file(&path.join(VERSION), version::LEVEL_0_CONTENT.as_bytes()).map(|()| 0),
     }
 }
 
 /// Returns the feature level of a data directory, or `None` if the directory is empty.
-fn read_feature_level(path: &Path, found: &BTreeSet<String>) -> Result<Option<Level>, DirError> {
-    if found.contains(VERSION) {
+fn read_feature_level(path: &Path, names: &BTreeSet<String>) -> Result<Option<Level>, DirError> {
+    if names.contains(VERSION) {
         let text = read_small_file(&path.join(VERSION))?;
         let path = path.to_owned();
         let level = version::parse_level(&text).map_err(|unusable| match unusable {
@@ -447,7 +450,7 @@ fn read_feature_level(path: &Path, found: &BTreeSet<String>) -> Result<Option<Le
         return level.map(Some);
     }
 
-    match found.first() {
+    match names.first() {
         None => Ok(None),
         Some(other) => Err(DirError::NotADataDirectory {
             path: path.to_owned(),
@@ -456,8 +459,11 @@ fn read_feature_level(path: &Path, found: &BTreeSet<String>) -> Result<Option<Le
     }
 }
 
-fn read_or_create_node_id(path: &Path, found: &BTreeSet<String>) -> Result<NodeId, DirError> {
-    read_node_id(path, found)?.map_or_else(|| create_node_id(path), Ok)
+fn read_or_create_node_id(path: &Path, names: &BTreeSet<String>) -> Result<NodeId, DirError> {
+    match read_node_id(path, names)? {
+        Some(node_id) => Ok(node_id),
+        None => create_node_id(path),
+    }
 }
 
 fn create_node_id(path: &Path) -> Result<NodeId, DirError> {
@@ -468,9 +474,9 @@ fn create_node_id(path: &Path) -> Result<NodeId, DirError> {
 }
 
 /// Returns the node ID of a data directory, or `None` if it has none yet.
-fn read_node_id(path: &Path, found: &BTreeSet<String>) -> Result<Option<NodeId>, DirError> {
+fn read_node_id(path: &Path, names: &BTreeSet<String>) -> Result<Option<NodeId>, DirError> {
     let file = path.join(IDENTITY);
-    if found.contains(IDENTITY) {
+    if names.contains(IDENTITY) {
         let text = read_small_file(&file)?;
         if let Some(format) = newer_format(&text) {
             return Err(DirError::UnknownVersion {
@@ -485,7 +491,7 @@ fn read_node_id(path: &Path, found: &BTreeSet<String>) -> Result<Option<NodeId>,
     }
 
     for data in [DATABASE, WITNESS, SNAPSHOTS] {
-        if found.contains(data) {
+        if names.contains(data) {
             return Err(DirError::IdentityMissing {
                 path: path.to_owned(),
                 found: data,

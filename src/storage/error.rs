@@ -304,22 +304,22 @@ mod tests {
             (Errno::DQUOT, true),
             (Errno::IO, false),
         ] {
-            let of_directory = || DirError::Io {
+            let directory_error = || DirError::Io {
                 action: "create",
                 path: path.to_owned(),
                 source: errno.into(),
             };
-            let of_engine = sled::Error::Io(errno.into());
+            let engine_error = sled::Error::Io(errno.into());
             let errors = [
                 // sled reports clones of its first error, which have no error number.
-                of_engine.clone().into(),
-                of_engine.into(),
+                engine_error.clone().into(),
+                engine_error.into(),
                 ImageError::Io(errno.into()).into(),
                 DbError::io("write")(errno.into()),
-                DbError::io("write")(io::Error::other(of_directory())),
+                DbError::io("write")(io::Error::other(directory_error())),
             ];
 
-            assert_eq!(OpenError::from(of_directory()).is_disk_full(), is_full);
+            assert_eq!(OpenError::from(directory_error()).is_disk_full(), is_full);
             for error in errors {
                 assert_eq!(
                     OpenError::io(path, &error).is_disk_full(),

@@ -115,15 +115,15 @@ impl BlockingJobs {
         action: &'static str,
         work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
     ) -> Result<T, DbError> {
-        let (done, result) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let job = Box::new(move || {
             // Ignore the error: the caller was cancelled.
-            let _ = done.send(catch_panic(action, work));
+            let _ = sender.send(catch_panic(action, work));
         });
 
         self.0
             .start_job(kind, job)
             .map_err(DbError::io("start a thread"))?;
-        result.await.unwrap_or(Err(DbError::Closed))
+        receiver.await.unwrap_or(Err(DbError::Closed))
     }
 }

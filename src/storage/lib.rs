@@ -90,7 +90,7 @@ pub struct DiskEnvironment {
 
 impl DiskEnvironment {
     /// Returns the environment of a server: sled and threads.
-    fn of_server(hooks: Arc<dyn DiskHooks>) -> Self {
+    fn for_server(hooks: Arc<dyn DiskHooks>) -> Self {
         Self {
             hooks,
             engine: Arc::new(SledEngine),
@@ -117,7 +117,7 @@ impl Storage {
     ///
     /// [`OpenError`] if the directory can't be used. The message tells the operator what to do.
     pub fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Result<Self, OpenError> {
-        Self::open_in(path, DiskEnvironment::of_server(hooks))
+        Self::open_in(path, DiskEnvironment::for_server(hooks))
     }
 
     /// Opens the data directory like [`Self::open`], but continues with the readable data of a
@@ -131,7 +131,7 @@ impl Storage {
     ///
     /// [`OpenError`] if the directory can't be used, or nothing in it is readable.
     pub fn open_for_recovery(path: &Path) -> Result<(Self, Option<String>), OpenError> {
-        let environment = DiskEnvironment::of_server(Arc::new(NoopDiskHooks));
+        let environment = DiskEnvironment::for_server(Arc::new(NoopDiskHooks));
         Self::open_with(path, environment, OnDataLoss::Continue)
     }
 
@@ -167,7 +167,7 @@ impl Storage {
             db,
             witness,
             mirror,
-            heads,
+            positions,
             history,
             loaded,
             damage,
@@ -175,17 +175,23 @@ impl Storage {
         } = repair::startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
 
         let applied = loaded.applied.last_applied;
-        let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
-        let images = Arc::new(images);
+        let snapshot_store =
+            RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, positions.purged)?;
+        let snapshot_store = Arc::new(snapshot_store);
 
-        let clean = DiskCleanupTracker::read(db.tables(), path)
+        let cleanup_tracker = DiskCleanupTracker::read(db.tables(), path)
             .map_err(|error| OpenError::from_read_error(path, &error))?;
 
         let disk = Disk::start(db, mirror, hooks, BlockingJobs(executor))
             .map_err(|error| OpenError::io(path, &error))?;
 
         let traced = TracedProposals::default();
-        let state = StateStore::new(disk.clone(), Arc::clone(&images), loaded, traced.clone());
+        let state = StateStore::new(
+            disk.clone(),
+            Arc::clone(&snapshot_store),
+            loaded,
+            traced.clone(),
+        );
         let watch = state.watch();
         let handle = StorageHandle {
             node_id,
@@ -193,10 +199,10 @@ impl Storage {
             policies: state.watch_policies(),
             watch: watch.clone(),
             disk: disk.clone(),
-            images,
+            snapshot_store,
             traced: traced.clone(),
             history: history.clone(),
-            clean: clean.clone(),
+            cleanup_tracker: cleanup_tracker.clone(),
             writer: state.writer(),
             write_delay: WriteDelay::default(),
             was_used_by_older_release,
@@ -210,10 +216,10 @@ impl Storage {
             (node_id, handle.write_delay.clone()),
             disk,
             witness,
-            (heads, history),
+            (positions, history),
             (watch, state.writer()),
             traced,
-            clean,
+            cleanup_tracker,
         );
         Ok((Self { log, state, handle }, damage))
     }
@@ -227,10 +233,10 @@ pub struct StorageHandle {
     policies: watch::Receiver<u64>,
     watch: AppliedWatch,
     disk: Disk,
-    images: Arc<RaftSnapshotStore>,
+    snapshot_store: Arc<RaftSnapshotStore>,
     traced: TracedProposals,
     history: LogHistory,
-    clean: DiskCleanupTracker,
+    cleanup_tracker: DiskCleanupTracker,
     writer: StateWriter,
     write_delay: WriteDelay,
     was_used_by_older_release: bool,
@@ -328,8 +334,8 @@ impl StorageHandle {
 
     /// Waits until the storage fails, and returns the reason. The node must then stop.
     pub async fn wait_for_failure(&self) -> Arc<str> {
-        let mut failed = self.disk.watch_failure();
-        let reason = failed.wait_for(Option::is_some).await;
+        let mut failure = self.disk.watch_failure();
+        let reason = failure.wait_for(Option::is_some).await;
         let reason = reason.ok().and_then(|reason| reason.clone());
         match reason {
             Some(reason) => reason,
@@ -361,12 +367,13 @@ impl StorageHandle {
     pub async fn measure_space_for(&self, purpose: DiskUse, bytes: u64) -> bool {
         let storage = self.clone();
         let measure = move || storage.measure_free_space();
-        let measured = self.blocking().run("check free disk space", measure).await;
-        measured.is_ok() && self.disk.space().allows(purpose, bytes)
+        let result = self.blocking().run("check free disk space", measure).await;
+        result.is_ok() && self.disk.space().allows(purpose, bytes)
     }
 
-    /// Returns whether a nearly full disk can store and apply `entries`, which reads depend on or
-    /// which end with a revocation.
+    /// Returns whether the reserve of a nearly full disk is large enough to store and apply
+    /// `entries`. Only entries that reads depend on, and those up to a revocation, may use the
+    /// reserve.
     pub async fn has_reserve_for(&self, entries: &[Entry]) -> bool {
         let state = self.applied.load().state.clone();
         let needs_copy = entries.iter().any(|entry| may_copy_state(&state, entry));
@@ -402,10 +409,11 @@ impl StorageHandle {
         self.disk.pending_writes().age()
     }
 
-    /// Returns how long the disk currently takes: for the unfinished write, or for a recent fsync.
+    /// Returns the disk's current latency: the age of the oldest unfinished write, or the duration
+    /// of a recent fsync if that is longer.
     pub fn current_write_time(&self) -> Duration {
         self.pending_write_age()
-            .max(self.disk.figures().recent_sync_time())
+            .max(self.disk.metrics().recent_sync_time())
     }
 
     /// Measures the free disk space. Queries the file system, so it may block briefly.
@@ -421,29 +429,29 @@ impl StorageHandle {
             return Ok(());
         }
 
-        let figures = self.read_disk_stats()?;
+        let stats = self.read_disk_stats()?;
         self.disk
             .space()
-            .record_measurement(self.directory(), figures);
+            .record_measurement(self.directory(), stats);
         Ok(())
     }
 
     /// Returns the storage metrics. File sizes are from the last [`Self::measure_free_space`], so
     /// this never waits for the disk.
     pub fn metrics(&self) -> StorageStats {
-        let seen = self.disk.space().last_measurement();
-        let counted = self.disk.figures();
-        let needed_bytes = seen.budget.reserve_for(DiskUse::Change);
+        let disk_stats = self.disk.space().last_measurement();
+        let disk_metrics = self.disk.metrics();
+        let needed_bytes = disk_stats.budget.reserve_for(DiskUse::Change);
         StorageStats {
-            fsyncs: counted.sync_times().view(),
-            snapshots: counted.snapshot_times().view(),
-            snapshot_written: seen.snapshot_written,
-            snapshot_bytes: seen.snapshot_bytes,
-            database_bytes: seen.budget.database_bytes,
-            free_bytes: seen.free_bytes,
+            fsyncs: disk_metrics.sync_times().view(),
+            snapshots: disk_metrics.snapshot_times().view(),
+            snapshot_written: disk_stats.snapshot_written,
+            snapshot_bytes: disk_stats.snapshot_bytes,
+            database_bytes: disk_stats.budget.database_bytes,
+            free_bytes: disk_stats.free_bytes,
             needed_bytes,
             low_bytes: disk_budget::warning_bytes(needed_bytes),
-            slow_fsyncs: counted.slow_syncs(),
+            slow_fsyncs: disk_metrics.slow_syncs(),
             pending_write_age: self.pending_write_age(),
             is_nearly_full: self.is_nearly_full(),
         }
@@ -451,14 +459,14 @@ impl StorageHandle {
 
     /// Returns the path of the data directory.
     pub fn directory(&self) -> &Path {
-        self.clean.directory()
+        self.cleanup_tracker.directory()
     }
 
     /// Returns where the disk may still hold purged keys, or records encrypted with an old root
     /// key.
     pub fn old_records(&self, state: &State) -> OldRecordLocation {
         match state.roots() {
-            [root] => self.clean.old_records(root, state.purge_count()),
+            [root] => self.cleanup_tracker.old_records(root, state.purge_count()),
             // There is no root key yet, or a rotation is in progress.
             _ => OldRecordLocation::InDatabase,
         }
@@ -466,7 +474,7 @@ impl StorageHandle {
 
     /// Removes deleted files from the list of leftovers that [`Self::old_records`] reports. Blocks.
     pub fn prune_leftover_paths(&self) {
-        self.clean.prune_leftover_paths();
+        self.cleanup_tracker.prune_leftover_paths();
     }
 
     /// Creates a file for receiving a Raft snapshot with [`RaftSnapshotFile::append`] and
@@ -477,7 +485,7 @@ impl StorageHandle {
     ///
     /// [`DbError::Io`] if the file cannot be created.
     pub fn receive_snapshot(&self) -> Result<RaftSnapshotFile, DbError> {
-        self.images.receive()
+        self.snapshot_store.receive()
     }
 
     /// Creates a temporary file in the data directory that only its owner can read. The file
@@ -506,10 +514,10 @@ impl StorageHandle {
             Ok(DiskStats {
                 budget: DiskBudget::of(db.dir().path())
                     .with_new_database(new_database_bytes(&self.applied.load().state)),
-                snapshot_bytes: self.images.bytes(),
-                snapshot_written: self.images.newest_write_time(),
+                snapshot_bytes: self.snapshot_store.bytes(),
+                snapshot_written: self.snapshot_store.newest_write_time(),
                 free_bytes: self.disk.free_bytes(space.free_bytes),
-                ..self.disk.figures().load()
+                ..self.disk.metrics().load()
             })
         })
     }

@@ -12,12 +12,13 @@ use keswick_base::limits::RAFT_CALL_TIMEOUT;
 use keswick_base::tasks::supervision::supervise_future;
 use openraft::{AsyncRuntime, TokioRuntime};
 
-/// Shortest timeout that openraft gets. It exceeds [`RAFT_CALL_TIMEOUT`], so that the transport
-/// ends each call.
+/// Minimum duration of a timeout. It exceeds [`RAFT_CALL_TIMEOUT`], so that the transport's own
+/// timeout fires first.
 const TIMEOUT_MIN: Duration = RAFT_CALL_TIMEOUT.saturating_add(Duration::from_millis(100));
 
-/// Implements openraft's runtime like [`TokioRuntime`], except that timeouts last at least as long
-/// as a Raft call.
+/// Implements openraft's runtime like [`TokioRuntime`], except that [`AsyncRuntime::timeout`] lasts
+/// at least as long as a Raft call, and that a panic in a task stops the server.
+/// [`AsyncRuntime::timeout_at`] keeps its deadline.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RaftRuntime;
 

@@ -17,7 +17,7 @@ use crate::stats::DiskStats;
 pub(crate) struct DiskSpace {
     is_nearly_full: AtomicBool,
     is_directory_lost: AtomicBool,
-    seen: Published<DiskStats>,
+    last_measurement: Published<DiskStats>,
 }
 
 impl DiskSpace {
@@ -25,13 +25,13 @@ impl DiskSpace {
         Self {
             is_nearly_full: AtomicBool::new(false),
             is_directory_lost: AtomicBool::new(false),
-            seen: Published::new(DiskStats::default()),
+            last_measurement: Published::new(DiskStats::default()),
         }
     }
 
     /// Returns the last measurement, without accessing the disk.
     pub(crate) fn last_measurement(&self) -> DiskStats {
-        **self.seen.load()
+        **self.last_measurement.load()
     }
 
     pub(crate) fn is_nearly_full(&self) -> bool {
@@ -74,11 +74,11 @@ impl DiskSpace {
 
     /// Stores a measurement of the disk with `directory`, and logs when the disk becomes nearly
     /// full or recovers.
-    pub(crate) fn record_measurement(&self, directory: &Path, figures: DiskStats) {
-        self.seen.publish(figures);
+    pub(crate) fn record_measurement(&self, directory: &Path, stats: DiskStats) {
+        self.last_measurement.publish(stats);
 
-        let free_bytes = figures.free_bytes;
-        let needed = figures.budget.reserve_for(DiskUse::Change);
+        let free_bytes = stats.free_bytes;
+        let needed = stats.budget.reserve_for(DiskUse::Change);
         let is_nearly_full = free_bytes < needed;
 
         let was_nearly_full = self.is_nearly_full.swap(is_nearly_full, Ordering::Relaxed);
@@ -108,12 +108,12 @@ mod tests {
         let space = DiskSpace::new();
         assert!(!space.is_nearly_full());
 
-        let least = DiskBudget::default().reserve_for(DiskUse::Change);
+        let reserve = DiskBudget::default().reserve_for(DiskUse::Change);
         for (free, database, is_nearly_full) in [
-            (least, 0, false),
-            (least - 1, 0, true),
-            (least, 1, true),
-            (least + 1, 1, false),
+            (reserve, 0, false),
+            (reserve - 1, 0, true),
+            (reserve, 1, true),
+            (reserve + 1, 1, false),
             (u64::MAX - 1, u64::MAX, true),
         ] {
             space.record_measurement(

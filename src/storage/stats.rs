@@ -9,7 +9,7 @@ use keswick_base::tasks::published::Published;
 use keswick_telemetry::metrics::histogram::{Histogram, LATENCY};
 use tokio::time::Instant;
 
-/// How long a single slow fsync describes the disk of an idle node.
+/// How long after a slow fsync the last fsync's duration is still reported as the disk's latency.
 const SLOW_SYNC_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Metrics for fsyncs and for writing Raft snapshots.
@@ -101,22 +101,22 @@ impl DiskMetrics {
     }
 
     /// Counts an fsync. Called by one thread only.
-    pub(crate) fn record_sync(&self, took: Duration) {
-        self.sync_times.observe_time(took);
+    pub(crate) fn record_sync(&self, duration: Duration) {
+        self.sync_times.observe_time(duration);
 
         let earlier = self.recent_slow_syncs() << 1;
-        let is_slow = took > SLOW_FSYNC;
+        let is_slow = duration > SLOW_FSYNC;
         self.slow_syncs
             .store(earlier | u64::from(is_slow), Ordering::Relaxed);
         if is_slow {
             self.last_slow_sync.publish(Some(Instant::now()));
         }
 
-        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        self.sync_us_total.fetch_add(took, Ordering::Relaxed);
-        self.sync_us_last.store(took, Ordering::Relaxed);
-        self.sync_us_max.fetch_max(took, Ordering::Relaxed);
+        self.sync_us_total.fetch_add(micros, Ordering::Relaxed);
+        self.sync_us_last.store(micros, Ordering::Relaxed);
+        self.sync_us_max.fetch_max(micros, Ordering::Relaxed);
     }
 
     /// Returns the fsync statistics. All other fields have their default values.

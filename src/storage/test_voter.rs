@@ -15,14 +15,14 @@ type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
 #[derive(Clone)]
 pub struct FakeVoter {
     /// Whether the voter accepts entries. Until it does, the leader can't tell what is committed.
-    takes_entries: watch::Receiver<bool>,
+    accepts_entries: watch::Receiver<bool>,
 }
 
 impl FakeVoter {
     /// Creates the voter, and a sender that controls whether it accepts entries.
-    pub fn new(takes_entries: bool) -> (watch::Sender<bool>, Self) {
-        let (sender, takes_entries) = watch::channel(takes_entries);
-        (sender, Self { takes_entries })
+    pub fn new(accepts_entries: bool) -> (watch::Sender<bool>, Self) {
+        let (sender, accepts_entries) = watch::channel(accepts_entries);
+        (sender, Self { accepts_entries })
     }
 }
 
@@ -41,7 +41,13 @@ impl RaftNetwork<TypeConfig> for FakeVoter {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
         let is_heartbeat = request.entries.is_empty() && request.prev_log_id.is_none();
-        if !is_heartbeat && self.takes_entries.wait_for(|takes| *takes).await.is_err() {
+        if !is_heartbeat
+            && self
+                .accepts_entries
+                .wait_for(|accepts| *accepts)
+                .await
+                .is_err()
+        {
             // The test has ended.
             std::future::pending::<()>().await;
         }

@@ -58,7 +58,7 @@ struct Job {
 pub(crate) struct Disk {
     shared: Arc<Shared>,
     jobs: mpsc::Sender<Job>,
-    aside: mpsc::Sender<StateThreadJob>,
+    state_jobs: mpsc::Sender<StateThreadJob>,
 }
 
 struct Shared {
@@ -68,10 +68,10 @@ struct Shared {
     failed: watch::Sender<FailureReason>,
     hooks: Arc<dyn DiskHooks>,
     blocking: BlockingJobs,
-    figures: DiskMetrics,
+    metrics: DiskMetrics,
     pending_writes: PendingWrites,
     space: DiskSpace,
-    later_changes: ChangeRecorder,
+    change_recorder: ChangeRecorder,
 }
 
 impl Disk {
@@ -89,16 +89,16 @@ impl Disk {
             failed: watch::Sender::new(None),
             hooks,
             blocking,
-            figures: DiskMetrics::new(),
+            metrics: DiskMetrics::new(),
             pending_writes: PendingWrites::default(),
             space: DiskSpace::new(),
-            later_changes: ChangeRecorder::default(),
+            change_recorder: ChangeRecorder::default(),
         });
 
         let (jobs, queue) = mpsc::channel(DISK_QUEUE);
         executor.start_worker("disk", Box::pin(write_log(Arc::clone(&shared), queue)))?;
 
-        let (aside, queue) = mpsc::channel(DISK_QUEUE);
+        let (state_jobs, queue) = mpsc::channel(DISK_QUEUE);
         executor.start_worker(
             "state",
             Box::pin(write_state(shared.blocking.clone(), queue)),
@@ -107,7 +107,7 @@ impl Disk {
         Ok(Self {
             shared,
             jobs,
-            aside,
+            state_jobs,
         })
     }
 
@@ -145,13 +145,13 @@ impl Disk {
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
         then: impl FnOnce(Result<(), DbError>) -> Result<(), DbError> + Send + 'static,
     ) -> Result<(), DbError> {
-        let (done, wait) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.write_then(work, move |outcome| {
             // Ignore the error: the caller was cancelled.
-            let _ = done.send(then(outcome));
+            let _ = sender.send(then(outcome));
         })
         .await?;
-        wait.await.unwrap_or(Err(DbError::Closed))
+        receiver.await.unwrap_or(Err(DbError::Closed))
     }
 
     /// Waits until all previous writes are durable.
@@ -189,14 +189,17 @@ impl Disk {
         &self,
         work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
     ) -> Result<T, DbError> {
-        let (done, wait) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let work: StateThreadJob = Box::new(move || {
             // Ignore the error: the caller was cancelled.
-            let _ = done.send(work());
+            let _ = sender.send(work());
         });
 
-        self.aside.send(work).await.map_err(|_| DbError::Closed)?;
-        wait.await.unwrap_or(Err(DbError::Closed))
+        self.state_jobs
+            .send(work)
+            .await
+            .map_err(|_| DbError::Closed)?;
+        receiver.await.unwrap_or(Err(DbError::Closed))
     }
 
     /// Reads from the database on a blocking thread.
@@ -227,12 +230,12 @@ impl Disk {
     /// [`Self::raise_level`].
     pub(crate) fn raise_level_blocking(&self, required: &MinimumRelease) -> Result<(), DbError> {
         let action = "record which release the data directory requires";
-        let written = self.with_db(action, |db| {
+        let result = self.with_db(action, |db| {
             db.dir()
                 .raise_level(required)
                 .map_err(|error| DbError::io(action)(io::Error::other(error)))
         });
-        written.inspect_err(|error| self.fail(error))
+        result.inspect_err(|error| self.fail(error))
     }
 
     /// Runs a short operation on the calling thread. If it returns an error, the storage is marked
@@ -264,16 +267,16 @@ impl Disk {
     ) -> Result<T, DbError> {
         self.ensure_healthy()?;
 
-        let mut place = self
+        let mut db_slot = self
             .shared
             .db
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        let db = place.take().ok_or(DbError::Closed)?;
+        let db = db_slot.take().ok_or(DbError::Closed)?;
 
         let (db, outcome) =
             catch_panic(action, || work(db)).inspect_err(|error| self.fail(error))?;
-        *place = Some(db);
+        *db_slot = Some(db);
         Ok(outcome)
     }
 
@@ -292,7 +295,7 @@ impl Disk {
 
     /// Returns the recorder that tracks state changes while the database is being copied.
     pub(crate) fn change_recorder(&self) -> &ChangeRecorder {
-        &self.shared.later_changes
+        &self.shared.change_recorder
     }
 
     /// Marks the storage as failed.
@@ -318,8 +321,8 @@ impl Disk {
         &self.shared.blocking
     }
 
-    pub(crate) fn figures(&self) -> &DiskMetrics {
-        &self.shared.figures
+    pub(crate) fn metrics(&self) -> &DiskMetrics {
+        &self.shared.metrics
     }
 
     /// Returns why the storage failed, or `None` if it is healthy.
@@ -349,17 +352,17 @@ impl Disk {
     /// Makes all writes durable, then closes the database and unlocks the directory. Later
     /// operations fail with [`DbError::Closed`]. Closing twice is harmless.
     pub(crate) async fn close(&self) -> Result<(), DbError> {
-        let synced = match self.barrier().await {
+        let sync_result = match self.barrier().await {
             Err(DbError::Closed) => return Ok(()),
-            synced => synced,
+            sync_result => sync_result,
         };
 
         let shared = Arc::clone(&self.shared);
-        let closed = self
+        let close_result = self
             .blocking()
             .run("close the database", move || shared.close())
             .await;
-        synced.and(closed)
+        sync_result.and(close_result)
     }
 
     async fn submit(
@@ -367,7 +370,7 @@ impl Disk {
         work: DbWriteFn,
         durable: Option<DurableCallback>,
     ) -> Result<(), DbError> {
-        let (written, wait) = oneshot::channel();
+        let (written, receiver) = oneshot::channel();
         let job = Job {
             work,
             written,
@@ -375,7 +378,7 @@ impl Disk {
         };
 
         self.jobs.send(job).await.map_err(|_| DbError::Closed)?;
-        wait.await.unwrap_or(Err(DbError::Closed))
+        receiver.await.unwrap_or(Err(DbError::Closed))
     }
 }
 
@@ -392,15 +395,15 @@ impl Shared {
             return;
         }
 
-        let first = self.failed.send_if_modified(|failed| {
-            let first = failed.is_none();
-            if first {
+        let is_first = self.failed.send_if_modified(|failed| {
+            let is_first = failed.is_none();
+            if is_first {
                 *failed = Some(error.to_string().into());
             }
-            first
+            is_first
         });
 
-        if first {
+        if is_first {
             tracing::error!(%error, "storage failure; shutting down this node");
         }
     }
@@ -444,7 +447,7 @@ impl Shared {
             self.space.check_directory(db)
         });
 
-        self.figures.record_sync(started.elapsed());
+        self.metrics.record_sync(started.elapsed());
         outcome.inspect_err(|error| self.fail(error))
     }
 
@@ -457,7 +460,10 @@ impl Shared {
 
         // Close the mirror first, while the directory is still locked.
         self.mirror.close();
-        db.map_or(Ok(()), DurableDb::close)
+        match db {
+            Some(db) => db.close(),
+            None => Ok(()),
+        }
     }
 }
 
@@ -475,6 +481,7 @@ async fn write_log(shared: Arc<Shared>, mut queue: mpsc::Receiver<Job>) {
     let mut group = Vec::new();
     while queue.recv_many(&mut group, DISK_GROUP_MAX).await > 0 {
         executor.before(DiskOperation::Write).await;
+        // Callbacks of the jobs that wait for the fsync.
         let mut waiting = Vec::new();
         for job in group.drain(..) {
             let _pending = shared.pending_writes.begin();

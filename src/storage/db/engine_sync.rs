@@ -69,7 +69,7 @@ impl DataFile {
     pub(super) fn check(&self) -> io::Result<()> {
         drop(self.syncs.write());
         match self.failure.get() {
-            Some(number) => Err(io::Error::from_raw_os_error(*number)),
+            Some(errno) => Err(io::Error::from_raw_os_error(*errno)),
             None => Ok(()),
         }
     }
@@ -78,10 +78,13 @@ impl DataFile {
     /// that it couldn't write.
     fn sync(&self) -> Result<(), c_int> {
         let _in_progress = self.syncs.read();
-        if let Err(number) = sync_descriptor(self.file.as_fd()) {
-            self.failure.get_or_init(|| number);
+        if let Err(errno) = sync_descriptor(self.file.as_fd()) {
+            self.failure.get_or_init(|| errno);
         }
-        self.failure.get().map_or(Ok(()), |number| Err(*number))
+        match self.failure.get() {
+            Some(errno) => Err(*errno),
+            None => Ok(()),
+        }
     }
 }
 
@@ -105,19 +108,19 @@ unsafe extern "C" fn sync_file_range(
 ) -> c_int {
     IS_CALLED.store(true, Ordering::Relaxed);
     // SAFETY: The caller keeps the descriptor open during the call.
-    let Err(number) = sync_engine_file(unsafe { BorrowedFd::borrow_raw(file) }) else {
+    let Err(errno) = sync_engine_file(unsafe { BorrowedFd::borrow_raw(file) }) else {
         return 0;
     };
     // SAFETY: The C library returns the valid address of this thread's `errno`.
-    unsafe { *__errno_location() = number };
+    unsafe { *__errno_location() = errno };
     -1
 }
 
 /// Syncs the file that sled has open as `file`. Returns the error number on failure.
 fn sync_engine_file(file: BorrowedFd<'_>) -> Result<(), c_int> {
     let stat = fstat(file).map_err(rustix::io::Errno::raw_os_error)?;
-    let is_same = |known: &Arc<DataFile>| {
-        (known.stat.st_dev, known.stat.st_ino) == (stat.st_dev, stat.st_ino)
+    let is_same = |data_file: &Arc<DataFile>| {
+        (data_file.stat.st_dev, data_file.stat.st_ino) == (stat.st_dev, stat.st_ino)
     };
     let registered = data_files()
         .iter()
@@ -196,25 +199,26 @@ mod tests {
 
     #[test]
     fn a_failure_outlasts_a_later_successful_sync_and_concerns_only_its_file() {
-        let [one, other] = [(); 2].map(|()| tempfile::NamedTempFile::new().expect("a file"));
-        let failing = register_failing(one.path());
+        let [failing_file, healthy_file] =
+            [(); 2].map(|()| tempfile::NamedTempFile::new().expect("a file"));
+        let failing = register_failing(failing_file.path());
         let healthy =
-            DataFile::register(other.reopen().expect("a descriptor")).expect("registered");
-        let number = sync_engine_file(one.as_fd()).expect_err("an error");
-        assert_eq!(sync_engine_file(other.as_fd()), Ok(()));
+            DataFile::register(healthy_file.reopen().expect("a descriptor")).expect("registered");
+        let errno = sync_engine_file(failing_file.as_fd()).expect_err("an error");
+        assert_eq!(sync_engine_file(healthy_file.as_fd()), Ok(()));
         healthy.check().expect("another file");
 
         // Continue with a descriptor that works, as the kernel reports an error only once.
         let repaired = DataFile {
-            file: one.reopen().expect("a descriptor"),
+            file: failing_file.reopen().expect("a descriptor"),
             stat: failing.stat,
             syncs: RwLock::default(),
             failure: failing.failure.clone(),
         };
-        assert_eq!(repaired.sync(), Err(number));
+        assert_eq!(repaired.sync(), Err(errno));
         assert_eq!(
             repaired.check().expect_err("an error").raw_os_error(),
-            Some(number)
+            Some(errno)
         );
     }
 }

@@ -82,12 +82,13 @@ impl DurableDb {
     /// quarantined.
     pub(crate) fn open(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
-        let failed = |error: &(dyn std::error::Error + 'static)| OpenError::io(dir.path(), error);
+        let open_error =
+            |error: &(dyn std::error::Error + 'static)| OpenError::io(dir.path(), error);
 
         let db = open_original(&*engine, &dir)?;
-        let tables = Tables::open(db).map_err(|error| failed(&error))?;
-        let file = File::open(path.join(DATA_FILE)).map_err(|error| failed(&error))?;
-        let opened = Self {
+        let tables = Tables::open(db).map_err(|error| open_error(&error))?;
+        let file = File::open(path.join(DATA_FILE)).map_err(|error| open_error(&error))?;
+        let durable_db = Self {
             engine,
             tables,
             file,
@@ -96,15 +97,15 @@ impl DurableDb {
 
         // sled's recovery may have written data. Sync it, so that nothing that is read from now on
         // can be lost.
-        opened
+        durable_db
             .check_engine_sync()
-            .and_then(|()| opened.barrier())
+            .and_then(|()| durable_db.barrier())
             .and_then(|()| sync_files(&path).map_err(DbError::io("sync the database")))
-            .map_err(|error| OpenError::io(opened.dir.path(), &error))?;
+            .map_err(|error| OpenError::io(durable_db.dir.path(), &error))?;
         dir::sync_directory(&path)?;
-        dir::sync_directory(opened.dir.path())?;
+        dir::sync_directory(durable_db.dir.path())?;
 
-        Ok(opened)
+        Ok(durable_db)
     }
 
     /// Checks that sled syncs its writes through `db::engine_sync`. Makes a test write if this
@@ -144,7 +145,7 @@ impl DurableDb {
     pub(crate) fn is_data_file_lost(&self) -> io::Result<bool> {
         let open = self.file.metadata()?;
         match self.dir.database().join(DATA_FILE).metadata() {
-            Ok(named) => Ok(system::inode(&named) != system::inode(&open)),
+            Ok(at_path) => Ok(system::inode(&at_path) != system::inode(&open)),
             // The link count shows a deletion even if the directory is inaccessible.
             Err(error) => Ok(error.kind() == io::ErrorKind::NotFound || system::is_deleted(&open)),
         }
@@ -160,8 +161,8 @@ impl DurableDb {
 
     /// Closes the database and unlocks the directory. Blocks.
     pub(crate) fn close(self) -> Result<(), DbError> {
-        let (_dir, released) = self.release();
-        released
+        let (_dir, close_result) = self.release();
+        close_result
     }
 
     /// Closes the database and returns its data directory, which stays locked until it is dropped.
@@ -171,10 +172,10 @@ impl DurableDb {
         } = self;
         drop(tables);
 
-        let released = wait_for_engine(&file)
+        let close_result = wait_for_engine(&file)
             .and_then(|()| file.sync_data())
             .map_err(DbError::io("close the database"));
-        (dir, released)
+        (dir, close_result)
     }
 }
 
@@ -215,14 +216,14 @@ impl Tables {
     }
 }
 
-/// Creates the database's directory, and writes again what the page cache has but the disk lacks.
-/// Blocks.
+/// Creates the database's directory, and rewrites the pages that are in the page cache but not on
+/// the disk, as after a failed write. Blocks.
 pub(crate) fn make_files_durable(dir: &DataDir) -> Result<(), OpenError> {
     let path = dir.database();
     dir::create_directory(&path)?;
-    let written =
-        wait_until_unlocked(&path).and_then(|()| each_file(&path, unwritten::rewrite_lost_pages));
-    written.map_err(|error| OpenError::io(dir.path(), &error))
+    let result = wait_until_unlocked(&path)
+        .and_then(|()| for_each_file(&path, unwritten::rewrite_lost_pages));
+    result.map_err(|error| OpenError::io(dir.path(), &error))
 }
 
 /// Opens the database of `dir`, and quarantines auxiliary files that prevent this.
@@ -248,7 +249,7 @@ fn open_or_repair(
     path: &Path,
     remove: impl Fn(&[PathBuf], &str) -> Result<(), OpenError>,
 ) -> Result<Box<dyn Database>, OpenError> {
-    let name = || dir.path().display().to_string();
+    let path_text = || dir.path().display().to_string();
     let mut auxiliary = [SUMMARY_PREFIX, CONFIG_FILE]
         .into_iter()
         .map(|prefix| files_with_prefix(path, prefix))
@@ -259,14 +260,14 @@ fn open_or_repair(
             Ok(db) => return Ok(db),
             Err(EngineOpenFailure::Io(error)) => return Err(OpenError::io(dir.path(), &error)),
             Err(EngineOpenFailure::OtherEngine(reason)) => {
-                let path = name();
+                let path = path_text();
                 return Err(OpenError::Newer { path, reason });
             }
             Err(EngineOpenFailure::Damage(reason)) => reason,
         };
 
         let Some(files) = auxiliary.next() else {
-            let path = name();
+            let path = path_text();
             return Err(OpenError::Unusable { path, reason });
         };
         let files = files.map_err(|error| OpenError::io(dir.path(), &error))?;
@@ -307,11 +308,11 @@ fn wait_for_engine(data_file: &File) -> io::Result<()> {
 
 /// Syncs all files of the database.
 fn sync_files(path: &Path) -> io::Result<()> {
-    each_file(path, |file| File::open(file)?.sync_all())
+    for_each_file(path, |file| File::open(file)?.sync_all())
 }
 
 /// Calls `work` with the path of each file of the database.
-fn each_file(path: &Path, work: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+fn for_each_file(path: &Path, work: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_file() {

@@ -12,21 +12,24 @@ pub(crate) struct PendingWrites(Mutex<Vec<Instant>>);
 
 /// Counts a write as pending until this value is dropped.
 pub(crate) struct PendingWrite<'a> {
-    all: &'a PendingWrites,
-    began: Instant,
+    writes: &'a PendingWrites,
+    started_at: Instant,
 }
 
 impl PendingWrites {
     pub(crate) fn begin(&self) -> PendingWrite<'_> {
-        let began = Instant::now();
-        self.start_times().push(began);
-        PendingWrite { all: self, began }
+        let started_at = Instant::now();
+        self.start_times().push(started_at);
+        PendingWrite {
+            writes: self,
+            started_at,
+        }
     }
 
     /// Returns the age of the oldest pending write, or zero if no write is pending.
     pub(crate) fn age(&self) -> Duration {
         let oldest = self.start_times().iter().min().copied();
-        oldest.map_or(Duration::ZERO, |began| began.elapsed())
+        oldest.map_or(Duration::ZERO, |started_at| started_at.elapsed())
     }
 
     fn start_times(&self) -> MutexGuard<'_, Vec<Instant>> {
@@ -37,8 +40,11 @@ impl PendingWrites {
 
 impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
-        let mut times = self.all.start_times();
-        if let Some(index) = times.iter().position(|began| *began == self.began) {
+        let mut times = self.writes.start_times();
+        if let Some(index) = times
+            .iter()
+            .position(|started_at| *started_at == self.started_at)
+        {
             times.swap_remove(index);
         }
     }

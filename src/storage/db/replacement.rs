@@ -81,8 +81,8 @@ impl ReplacementDb {
 
 impl DurableDb {
     /// Replaces this database with the closed database in the directory `other`, which must have
-    /// the same content. Calls `exchanged` after swapping the directories, and before opening the
-    /// new database. Blocks.
+    /// the same content. Calls `on_exchanged` after swapping the directories, and before opening
+    /// the new database. Blocks.
     ///
     /// If the swap fails, reopens the old database and returns it together with the error.
     ///
@@ -92,27 +92,28 @@ impl DurableDb {
     pub(crate) fn swap_with(
         self,
         other: &Path,
-        exchanged: impl FnOnce(),
+        on_exchanged: impl FnOnce(),
     ) -> Result<(Self, Result<(), DbError>), DbError> {
         let action = "replace the database";
         self.barrier()?;
         let engine = self.engine();
 
         // Close the old database first: after the swap, its paths belong to the new one.
-        let (dir, released) = self.release();
-        released?;
+        let (dir, close_result) = self.release();
+        close_result?;
 
-        let outcome = exchange(other, &dir.database());
-        if outcome.is_ok() {
-            exchanged();
+        let swap_result = exchange(other, &dir.database());
+        if swap_result.is_ok() {
+            on_exchanged();
             // Make the swap durable, because later writes go only to the new database.
             dir::sync_directory(dir.path())
                 .map_err(io::Error::other)
                 .map_err(DbError::io(action))?;
         }
 
-        let opened = Self::open(engine, dir).map_err(|error| io::Error::other(error.to_string()));
-        let outcome = outcome.map_err(|error| DbError::io(action)(io::Error::other(error)));
-        Ok((opened.map_err(DbError::io(action))?, outcome))
+        let reopened_db =
+            Self::open(engine, dir).map_err(|error| io::Error::other(error.to_string()));
+        let swap_result = swap_result.map_err(|error| DbError::io(action)(io::Error::other(error)));
+        Ok((reopened_db.map_err(DbError::io(action))?, swap_result))
     }
 }

@@ -44,12 +44,12 @@ struct SledDatabase {
 
 impl Engine for SledEngine {
     fn open(&self, path: &Path) -> Result<Box<dyn Database>, EngineOpenFailure> {
-        let every = u64::try_from(DB_FLUSH_INTERVAL.as_millis()).unwrap_or(u64::MAX);
+        let interval_ms = u64::try_from(DB_FLUSH_INTERVAL.as_millis()).unwrap_or(u64::MAX);
         let config = sled::Config::new()
             .path(path)
             .cache_capacity(DB_CACHE_BYTES)
             // Keep the background thread enabled: nothing else reclaims space in the data file.
-            .flush_every_ms(Some(every));
+            .flush_every_ms(Some(interval_ms));
 
         // sled panics on some kinds of corruption.
         let db = catch_unwind(AssertUnwindSafe(|| config.open()))
@@ -85,7 +85,7 @@ impl Database for SledDatabase {
 
     fn drop_tree(&self, name: &str) -> Result<(), DbError> {
         // Empty the tree first, because sled keeps all of its pages in memory while it drops them.
-        if self.tree_names().iter().any(|known| known == name) {
+        if self.tree_names().iter().any(|existing| existing == name) {
             let tree = self.db.open_tree(name)?;
             for (key, count) in tree.iter().keys().zip(1_usize..) {
                 tree.remove(key?)?;
@@ -125,6 +125,7 @@ impl Tree for sled::Tree {
         Box::new(Self::range(self, start..).map(move |pair| {
             let (key, value) = pair?;
             bytes += key.len() + value.len();
+            // The lookups only make sled evict pages; see `SCAN_BYTES_PER_ACCESS`.
             while bytes >= SCAN_BYTES_PER_ACCESS {
                 bytes -= SCAN_BYTES_PER_ACCESS;
                 tree.contains_key(&key)?;

@@ -51,7 +51,7 @@ impl Table {
     /// Returns the value of `key`, if there is one.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
         match self.scan(key)?.next() {
-            Some(Ok((found, value))) if found == key => Ok(Some(value)),
+            Some(Ok((found_key, value))) if found_key == key => Ok(Some(value)),
             Some(Err(error)) => Err(error),
             _ => Ok(None),
         }
@@ -137,11 +137,11 @@ impl Batch {
         self.put_without_lookup(table.stored_part_count(key)?, key, value)
     }
 
-    /// Sets the value for `key` without reading the table. `known` is the part count of the
-    /// existing value.
+    /// Sets the value for `key` without reading the table. `old_part_count` is the part count of
+    /// the existing value.
     pub(crate) fn put_without_lookup(
         &mut self,
-        known: u16,
+        old_part_count: u16,
         key: &[u8],
         value: &[u8],
     ) -> Result<(), DbError> {
@@ -157,7 +157,7 @@ impl Batch {
             self.changes.push((stored_key(key, number)?, Some(part)));
         }
 
-        self.remove_parts(key, count..known)
+        self.remove_parts(key, count..old_part_count)
     }
 
     /// Removes `key`, if it exists.
@@ -215,7 +215,12 @@ impl Scan {
                 Some(part) if part.key == first.key && part.count == first.count => {
                     value.extend_from_slice(&part.content);
                 }
-                _ => return Err(damaged(&self.table, "a part of a value is missing")),
+                _ => {
+                    return Err(corruption_error(
+                        &self.table,
+                        "a part of a value is missing",
+                    ));
+                }
             }
         }
 
@@ -231,7 +236,7 @@ impl Scan {
         let (key, number) = parse_key(&self.table, &stored)?;
         if number != expected {
             let what = "the parts of a value are out of order";
-            return Err(damaged(&self.table, what));
+            return Err(corruption_error(&self.table, what));
         }
 
         let (count, content) = parse_part(&self.table, &part)?;
@@ -268,17 +273,17 @@ fn parse_key<'a>(table: &str, stored: &'a [u8]) -> Result<(&'a [u8], u16), DbErr
             let length = usize::from(u16::from_be_bytes(*length));
             (key.len() == length).then_some((key, u16::from_be_bytes(*part)))
         })
-        .ok_or_else(|| damaged(table, "a key is malformed"))
+        .ok_or_else(|| corruption_error(table, "a key is malformed"))
 }
 
 fn parse_part<'a>(table: &str, part: &'a [u8]) -> Result<(u16, &'a [u8]), DbError> {
     match part.split_first_chunk() {
         Some((count, content)) if *count != [0; 2] => Ok((u16::from_be_bytes(*count), content)),
-        _ => Err(damaged(table, "a part of a value is malformed")),
+        _ => Err(corruption_error(table, "a part of a value is malformed")),
     }
 }
 
-fn damaged(table: &str, what: &str) -> DbError {
+fn corruption_error(table: &str, what: &str) -> DbError {
     DbError::Damaged(format!("table '{table}': {what}"))
 }
 

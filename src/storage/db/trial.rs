@@ -9,7 +9,7 @@ use std::sync::Once;
 use keswick_base::os::atomic_file::parent_of;
 use keswick_base::os::system;
 
-use super::{Tables, each_file, open_or_repair, wait_until_unlocked};
+use super::{Tables, for_each_file, open_or_repair, wait_until_unlocked};
 use crate::db::engine::Engine;
 use crate::dir::DataDir;
 use crate::error::{OpenError, catch_panic};
@@ -43,7 +43,7 @@ pub(crate) fn read_copy<T>(
         });
     });
 
-    let (path, opened) = match &copy {
+    let (path, open_result) = match &copy {
         Ok(copy) => {
             let remove = |files: &[PathBuf], _: &str| {
                 files
@@ -52,13 +52,13 @@ pub(crate) fn read_copy<T>(
                     .map_err(|error| OpenError::io(dir.path(), &error))
             };
             let path = copy.path().to_owned();
-            let opened = open_or_repair(engine, dir, &path, remove);
-            (path, opened)
+            let open_result = open_or_repair(engine, dir, &path, remove);
+            (path, open_result)
         }
         Err(_) => (dir.database(), super::open_original(engine, dir)),
     };
 
-    let result = opened.and_then(|db| {
+    let result = open_result.and_then(|db| {
         let tables = catch_panic("open the tables", || Tables::open(db))
             .map_err(|error| OpenError::from_read_error(dir.path(), &error))?;
         read(&tables)
@@ -74,7 +74,7 @@ pub(crate) fn read_copy<T>(
 
 fn copy_database(dir: &DataDir) -> io::Result<ScratchDir> {
     let copy = ScratchDir::create(dir, "trial").map_err(io::Error::other)?;
-    each_file(&dir.database(), |file| match file.file_name() {
+    for_each_file(&dir.database(), |file| match file.file_name() {
         Some(name) if !is_mirror_file(file) => copy_file(file, &copy.path().join(name)),
         _ => Ok(()),
     })?;

@@ -17,7 +17,7 @@ pub(crate) const PREPARED_TAKEOVER: &str = "prepared-takeover";
 pub struct PreparedTakeover {
     /// The node that takes over.
     pub node: NodeId,
-    /// The last entry of its log. The decision is void for any other log.
+    /// ID of the last entry in the node's log. The takeover is void if the log has changed since.
     pub last: LogId,
     /// The other members of its site.
     pub site: BTreeSet<NodeId>,
@@ -36,7 +36,7 @@ pub enum ObjectionId {
     Majority,
     /// A member objects to any step that can't be undone.
     Member,
-    /// The response of a member speaks against the takeover.
+    /// A member has responded, and its response is a reason not to take over.
     Responds {
         /// Name of the member.
         name: String,
@@ -97,7 +97,7 @@ impl PreparedTakeover {
         let path = directory.join(PREPARED_TAKEOVER);
         match std::fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map(Some).map_err(to_dir_error("read", &path)),
+            result => result.map(Some).map_err(to_dir_error("read", &path)),
         }
     }
 

@@ -36,17 +36,17 @@ fn a_locked_directory_cannot_be_opened_again() {
     let second = DataDir::open(folder.path()).expect_err("second");
     assert!(matches!(second, DirError::InUse { .. }), "{second}");
     drop(held);
-    DataDir::open(folder.path()).expect("after it");
+    DataDir::open(folder.path()).expect("an unlocked directory");
 }
 
 #[test]
 fn a_foreign_directory_is_rejected_and_left_unchanged() {
     let folder = folder();
     write(&folder, "letter.txt", "");
-    let refused = DataDir::open(folder.path()).expect_err("foreign");
+    let error = DataDir::open(folder.path()).expect_err("foreign");
     assert!(
-        matches!(refused, DirError::NotADataDirectory { .. }),
-        "{refused}"
+        matches!(error, DirError::NotADataDirectory { .. }),
+        "{error}"
     );
     let file = folder.path().join("letter.txt");
     assert!(matches!(DataDir::open(&file), Err(DirError::Io { .. })));
@@ -56,7 +56,7 @@ fn a_foreign_directory_is_rejected_and_left_unchanged() {
 fn check_reports_the_same_errors_as_open_and_changes_nothing() {
     let folder = folder();
     let path = folder.path().join("data");
-    DataDir::check(&path).expect("not there yet");
+    DataDir::check(&path).expect("a missing directory passes");
     assert!(!path.exists());
     std::fs::create_dir(&path).expect("folder");
     DataDir::check(&path).expect("empty");
@@ -65,11 +65,11 @@ fn check_reports_the_same_errors_as_open_and_changes_nothing() {
     DataDir::check(&path).expect("in use");
 
     std::fs::write(path.join(IDENTITY), "x").expect("write");
-    let refused = DataDir::check(&path).expect_err("damaged");
-    assert!(matches!(refused, DirError::IdentityDamaged { .. }));
+    let error = DataDir::check(&path).expect_err("damaged");
+    assert!(matches!(error, DirError::IdentityDamaged { .. }));
     std::fs::remove_file(path.join(VERSION)).expect("remove");
-    let refused = DataDir::check(&path).expect_err("foreign");
-    assert!(matches!(refused, DirError::NotADataDirectory { .. }));
+    let error = DataDir::check(&path).expect_err("foreign");
+    assert!(matches!(error, DirError::NotADataDirectory { .. }));
 }
 
 #[test]
@@ -78,9 +78,9 @@ fn an_interrupted_initialization_is_repeated() {
     std::fs::create_dir(folder.path().join("lost+found")).expect("folder");
     write(&folder, "VERSION.tmp", "kes");
     write(&folder, "LOCK", "");
-    drop(DataDir::open(folder.path()).expect("begun again"));
+    drop(DataDir::open(folder.path()).expect("a new initialization"));
     std::fs::remove_file(folder.path().join(IDENTITY)).expect("remove");
-    DataDir::open(folder.path()).expect("identity drawn again: there are no data");
+    DataDir::open(folder.path()).expect("a new node ID for a directory without data");
 }
 
 #[test]
@@ -90,9 +90,9 @@ fn data_without_identity_are_refused() {
         drop(DataDir::open(folder.path()).expect("new"));
         std::fs::create_dir(folder.path().join(data)).expect("data");
         std::fs::remove_file(folder.path().join(IDENTITY)).expect("remove");
-        let refused = DataDir::open(folder.path()).expect_err("no identity");
-        assert!(matches!(refused, DirError::IdentityMissing { .. }));
-        let text = refused.to_string();
+        let error = DataDir::open(folder.path()).expect_err("no identity");
+        assert!(matches!(error, DirError::IdentityMissing { .. }));
+        let text = error.to_string();
         assert!(text.contains("node.json") && text.contains("move the data directory away"));
     }
 }
@@ -113,11 +113,8 @@ fn damaged_identities_and_other_versions_are_refused() {
         "{\"format\":1,\"node_id\":\"1\"}",
     ] {
         write(&folder, IDENTITY, damaged);
-        let refused = DataDir::open(folder.path()).expect_err(damaged);
-        assert!(
-            matches!(refused, DirError::IdentityDamaged { .. }),
-            "{refused}"
-        );
+        let error = DataDir::open(folder.path()).expect_err(damaged);
+        assert!(matches!(error, DirError::IdentityDamaged { .. }), "{error}");
     }
 
     for newer in [
@@ -125,24 +122,18 @@ fn damaged_identities_and_other_versions_are_refused() {
         "{\"format\":3,\"node\":{}}",
     ] {
         write(&folder, IDENTITY, newer);
-        let refused = DataDir::open(folder.path()).expect_err(newer).to_string();
+        let error = DataDir::open(folder.path()).expect_err(newer).to_string();
         assert!(
-            refused.contains("use the version of this program that wrote it"),
-            "{refused}"
+            error.contains("use the version of this program that wrote it"),
+            "{error}"
         );
-        assert!(
-            !refused.contains("move the data directory away"),
-            "{refused}"
-        );
+        assert!(!error.contains("move the data directory away"), "{error}");
     }
 
     write(&folder, IDENTITY, &good);
     write(&folder, VERSION, "keswick data 2\n");
-    let refused = DataDir::open(folder.path()).expect_err("newer");
-    assert!(
-        matches!(refused, DirError::UnknownVersion { .. }),
-        "{refused}"
-    );
+    let error = DataDir::open(folder.path()).expect_err("newer");
+    assert!(matches!(error, DirError::UnknownVersion { .. }), "{error}");
 
     write(&folder, VERSION, version::LEVEL_0_CONTENT);
     DataDir::open(folder.path()).expect("good again");
@@ -167,23 +158,23 @@ fn the_feature_level_is_recorded_although_no_file_can_be_created() {
 fn older_programs_reject_a_directory_with_a_higher_feature_level() {
     let folder = folder();
     let dir = DataDir::open(folder.path()).expect("new");
-    let own = MinimumRelease::of(supported()).expect("a level above 0");
-    assert!(dir.is_below_level(&own));
-    dir.raise_level(&own).expect("written");
-    assert!(!dir.is_below_level(&own));
+    let required = MinimumRelease::of(supported()).expect("a level above 0");
+    assert!(dir.is_below_level(&required));
+    dir.raise_level(&required).expect("written");
+    assert!(!dir.is_below_level(&required));
     drop(dir);
     let dir = DataDir::open(folder.path()).expect("its own level");
-    assert!(!dir.is_below_level(&own));
+    assert!(!dir.is_below_level(&required));
     let later = MinimumRelease {
-        level: own.level + 1,
+        level: required.level + 1,
         release: "7.8.9".to_owned(),
     };
     dir.raise_level(&later).expect("written");
     drop(dir);
-    let refused = DataDir::open(folder.path()).expect_err("newer").to_string();
+    let error = DataDir::open(folder.path()).expect_err("newer").to_string();
     assert!(
-        refused.contains("requires 'keswick 7.8.9 or newer'"),
-        "{refused}"
+        error.contains("requires 'keswick 7.8.9 or newer'"),
+        "{error}"
     );
 }
 

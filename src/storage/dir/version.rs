@@ -54,6 +54,7 @@ impl VersionFile {
                 *file = open_for_writing(&self.path);
                 Ok(())
             }
+            // No temporary file could be created, so overwrite the open file in place.
             (Err(error), Some(file)) if !temporary_path(&self.path).exists() => {
                 overwrite(file, content.as_bytes()).map_err(|_| error)
             }
@@ -93,17 +94,18 @@ pub(super) fn parse_level(text: &str) -> Result<Level, VersionError> {
         return Ok(0);
     }
 
-    let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
+    let (first_line, rest) = text.split_once('\n').unwrap_or((text, ""));
     let level = rest
         .lines()
         .next()
         .and_then(|line| line.strip_prefix(LEVEL_PREFIX));
 
-    let first = first.chars().take(40).collect();
+    // Limit the length, because error messages quote the line.
+    let first_line = first_line.chars().take(40).collect();
     match level.and_then(|level| level.parse().ok()) {
         Some(level) if level <= supported() => Ok(level),
-        Some(_) => Err(VersionError::Newer(first)),
-        None => Err(VersionError::Unknown(first)),
+        Some(_) => Err(VersionError::Newer(first_line)),
+        None => Err(VersionError::Unknown(first_line)),
     }
 }
 
@@ -128,12 +130,12 @@ mod tests {
             release: "1234.5678.9999".to_owned(),
         };
         let text = file_content(&required);
-        let first = text.lines().next().expect("a line");
-        assert_eq!(first, "keswick 1234.5678.9999 or newer");
-        assert!(first.len() <= 40);
+        let first_line = text.lines().next().expect("a line");
+        assert_eq!(first_line, "keswick 1234.5678.9999 or newer");
+        assert!(first_line.len() <= 40);
         assert_eq!(
             parse_level(&text),
-            Err(VersionError::Newer(first.to_owned()))
+            Err(VersionError::Newer(first_line.to_owned()))
         );
     }
 
@@ -148,8 +150,11 @@ mod tests {
             "x\nkeswick data 1, level x\n",
             "x\n\n",
         ] {
-            let found = parse_level(other);
-            assert!(matches!(found, Err(VersionError::Unknown(_))), "{found:?}");
+            let result = parse_level(other);
+            assert!(
+                matches!(result, Err(VersionError::Unknown(_))),
+                "{result:?}"
+            );
         }
     }
 }

@@ -71,8 +71,8 @@ pub struct Contradiction {
 /// states count key deletions, so the number of missing keys must not exceed the deletions in
 /// between.
 pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
-    let is_here = |state: &State| state.key_location() == KeyLocation::InCluster;
-    if !is_here(own) || !is_here(later) {
+    let stores_keys = |state: &State| state.key_location() == KeyLocation::InCluster;
+    if !stores_keys(own) || !stores_keys(later) {
         return true;
     }
     let Some(deletions) = later.delete_epoch().checked_sub(own.delete_epoch()) else {
@@ -85,38 +85,38 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
         return true;
     }
 
-    let mut kept = 0_u64;
-    let mut gone = 0_u64;
+    let mut remaining = 0_u64;
+    let mut missing = 0_u64;
     for (name, record) in own.keys_from("") {
-        let is_kept = later.key(name).map(|later| later.request_id) == Some(record.request_id);
-        if is_kept {
-            kept += 1;
+        let remains = later.key(name).map(|later| later.request_id) == Some(record.request_id);
+        if remains {
+            remaining += 1;
         } else {
-            gone += 1;
+            missing += 1;
         }
     }
-    gone += count_keys_with_lost_versions(own, later);
+    missing += count_keys_with_lost_versions(own, later);
 
     // A migration to another keystore and back replaces all key records, but counts as only a few
     // deletions.
-    gone <= deletions || (kept == 0 && deletions > 0)
+    missing <= deletions || (remaining == 0 && deletions > 0)
 }
 
 /// Counts the keys that exist in both states but have lost a version in `later`. This is only
 /// possible if the key was deleted in between.
 fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
     let id_of = |state: &State, name: &str| state.key(name).map(|key| key.request_id);
-    let later_versions = own.versions_from("");
+    let own_versions = own.versions_from("");
     // Skip each key's first version. Its record only stores whether the version is usable, and is
     // removed when it is enabled again.
-    let lacking = later_versions
+    let lost_versions = own_versions
         .filter(|(_, number, _)| *number > FIRST_VERSION)
         .filter(|(name, number, version)| {
-            let known = later.version(name, *number).map(|known| known.request_id);
-            known != Some(version.request_id) && id_of(own, name) == id_of(later, name)
+            let later_id = later.version(name, *number).map(|record| record.request_id);
+            later_id != Some(version.request_id) && id_of(own, name) == id_of(later, name)
         });
 
-    let mut names: Vec<&str> = lacking.map(|(name, _, _)| name).collect();
+    let mut names: Vec<&str> = lost_versions.map(|(name, _, _)| name).collect();
     names.dedup();
     names.len() as u64
 }
@@ -134,7 +134,7 @@ struct HistoryState {
     committed: Option<LogId>,
     /// Fingerprints of consecutive entries up to the last one, including some that were purged from
     /// the log.
-    marks: VecDeque<(LogId, EntryFingerprint)>,
+    fingerprints: VecDeque<(LogId, EntryFingerprint)>,
     /// History of the leaders that wrote the log, including the part that was compacted into Raft
     /// snapshots.
     leaders: LeaderHistory,
@@ -153,18 +153,18 @@ impl LogHistory {
         &self,
         entries: impl IntoIterator<Item = (LogId, EntryFingerprint)>,
     ) {
-        let mut known = self.lock_state();
-        for (log_id, mark) in entries {
-            known.remove_from(log_id.index);
-            if next_index(known.last()) != log_id.index {
-                known.marks.clear();
+        let mut state = self.lock_state();
+        for (log_id, fingerprint) in entries {
+            state.remove_from(log_id.index);
+            if next_index(state.last()) != log_id.index {
+                state.fingerprints.clear();
             }
-            if known.marks.len() >= HISTORY_FINGERPRINTS_MAX {
-                known.marks.pop_front();
+            if state.fingerprints.len() >= HISTORY_FINGERPRINTS_MAX {
+                state.fingerprints.pop_front();
             }
 
-            known.marks.push_back((log_id, mark));
-            known.leaders.record_appended(log_id);
+            state.fingerprints.push_back((log_id, fingerprint));
+            state.leaders.record_appended(log_id);
         }
     }
 
@@ -181,14 +181,16 @@ impl LogHistory {
 
     /// Drops all entries, because a Raft snapshot up to `last` has replaced them.
     pub(crate) fn reset_to_snapshot(&self, last: LogId) {
-        let mut known = self.lock_state();
-        let is_own = known.last() == Some(last);
-        known.leaders = match known.accepted.take() {
-            Some((accepted, leaders)) if accepted == last && !is_own => leaders.up_to(last),
-            _ if is_own => known.leaders.up_to(last),
+        let mut state = self.lock_state();
+        let is_own_snapshot = state.last() == Some(last);
+        state.leaders = match state.accepted.take() {
+            Some((accepted, leaders)) if accepted == last && !is_own_snapshot => {
+                leaders.up_to(last)
+            }
+            _ if is_own_snapshot => state.leaders.up_to(last),
             _ => LeaderHistory::starting_at(last),
         };
-        known.marks.clear();
+        state.fingerprints.clear();
     }
 
     /// Returns the leader history up to the log entry `last`.
@@ -198,9 +200,9 @@ impl LogHistory {
 
     /// Records that the entries up to `log_id` are committed.
     pub(crate) fn record_committed(&self, log_id: Option<LogId>) {
-        let mut known = self.lock_state();
-        if next_index(log_id) > next_index(known.committed) {
-            known.committed = log_id;
+        let mut state = self.lock_state();
+        if next_index(log_id) > next_index(state.committed) {
+            state.committed = log_id;
         }
     }
 
@@ -223,25 +225,25 @@ impl LogHistory {
     /// Returns the fingerprints of the last few entries up to and including `last`. Empty if `last`
     /// is unknown.
     pub fn fingerprints_up_to(&self, last: LogId) -> Vec<EntryFingerprint> {
-        let known = self.lock_state();
-        let Some(place) = known.position_of(last.index) else {
+        let state = self.lock_state();
+        let Some(position) = state.position_of(last.index) else {
             return Vec::new();
         };
-        if known.marks.get(place).map(|(log_id, _)| *log_id) != Some(last) {
+        if state.fingerprints.get(position).map(|(log_id, _)| *log_id) != Some(last) {
             return Vec::new();
         }
 
-        let start = (place + 1).saturating_sub(HISTORY_FINGERPRINTS_SENT);
-        known
-            .marks
-            .range(start..=place)
-            .map(|(_, mark)| *mark)
+        let start = (position + 1).saturating_sub(HISTORY_FINGERPRINTS_SENT);
+        state
+            .fingerprints
+            .range(start..=position)
+            .map(|(_, fingerprint)| *fingerprint)
             .collect()
     }
 
     /// Checks an append request from the leader for conflicts with this node's log. `before` is the
-    /// entry that precedes `entries`. `marks` are the leader's fingerprints up to `before`, if it
-    /// has them.
+    /// entry that precedes `entries`. `fingerprints` are the leader's fingerprints up to `before`,
+    /// if it has them.
     ///
     /// Returns whether the comparison reached this node's last committed entry. Only then is the
     /// leader known to have all committed entries.
@@ -254,35 +256,39 @@ impl LogHistory {
         &self,
         vote: &Vote,
         before: Option<LogId>,
-        marks: &[EntryFingerprint],
+        fingerprints: &[EntryFingerprint],
         entries: &[Entry],
     ) -> Result<bool, Contradiction> {
-        let known = self.lock_state();
+        let state = self.lock_state();
         // The sender is a former leader, so Raft rejects the message anyway.
-        if known.vote.is_some_and(|own| *vote < own) {
+        if state.vote.is_some_and(|own| *vote < own) {
             return Ok(false);
         }
 
         if let Some(before) = before {
-            known.compare(before, marks.last().copied())?;
-            for (index, mark) in (0..before.index).rev().zip(marks.iter().rev().skip(1)) {
-                known.compare_fingerprint(index, *mark, before)?;
+            state.compare(before, fingerprints.last().copied())?;
+            for (index, fingerprint) in (0..before.index)
+                .rev()
+                .zip(fingerprints.iter().rev().skip(1))
+            {
+                state.compare_fingerprint(index, *fingerprint, before)?;
             }
         }
 
-        let last = next_index(known.last()).max(next_index(known.committed));
-        let known_here = entries.iter().take_while(|entry| entry.log_id.index < last);
-        for entry in known_here {
-            known.compare(entry.log_id, Some(fingerprint_of(entry)))?;
+        let last = next_index(state.last()).max(next_index(state.committed));
+        let overlapping_entries = entries.iter().take_while(|entry| entry.log_id.index < last);
+        for entry in overlapping_entries {
+            state.compare(entry.log_id, Some(fingerprint_of(entry)))?;
         }
 
-        let reached = entries.last().map(|entry| entry.log_id).or(before);
-        Ok(known.can_append_after(before) && next_index(reached) >= next_index(known.committed))
+        let last_compared = entries.last().map(|entry| entry.log_id).or(before);
+        Ok(state.can_append_after(before)
+            && next_index(last_compared) >= next_index(state.committed))
     }
 
     /// Checks a Raft snapshot from the leader for conflicts with this node's log. `last` is the
-    /// snapshot's last entry, and `leaders` is its leader history. `fits` is true if the snapshot
-    /// could be a later version of this node's state.
+    /// snapshot's last entry, and `leaders` is its leader history. `is_successor` is true if the
+    /// snapshot could be a later version of this node's state.
     ///
     /// # Errors
     ///
@@ -291,24 +297,24 @@ impl LogHistory {
         &self,
         vote: &Vote,
         last: LogId,
-        fits: bool,
+        is_successor: bool,
         leaders: LeaderHistory,
     ) -> Result<(), Contradiction> {
-        let mut known = self.lock_state();
-        if known.vote.is_some_and(|own| *vote < own) {
+        let mut state = self.lock_state();
+        if state.vote.is_some_and(|own| *vote < own) {
             return Ok(());
         }
 
-        if let Some(own) = known.committed {
-            let lacks = own.leader_id > last.leader_id
-                || leaders.contains_entry(own, &known.leaders, last) == Some(false);
-            if !fits || (own.index <= last.index && lacks) {
+        if let Some(own) = state.committed {
+            let lacks_committed_entry = own.leader_id > last.leader_id
+                || leaders.contains_entry(own, &state.leaders, last) == Some(false);
+            if !is_successor || (own.index <= last.index && lacks_committed_entry) {
                 return Err(Contradiction { own, theirs: last });
             }
         }
 
-        known.compare(last, None)?;
-        known.accepted = Some((last, leaders));
+        state.compare(last, None)?;
+        state.accepted = Some((last, leaders));
         Ok(())
     }
 
@@ -320,23 +326,23 @@ impl LogHistory {
 
 impl HistoryState {
     fn last(&self) -> Option<LogId> {
-        self.marks.back().map(|(log_id, _)| *log_id)
+        self.fingerprints.back().map(|(log_id, _)| *log_id)
     }
 
     /// Returns the offset of a log index in the fingerprint list, or `None` if it is out of range.
     fn position_of(&self, index: u64) -> Option<usize> {
-        let first = self.marks.front()?.0.index;
-        let place = usize::try_from(index.checked_sub(first)?).ok()?;
-        (place < self.marks.len()).then_some(place)
+        let first = self.fingerprints.front()?.0.index;
+        let position = usize::try_from(index.checked_sub(first)?).ok()?;
+        (position < self.fingerprints.len()).then_some(position)
     }
 
     fn entry_at(&self, index: u64) -> Option<&(LogId, EntryFingerprint)> {
-        self.marks.get(self.position_of(index)?)
+        self.fingerprints.get(self.position_of(index)?)
     }
 
     fn remove_from(&mut self, index: u64) {
         while self.last().is_some_and(|last| last.index >= index) {
-            self.marks.pop_back();
+            self.fingerprints.pop_back();
         }
         self.leaders.truncate_from(index);
     }
@@ -355,7 +361,11 @@ impl HistoryState {
         }
     }
 
-    fn compare(&self, theirs: LogId, mark: Option<EntryFingerprint>) -> Result<(), Contradiction> {
+    fn compare(
+        &self,
+        theirs: LogId,
+        fingerprint: Option<EntryFingerprint>,
+    ) -> Result<(), Contradiction> {
         // An entry at or before the committed index can't be from a later leader than the committed
         // entry.
         if let Some(own) = self.committed
@@ -365,14 +375,15 @@ impl HistoryState {
             return Err(Contradiction { own, theirs });
         }
 
-        let Some((own, own_mark)) = self.entry_at(theirs.index) else {
+        let Some((own, own_fingerprint)) = self.entry_at(theirs.index) else {
             return Ok(());
         };
 
-        let is_same = *own == theirs && mark.is_none_or(|mark| mark == *own_mark);
+        let is_same =
+            *own == theirs && fingerprint.is_none_or(|fingerprint| fingerprint == *own_fingerprint);
         // An uncommitted entry may be replaced, but only by an entry with another log ID.
-        let is_free = *own != theirs && next_index(self.committed) <= own.index;
-        if is_same || is_free {
+        let may_be_replaced = *own != theirs && next_index(self.committed) <= own.index;
+        if is_same || may_be_replaced {
             Ok(())
         } else {
             Err(Contradiction { own: *own, theirs })
@@ -384,12 +395,12 @@ impl HistoryState {
     fn compare_fingerprint(
         &self,
         index: u64,
-        mark: EntryFingerprint,
+        fingerprint: EntryFingerprint,
         theirs: LogId,
     ) -> Result<(), Contradiction> {
         match (self.entry_at(theirs.index), self.entry_at(index)) {
-            (Some((own_last, _)), Some((own, own_mark)))
-                if *own_last == theirs && *own_mark != mark =>
+            (Some((own_last, _)), Some((own, own_fingerprint)))
+                if *own_last == theirs && *own_fingerprint != fingerprint =>
             {
                 Err(Contradiction { own: *own, theirs })
             }

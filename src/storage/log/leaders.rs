@@ -27,12 +27,12 @@ impl LeaderHistory {
     /// Creates the list from each leader's first entry. Returns `None` if `firsts` is too long or
     /// not strictly ascending.
     pub fn new(firsts: Vec<LogId>) -> Option<Self> {
-        let follow = |pair: &[LogId]| match pair {
-            [one, next] => one.leader_id < next.leader_id && one.index < next.index,
+        let is_ascending = |pair: &[LogId]| match pair {
+            [earlier, next] => earlier.leader_id < next.leader_id && earlier.index < next.index,
             _ => true,
         };
-        let can_be = firsts.len() <= HISTORY_LEADERS_MAX && firsts.windows(2).all(follow);
-        can_be.then_some(Self(firsts))
+        let is_valid = firsts.len() <= HISTORY_LEADERS_MAX && firsts.windows(2).all(is_ascending);
+        is_valid.then_some(Self(firsts))
     }
 
     /// Returns the first entry of each leader.
@@ -72,21 +72,27 @@ impl LeaderHistory {
     /// unknown. `last` is the end of this log, and `others` is the other log's leader history.
     pub(crate) fn contains_entry(&self, entry: LogId, others: &Self, last: LogId) -> Option<bool> {
         let oldest = self.0.first()?;
-        let Some(place) = self.position_of(entry.leader_id) else {
+        let Some(position) = self.position_of(entry.leader_id) else {
+            // The leader is not in the list. The answer is unknown only if the entry precedes the
+            // list.
             let is_older = entry.leader_id < oldest.leader_id && entry.index < oldest.index;
             return (!is_older).then_some(false);
         };
 
-        let first = self.0.get(place)?;
-        let next = self.0.get(place + 1);
+        let first = self.0.get(position)?;
+        let next = self.0.get(position + 1);
         let end = next.map_or(last.index, |next| next.index.saturating_sub(1));
 
-        // A leader whose disk was replaced by an older copy may have led in the same term twice.
+        // A leader whose disk was replaced by an older copy may have led in the same term twice, so
+        // that its first entry differs between the logs. The first item of a list is not compared,
+        // because it may be in the middle of a leader's entries.
         let begins_elsewhere = match others.position_of(entry.leader_id) {
-            Some(there) if there > 0 && place > 0 => others.0.get(there) != Some(first),
+            Some(other_position) if other_position > 0 && position > 0 => {
+                others.0.get(other_position) != Some(first)
+            }
             _ => false,
         };
-        let is_before = place > 0 && entry.index < first.index;
+        let is_before = position > 0 && entry.index < first.index;
         Some(entry.index <= end && !is_before && !begins_elsewhere)
     }
 
@@ -120,21 +126,21 @@ mod tests {
 
     #[test]
     fn the_first_entry_of_each_leader_is_known_until_it_is_removed() {
-        let mut known = three_leaders();
+        let mut history = three_leaders();
         let firsts = [log_id(1, 0), log_id(2, 10), log_id(5, 30)];
-        assert_eq!(known.first_entries(), firsts);
+        assert_eq!(history.first_entries(), firsts);
         assert_eq!(LeaderHistory::new(firsts.to_vec()), Some(three_leaders()));
-        assert_eq!(known.up_to(log_id(2, 10)).first_entries(), &firsts[..2]);
-        assert_eq!(known.up_to(log_id(5, 99)).first_entries(), firsts);
+        assert_eq!(history.up_to(log_id(2, 10)).first_entries(), &firsts[..2]);
+        assert_eq!(history.up_to(log_id(5, 99)).first_entries(), firsts);
         // If the entry is not in the log, nothing is known about earlier leaders.
         assert_eq!(
-            known.up_to(log_id(3, 20)),
+            history.up_to(log_id(3, 20)),
             LeaderHistory::starting_at(log_id(3, 20))
         );
-        known.truncate_from(11);
-        assert_eq!(known.first_entries(), &firsts[..2]);
-        known.truncate_from(10);
-        assert_eq!(known.first_entries(), &firsts[..1]);
+        history.truncate_from(11);
+        assert_eq!(history.first_entries(), &firsts[..2]);
+        history.truncate_from(10);
+        assert_eq!(history.first_entries(), &firsts[..1]);
     }
 
     #[test]
@@ -173,9 +179,9 @@ mod tests {
             );
         }
 
-        let twice = leaders(&[(1, 0), (2, 12)]);
+        let repeated_term = leaders(&[(1, 0), (2, 12)]);
         assert_eq!(
-            theirs.contains_entry(log_id(2, 15), &twice, last),
+            theirs.contains_entry(log_id(2, 15), &repeated_term, last),
             Some(false)
         );
         assert_eq!(
@@ -187,9 +193,9 @@ mod tests {
     #[test]
     fn an_entry_before_the_oldest_known_leader_is_unknown() {
         let last = log_id(5, 40);
-        let none = LeaderHistory::default();
+        let empty = LeaderHistory::default();
         assert_eq!(
-            none.contains_entry(log_id(1, 1), &three_leaders(), last),
+            empty.contains_entry(log_id(1, 1), &three_leaders(), last),
             None
         );
         let theirs = leaders(&[(2, 20), (5, 30)]);
@@ -212,8 +218,8 @@ mod tests {
     fn the_oldest_leaders_are_dropped_first() {
         let many = HISTORY_LEADERS_MAX as u64 + 5;
         let entries: Vec<_> = (0..many).map(|n| (n, n)).collect();
-        let known = leaders(&entries);
-        assert_eq!(known.first_entries().len(), HISTORY_LEADERS_MAX);
-        assert_eq!(known.first_entries().first(), Some(&log_id(5, 5)));
+        let history = leaders(&entries);
+        assert_eq!(history.first_entries().len(), HISTORY_LEADERS_MAX);
+        assert_eq!(history.first_entries().first(), Some(&log_id(5, 5)));
     }
 }

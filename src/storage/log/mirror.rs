@@ -141,9 +141,12 @@ impl LogMirror {
         self.append(&records);
     }
 
-    /// Begins a new file, and removes the files that have no entries after index `end`, except for
-    /// the newest of them. That file continues the previous Raft snapshot, which may be the only
-    /// intact one, or the only one in a copy of the data directory that is being made. Blocks.
+    /// Begins a new file, and removes the files whose entries are all purged, which means at or
+    /// before index `end`.
+    ///
+    /// The newest of those files is kept, because it has the entries after the previous Raft
+    /// snapshot. That snapshot may be the only intact one, or the only one in a copy of the data
+    /// directory that is being made. Blocks.
     pub(crate) fn purge_up_to(&self, end: u64) {
         self.change(|files| {
             let mut next = self.create_file(files.current.number + 1)?;
@@ -156,8 +159,8 @@ impl LogMirror {
             files.earlier.push_back(finished);
 
             let is_purged = |file: &&MirrorFile| file.end <= end.saturating_add(1);
-            let purged = files.earlier.iter().take_while(is_purged).count();
-            for oldest in files.earlier.drain(..purged.saturating_sub(1)) {
+            let purged_count = files.earlier.iter().take_while(is_purged).count();
+            for oldest in files.earlier.drain(..purged_count.saturating_sub(1)) {
                 std::fs::remove_file(file_path(&self.directory, oldest.number))?;
             }
             Ok(())
@@ -182,6 +185,7 @@ impl LogMirror {
         *self.files() = None;
     }
 
+    /// Runs `work` on the open files, if there are any. If it fails, discards the mirror.
     fn change(&self, work: impl FnOnce(&mut MirrorFiles) -> io::Result<()>) {
         let mut files = self.files();
         if let Some(Err(error)) = files.as_mut().map(work) {
@@ -207,7 +211,9 @@ impl LogMirror {
         records: &mut MirrorRecords,
         vote: Option<Vote>,
     ) -> io::Result<()> {
-        vote.map_or(Ok(()), |vote| records.push_vote(vote))?;
+        if let Some(vote) = vote {
+            records.push_vote(vote)?;
+        }
         if let Some(boot_id) = &self.boot_id {
             records.push_boot(boot_id);
         }

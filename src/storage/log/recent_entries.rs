@@ -68,24 +68,24 @@ impl RecentEntries {
     pub(crate) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let recent = self.lock_cache();
         let first = recent.entries.front()?.index();
-        let place = usize::try_from(start.checked_sub(first)?).ok()?;
-        if place >= recent.entries.len() {
+        let position = usize::try_from(start.checked_sub(first)?).ok()?;
+        if position >= recent.entries.len() {
             return None;
         }
 
         let mut bytes = 0;
-        let mut found = Vec::new();
-        for recorded in recent.entries.range(place..) {
-            if bytes > bytes_max || recorded.index() >= end {
+        let mut entries = Vec::new();
+        for cached in recent.entries.range(position..) {
+            if bytes > bytes_max || cached.index() >= end {
                 break;
             }
-            bytes += recorded.bytes;
-            found.push(Arc::clone(&recorded.entry));
+            bytes += cached.bytes;
+            entries.push(Arc::clone(&cached.entry));
         }
 
         // Release the lock before copying the entries.
         drop(recent);
-        Some(found.iter().map(|entry| Entry::clone(entry)).collect())
+        Some(entries.iter().map(|entry| Entry::clone(entry)).collect())
     }
 
     fn lock_cache(&self) -> MutexGuard<'_, EntryCache> {
@@ -115,8 +115,8 @@ mod tests {
     }
 
     fn read(recent: &RecentEntries, start: u64, end: u64, bytes_max: usize) -> Option<Vec<u64>> {
-        let found = recent.read(start, end, bytes_max)?;
-        Some(found.iter().map(|entry| entry.log_id.index).collect())
+        let entries = recent.read(start, end, bytes_max)?;
+        Some(entries.iter().map(|entry| entry.log_id.index).collect())
     }
 
     #[test]

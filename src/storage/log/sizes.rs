@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[derive(Clone, Default)]
 pub struct LogSizes(Arc<Mutex<Offsets>>);
 
-/// The places that the entries would have in a file with all of them.
+/// Byte offsets of the entries, as if all were concatenated in one file.
 #[derive(Default)]
 struct Offsets {
     /// Log index of the first entry.
@@ -20,8 +20,8 @@ impl LogSizes {
     /// Records the entry at `index`, which replaces that entry and all later ones.
     pub(crate) fn record_appended(&self, index: u64, bytes: usize) {
         let mut offsets = self.lock();
-        match offsets.place_of(index) {
-            Some(place) => offsets.starts.truncate(place + 1),
+        match offsets.position_of(index) {
+            Some(position) => offsets.starts.truncate(position + 1),
             None => {
                 offsets.first = index;
                 offsets.starts = [0].into();
@@ -36,8 +36,8 @@ impl LogSizes {
     pub(crate) fn purge_up_to(&self, last: u64) {
         let mut offsets = self.lock();
         let next = last.saturating_add(1).max(offsets.first);
-        let purged = offsets.place_of(next).unwrap_or(offsets.starts.len());
-        offsets.starts.drain(..purged);
+        let purged_count = offsets.position_of(next).unwrap_or(offsets.starts.len());
+        offsets.starts.drain(..purged_count);
         offsets.first = next;
     }
 
@@ -56,7 +56,8 @@ impl LogSizes {
         Some(offsets.start_of(end)? - offsets.start_of(start)?)
     }
 
-    /// Returns the lowest index from which the entries before `end` have at most `bytes`.
+    /// Returns the lowest index `start` for which the entries in `start..end` have at most `bytes`
+    /// in total.
     pub fn start_of_last(&self, bytes: u64, end: u64) -> u64 {
         let offsets = self.lock();
         offsets.start_of(end).map_or(end, |offset| {
@@ -68,19 +69,19 @@ impl LogSizes {
     }
 
     fn lock(&self) -> MutexGuard<'_, Offsets> {
-        // Ignore poisoning: wrong sizes only change when a Raft snapshot is taken.
+        // Ignore poisoning: wrong sizes only affect the time of the next Raft snapshot.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Offsets {
-    fn place_of(&self, index: u64) -> Option<usize> {
-        let place = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        (place < self.starts.len()).then_some(place)
+    fn position_of(&self, index: u64) -> Option<usize> {
+        let position = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        (position < self.starts.len()).then_some(position)
     }
 
     fn start_of(&self, index: u64) -> Option<u64> {
-        self.starts.get(self.place_of(index)?).copied()
+        self.starts.get(self.position_of(index)?).copied()
     }
 }
 

@@ -53,7 +53,7 @@ pub struct LogStore {
     node_id: NodeId,
     disk: Disk,
     witness: Arc<WitnessFile>,
-    heads: LogPositions,
+    positions: LogPositions,
     recent: RecentEntries,
     applied: AppliedWatch,
     state: StateWriter,
@@ -61,20 +61,20 @@ pub struct LogStore {
     strict: bool,
     /// First log index that has not been purged (see [`LogPositions::purged`]). Shared with the
     /// readers.
-    first: Arc<AtomicU64>,
+    first_index: Arc<AtomicU64>,
     /// Task that deletes purged entries.
     removal: Option<JoinHandle<()>>,
     traced: TracedProposals,
     write_delay: WriteDelay,
     history: LogHistory,
-    clean: DiskCleanupTracker,
+    cleanup_tracker: DiskCleanupTracker,
 }
 
 /// Reads the Raft log concurrently with its writer.
 #[derive(Clone)]
 pub struct LogReader {
     disk: Disk,
-    first: Arc<AtomicU64>,
+    first_index: Arc<AtomicU64>,
     recent: RecentEntries,
 }
 
@@ -83,33 +83,34 @@ impl LogStore {
         (node_id, write_delay): (NodeId, WriteDelay),
         disk: Disk,
         witness: WitnessFile,
-        (heads, history): (LogPositions, LogHistory),
+        (positions, history): (LogPositions, LogHistory),
         (applied, state): (AppliedWatch, StateWriter),
         traced: TracedProposals,
-        clean: DiskCleanupTracker,
+        cleanup_tracker: DiskCleanupTracker,
     ) -> Self {
         Self {
             node_id,
             disk,
             witness: Arc::new(witness),
-            heads,
+            positions,
             recent: RecentEntries::default(),
             applied,
             state,
             strict: true,
-            first: Arc::new(AtomicU64::new(next_index(heads.purged))),
+            first_index: Arc::new(AtomicU64::new(next_index(positions.purged))),
             removal: None,
             traced,
             write_delay,
             history,
-            clean,
+            cleanup_tracker,
         }
     }
 
     /// Returns whether the stored vote names this node as the elected leader.
     pub(crate) fn was_leader(&self) -> bool {
-        let led = |vote: &Vote| vote.committed && vote.leader_id.node_id == self.node_id;
-        self.heads.vote.as_ref().is_some_and(led)
+        let names_this_leader =
+            |vote: &Vote| vote.committed && vote.leader_id.node_id == self.node_id;
+        self.positions.vote.as_ref().is_some_and(names_this_leader)
     }
 
     /// Disables the invariant checks for openraft's test suite, which purges unapplied entries and
@@ -125,7 +126,7 @@ impl LogStore {
     fn reader(&self) -> LogReader {
         LogReader {
             disk: self.disk.clone(),
-            first: Arc::clone(&self.first),
+            first_index: Arc::clone(&self.first_index),
             recent: self.recent.clone(),
         }
     }
@@ -134,7 +135,7 @@ impl LogStore {
     /// is durable. Both are used to detect data loss at startup.
     fn durable_write_callback(
         &self,
-        heads: LogPositions,
+        positions: LogPositions,
         step: Step,
         update_mirror: impl FnOnce(&LogMirror) + Send + 'static,
     ) -> impl FnOnce(Result<(), DbError>) -> Result<(), DbError> + Send + 'static {
@@ -147,7 +148,7 @@ impl LogStore {
             // Update the mirror first, so that it has everything that the witness file demands.
             update_mirror(disk.mirror());
             witness
-                .advance(&heads.witness_record())
+                .advance(&positions.witness_record())
                 .inspect_err(|error| disk.fail(error))
         }
     }
@@ -164,7 +165,7 @@ impl LogStore {
 
         self.disk.ensure_healthy()?;
         if self.strict {
-            check_consecutive(self.heads.last, &entries)?;
+            check_consecutive(self.positions.last, &entries)?;
         }
 
         let required = entries.iter().filter_map(requirement_of);
@@ -172,11 +173,11 @@ impl LogStore {
             self.disk.raise_level(required).await?;
         }
 
-        let heads = LogPositions {
-            last: self.heads.last.max(Some(last.log_id)),
-            ..self.heads
+        let positions = LogPositions {
+            last: self.positions.last.max(Some(last.log_id)),
+            ..self.positions
         };
-        let marks: Vec<_> = entries
+        let fingerprints: Vec<_> = entries
             .iter()
             .map(|entry| (entry.log_id, fingerprint_of(entry)))
             .collect();
@@ -192,10 +193,10 @@ impl LogStore {
         }
 
         let oldest = entries.iter().filter_map(oldest_epoch).min();
-        let clean = self.clean.clone();
+        let cleanup_tracker = self.cleanup_tracker.clone();
         let update_mirror = move |mirror: &LogMirror| mirror.append(&mirrored);
-        let promised = self.durable_write_callback(heads, Step::EntriesSynced, update_mirror);
-        let appending = self.traced.start_append_spans(&entries);
+        let on_durable = self.durable_write_callback(positions, Step::EntriesSynced, update_mirror);
+        let append_spans = self.traced.start_append_spans(&entries);
         let write_delay = self.write_delay.clone();
         let started = Instant::now();
         let disk = self.disk.clone();
@@ -203,7 +204,7 @@ impl LogStore {
         self.disk
             .write_then(
                 move |tables| {
-                    clean.reset_if_older_epoch(tables, oldest)?;
+                    cleanup_tracker.reset_if_older_epoch(tables, oldest)?;
                     let mut batch = Batch::default();
                     for (index, entry) in encoded {
                         batch.put(&tables.log, &index.to_be_bytes(), &entry)?;
@@ -213,16 +214,16 @@ impl LogStore {
                     Ok(())
                 },
                 move |outcome| {
-                    let outcome = promised(outcome);
-                    appending.finish();
+                    let outcome = on_durable(outcome);
+                    append_spans.finish();
                     write_delay.record(started.elapsed());
                     callback.log_io_completed(outcome.map_err(io::Error::other));
                 },
             )
             .await?;
 
-        self.heads = heads;
-        self.history.record_appended(marks);
+        self.positions = positions;
+        self.history.record_appended(fingerprints);
         for (entry, bytes) in entries.iter().zip(&sizes) {
             self.history
                 .sizes()
@@ -233,9 +234,9 @@ impl LogStore {
     }
 
     async fn store_vote(&mut self, vote: Vote) -> Result<(), DbError> {
-        let heads = LogPositions {
+        let positions = LogPositions {
             vote: Some(vote),
-            ..self.heads
+            ..self.positions
         };
 
         let encoded = encode("the vote", &vote)?;
@@ -247,17 +248,17 @@ impl LogStore {
         };
 
         let update_mirror = move |mirror: &LogMirror| mirror.record_vote(vote);
-        let promised = self.durable_write_callback(heads, Step::VoteSynced, update_mirror);
+        let on_durable = self.durable_write_callback(positions, Step::VoteSynced, update_mirror);
 
         self.history.record_vote(vote);
-        self.disk.write_durably_then(work, promised).await?;
-        self.heads = heads;
+        self.disk.write_durably_then(work, on_durable).await?;
+        self.positions = positions;
         Ok(())
     }
 
     /// Removes the entry `start` and all later entries.
     async fn remove_from(&mut self, start: LogId) -> Result<(), DbError> {
-        let Some(newest) = self.heads.last.filter(|last| last.index >= start.index) else {
+        let Some(newest) = self.positions.last.filter(|last| last.index >= start.index) else {
             return Ok(());
         };
         self.disk.ensure_healthy()?;
@@ -271,26 +272,29 @@ impl LogStore {
         }
 
         let last = match start.index.checked_sub(1) {
-            Some(index) if index >= self.first.load(Ordering::Acquire) => {
+            Some(index) if index >= self.first_index.load(Ordering::Acquire) => {
                 let entry = self.reader().entry_at(index).await?;
                 entry.map(|entry| entry.log_id)
             }
-            _ => self.heads.purged,
+            _ => self.positions.purged,
         };
-        let heads = LogPositions { last, ..self.heads };
+        let positions = LogPositions {
+            last,
+            ..self.positions
+        };
 
         self.recent.truncate_from(start.index);
         let disk = self.disk.clone();
         let witness = Arc::clone(&self.witness);
         self.disk
             .write_durably(move |tables| {
-                witness.rewind(&heads.witness_record())?;
+                witness.rewind(&positions.witness_record())?;
                 disk.mirror().truncate_from(start.index);
                 remove_newest(&tables.log, start.index, newest.index)
             })
             .await?;
 
-        self.heads = heads;
+        self.positions = positions;
         self.history.truncate_from(start.index);
         self.disk.reached(Step::Truncated);
         Ok(())
@@ -298,7 +302,7 @@ impl LogStore {
 
     /// Purges the entries up to `end`, after making sure that the durable state includes them.
     async fn remove_up_to(&mut self, end: LogId) -> Result<(), DbError> {
-        if next_index(self.heads.purged) > end.index {
+        if next_index(self.positions.purged) > end.index {
             return Ok(());
         }
 
@@ -312,18 +316,18 @@ impl LogStore {
         self.disk.barrier().await?;
         self.disk.reached(Step::PurgeSynced);
 
-        let oldest = self.first.load(Ordering::Acquire);
+        let oldest = self.first_index.load(Ordering::Acquire);
         self.mark_purged(end).await?;
         self.disk.reached(Step::PurgeMarked);
 
         // Delete the purged entries in the background, after those of earlier purges: Raft sends no
         // heartbeats while it waits for this function.
         let disk = self.disk.clone();
-        let before = self.removal.take();
+        let previous_removal = self.removal.take();
         let removal = async move {
-            if let Some(before) = before {
+            if let Some(previous_removal) = previous_removal {
                 // Ignore the error: the task is only aborted when the runtime shuts down.
-                let _ = before.await;
+                let _ = previous_removal.await;
             }
             delete_purged_entries(disk, oldest, end.index).await;
         };
@@ -341,13 +345,13 @@ impl LogStore {
     }
 
     async fn mark_purged(&mut self, end: LogId) -> Result<(), DbError> {
-        let mut heads = LogPositions {
+        let mut positions = LogPositions {
             purged: Some(end),
-            ..self.heads
+            ..self.positions
         };
-        let covers_all = next_index(heads.last) <= next_index(heads.purged);
+        let covers_all = next_index(positions.last) <= next_index(positions.purged);
         if covers_all {
-            heads.last = heads.purged;
+            positions.last = positions.purged;
             // The entries of the log may differ from those that the snapshot was built from.
             self.history.reset_to_snapshot(end);
         }
@@ -362,7 +366,7 @@ impl LogStore {
                 // The last log ID may decrease: the last entry may have been an uncommitted one of
                 // a later leader.
                 if covers_all {
-                    witness.rewind(&heads.witness_record())?;
+                    witness.rewind(&positions.witness_record())?;
                 }
 
                 let mut batch = Batch::default();
@@ -372,11 +376,11 @@ impl LogStore {
             })
             .await?;
 
-        self.first
-            .store(next_index(heads.purged), Ordering::Release);
-        self.history.record_committed(heads.purged);
+        self.first_index
+            .store(next_index(positions.purged), Ordering::Release);
+        self.history.record_committed(positions.purged);
         self.history.sizes().purge_up_to(end.index);
-        self.heads = heads;
+        self.positions = positions;
         Ok(())
     }
 }
@@ -387,13 +391,13 @@ async fn delete_purged_entries(disk: Disk, oldest: u64, end: u64) {
     let batch = u64::try_from(LOG_FREE_BATCH).unwrap_or(u64::MAX);
     for _ in 0..=end.saturating_sub(oldest) / batch {
         let hooks = disk.clone();
-        let removed = disk.write(move |tables| {
+        let removal = disk.write(move |tables| {
             if remove_oldest(&tables.log, end, LOG_FREE_BATCH)? {
                 hooks.reached(Step::PurgeHalfRemoved);
             }
             Ok(())
         });
-        if removed.await.is_err() {
+        if removal.await.is_err() {
             return;
         }
 
@@ -406,7 +410,7 @@ async fn delete_purged_entries(disk: Disk, oldest: u64, end: u64) {
 impl LogReader {
     /// Reads the entries in `start..end`. Stops after the entry that exceeds `bytes_max`.
     async fn entries(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, DbError> {
-        let start = start.max(self.first.load(Ordering::Acquire));
+        let start = start.max(self.first_index.load(Ordering::Acquire));
         if start >= end {
             return Ok(Vec::new());
         }
@@ -482,8 +486,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
         Ok(LogState {
-            last_purged_log_id: self.heads.purged,
-            last_log_id: self.heads.last,
+            last_purged_log_id: self.positions.purged,
+            last_log_id: self.positions.last,
         })
     }
 
@@ -493,16 +497,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let started = Instant::now();
-        let stored = self.store_vote(*vote).await;
+        let result = self.store_vote(*vote).await;
         self.write_delay.record(started.elapsed());
-        stored.map_err(RaftOperation::WriteVote.error_mapper())
+        result.map_err(RaftOperation::WriteVote.error_mapper())
     }
 
     /// Returns the vote, marked as uncommitted if this node was the leader. Otherwise openraft
     /// would resume leading at startup without an election, and would reuse log IDs if the disk is
     /// an older copy of itself.
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let mut vote = self.heads.vote;
+        let mut vote = self.positions.vote;
         if let Some(vote) = vote.as_mut().filter(|_| self.was_leader()) {
             vote.committed = false;
         }
@@ -512,23 +516,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Writes the committed log ID to the witness file, without an fsync. The write survives a
     /// killed process. After a power loss, the last applied log ID is sufficient.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        let note = || {
+        let record_committed = || {
             let _pending = self.disk.pending_writes().begin();
-            committed.map_or(Ok(()), |committed| {
-                self.witness.record_committed(&committed)
-            })
+            match &committed {
+                Some(log_id) => self.witness.record_committed(log_id),
+                None => Ok(()),
+            }
         };
         self.disk
-            .run_or_fail_storage("note what is committed", note)
+            .run_or_fail_storage("note what is committed", record_committed)
             .map_err(RaftOperation::WriteLog.error_mapper())?;
 
-        self.heads.committed = committed;
+        self.positions.committed = committed;
         self.history.record_committed(committed);
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(self.heads.committed)
+        Ok(self.positions.committed)
     }
 
     async fn append<I>(

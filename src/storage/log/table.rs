@@ -93,7 +93,7 @@ pub(crate) fn load(
     for stored in entries_after(tables, purged)? {
         let (key, value) = stored?;
         let entry = parse_entry(&key, &value)?;
-        let mark = fingerprint_of(&entry);
+        let fingerprint = fingerprint_of(&entry);
         let entry = entry.log_id;
 
         if !follows(last, entry) || (last.is_none() && entry.index > 0) {
@@ -105,7 +105,7 @@ pub(crate) fn load(
             )));
         }
 
-        history.record_appended([(entry, mark)]);
+        history.record_appended([(entry, fingerprint)]);
         history.sizes().record_appended(entry.index, value.len());
         last = Some(entry);
     }
@@ -131,13 +131,13 @@ pub(crate) fn load(
 
     // The witness file may have a later committed log ID. Use it only if that entry wasn't lost in
     // a power failure.
-    let seen = witness.committed().filter(|seen| {
-        let seen = Some(*seen);
-        let is_here = next_index(seen) <= next_index(applied)
-            || seen.is_some_and(|seen| !history.fingerprints_up_to(seen).is_empty());
-        is_here && next_index(seen) > next_index(committed)
+    let witnessed = witness.committed().filter(|log_id| {
+        let end = next_index(Some(*log_id));
+        let is_stored =
+            end <= next_index(applied) || !history.fingerprints_up_to(*log_id).is_empty();
+        is_stored && end > next_index(committed)
     });
-    let committed = seen.or(committed);
+    let committed = witnessed.or(committed);
 
     if let Some(vote) = vote {
         history.record_vote(vote);
@@ -169,27 +169,27 @@ pub(crate) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
 
 /// Reads the part of the log that [`finish_purge`] reads. It can be corrupted even if all of its
 /// entries are deleted.
-pub(crate) fn check_purged_part(tables: &Tables, heads: LogPositions) -> Result<(), DbError> {
+pub(crate) fn check_purged_part(tables: &Tables, positions: LogPositions) -> Result<(), DbError> {
     for stored in tables.log.scan_all() {
-        if parse_index(&stored?.0)? >= next_index(heads.purged) {
+        if parse_index(&stored?.0)? >= next_index(positions.purged) {
             break;
         }
     }
     Ok(())
 }
 
-/// Completes a purge that a crash has interrupted. `heads` is the result of [`load`].
+/// Completes a purge that a crash has interrupted. `positions` is the result of [`load`].
 pub(crate) fn finish_purge(
     tables: &Tables,
-    heads: LogPositions,
+    positions: LogPositions,
     witness: &WitnessFile,
 ) -> Result<(), DbError> {
-    let Some(purged) = heads.purged else {
+    let Some(purged) = positions.purged else {
         return Ok(());
     };
 
     if get(&tables.meta, PURGED, "the purged position")? != Some(purged) {
-        witness.rewind(&heads.witness_record())?;
+        witness.rewind(&positions.witness_record())?;
         put(
             &tables.meta,
             PURGED,
@@ -227,34 +227,34 @@ fn describe_gap(last: Option<LogId>, next: LogId) -> String {
     format!("entry {next} does not follow {last}")
 }
 
-/// Removes up to `at_most` of the oldest entries, but none after `end`. Returns whether it removed
-/// any.
-pub(crate) fn remove_oldest(log: &Table, end: u64, at_most: usize) -> Result<bool, DbError> {
+/// Removes up to `count_max` of the oldest entries, but none after `end`. Returns whether it
+/// removed any.
+pub(crate) fn remove_oldest(log: &Table, end: u64, count_max: usize) -> Result<bool, DbError> {
     let mut batch = Batch::default();
-    let mut any = false;
-    for stored in log.scan_all().take(at_most) {
+    let mut has_removed_any = false;
+    for stored in log.scan_all().take(count_max) {
         let (key, _) = stored?;
         if parse_index(&key)? > end {
             break;
         }
         batch.remove(log, &key)?;
-        any = true;
+        has_removed_any = true;
     }
 
     log.apply(batch)?;
-    Ok(any)
+    Ok(has_removed_any)
 }
 
 /// Removes the entries from `start` to `newest`, the newest first.
 pub(crate) fn remove_newest(log: &Table, start: u64, newest: u64) -> Result<(), DbError> {
     let mut batch = Batch::default();
-    let mut removed = 0;
+    let mut batch_count = 0;
     for index in (start..=newest).rev() {
         batch.remove(log, &index.to_be_bytes())?;
-        removed += 1;
-        if removed == LOG_REMOVE_BATCH {
+        batch_count += 1;
+        if batch_count == LOG_REMOVE_BATCH {
             log.apply(std::mem::take(&mut batch))?;
-            removed = 0;
+            batch_count = 0;
         }
     }
 

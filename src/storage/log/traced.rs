@@ -40,7 +40,7 @@ struct Table {
 }
 
 struct TracedProposal {
-    place: TraceContext,
+    context: TraceContext,
     /// Span for the quorum wait. It starts when the entry is durable on this node and ends when the
     /// entry is applied.
     commit: Span,
@@ -48,12 +48,12 @@ struct TracedProposal {
 
 impl TracedProposals {
     /// Registers a request for tracing. Its spans become children of the given trace context.
-    pub fn register(&self, id: RequestId, place: TraceContext) {
+    pub fn register(&self, id: RequestId, context: TraceContext) {
         let commit = Span::none();
         let mut table = self.table();
         if table
             .proposals
-            .insert(id, TracedProposal { place, commit })
+            .insert(id, TracedProposal { context, commit })
             .is_none()
         {
             table.order.push_back(id);
@@ -79,7 +79,7 @@ impl TracedProposals {
         request_ids(entries)
             .filter_map(|id| {
                 let traced = table.proposals.get(&id)?;
-                Some((id, traced.place))
+                Some((id, traced.context))
             })
             .collect()
     }
@@ -87,11 +87,13 @@ impl TracedProposals {
     /// Starts a log append span for each traced proposal in `entries`. The spans end when the
     /// returned value is finished or dropped.
     pub(crate) fn start_append_spans(&self, entries: &[Entry]) -> AppendSpans {
-        let open = |place| resume(Some(place), || entry_span!("raft.append"));
+        let start_span = |context| resume(Some(context), || entry_span!("raft.append"));
         let requests = self.contexts_of(entries).into_iter();
         AppendSpans {
             traced: self.clone(),
-            spans: requests.map(|(id, place)| (id, open(place))).collect(),
+            spans: requests
+                .map(|(id, context)| (id, start_span(context)))
+                .collect(),
         }
     }
 
@@ -100,9 +102,9 @@ impl TracedProposals {
     pub(crate) fn start_apply_spans(&self, entries: &[Entry]) -> Vec<Span> {
         self.contexts_of(entries)
             .into_iter()
-            .map(|(id, place)| {
+            .map(|(id, context)| {
                 drop(self.replace_commit_span(id, Span::none()));
-                resume(Some(place), || entry_span!("raft.apply"))
+                resume(Some(context), || entry_span!("raft.apply"))
             })
             .collect()
     }
@@ -134,13 +136,13 @@ impl AppendSpans {
         for (id, span) in self.spans {
             drop(span);
 
-            let place = self
+            let context = self
                 .traced
                 .table()
                 .proposals
                 .get(&id)
-                .map(|traced| traced.place);
-            let commit = resume(place, || entry_span!("raft.commit"));
+                .map(|traced| traced.context);
+            let commit = resume(context, || entry_span!("raft.commit"));
             drop(self.traced.replace_commit_span(id, commit));
         }
     }

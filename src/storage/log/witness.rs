@@ -14,9 +14,9 @@
 //! replaceable.
 //!
 //! ```text
-//! the promise: length of the content (2, big endian) ‖ content: `state_machine::codec` of `WitnessRecord`
+//! first half: length of the content (2, big endian) ‖ content: `state_machine::codec` of `WitnessRecord`
 //! ‖ SHA-256 of both ‖ zeros up to 256 bytes
-//! the committed position: the same with a `LogId`, or zeros
+//! second half: the same with the committed `LogId`, or zeros
 //! ```
 
 use std::fs::{File, OpenOptions};
@@ -54,7 +54,7 @@ pub(crate) struct WitnessRecord {
 pub(crate) struct WitnessFile {
     file: File,
     /// Vote and last log ID read from the file when it was opened.
-    seen: WitnessRecord,
+    record: WitnessRecord,
     /// Committed log ID read from the file when it was opened.
     committed: Option<LogId>,
 }
@@ -66,17 +66,17 @@ impl WitnessFile {
             dir::replace_file(path, &[0; FILE_BYTES])?;
         }
 
-        let opened = system::open_with_mode(OpenOptions::new().read(true).write(true), path, 0o600)
+        let result = system::open_with_mode(OpenOptions::new().read(true).write(true), path, 0o600)
             .and_then(|file| {
-                let seen = read(&file, 0)?.unwrap_or_default();
+                let record = read(&file, 0)?.unwrap_or_default();
                 let committed = read(&file, PART_BYTES)?;
                 Ok(Self {
                     file,
-                    seen,
+                    record,
                     committed,
                 })
             });
-        opened.map_err(|source| DirError::Io {
+        result.map_err(|source| DirError::Io {
             action: "open",
             path: path.to_owned(),
             source,
@@ -85,28 +85,28 @@ impl WitnessFile {
 
     /// Returns the vote and the last log ID that the database must have when it is opened.
     pub(crate) fn record(&self) -> WitnessRecord {
-        self.seen
+        self.record
     }
 
-    /// Durably lowers the requirement to `rest`, so that a database that has lost log entries can
-    /// be opened.
-    pub(crate) fn accept_loss(&mut self, rest: WitnessRecord) -> Result<(), DbError> {
-        self.seen = rest;
-        self.rewind(&rest)
+    /// Durably lowers the requirement to `remaining`, so that a database that has lost log entries
+    /// can be opened.
+    pub(crate) fn accept_loss(&mut self, remaining: WitnessRecord) -> Result<(), DbError> {
+        self.record = remaining;
+        self.rewind(&remaining)
     }
 
     /// Checks that the database has not lost data. Its vote and last log ID must be at least as new
     /// as those in the witness file.
     pub(crate) fn check(&self, found: &WitnessRecord) -> Result<(), DbError> {
-        if found.vote < self.seen.vote {
+        if found.vote < self.record.vote {
             return Err(DbError::Damaged(
                 "a vote cast by this node is missing".to_owned(),
             ));
         }
-        if found.last < self.seen.last {
+        if found.last < self.record.last {
             return Err(DbError::Damaged(format!(
                 "log entries acknowledged by this node are missing, up to {}",
-                self.seen.last.unwrap_or_default()
+                self.record.last.unwrap_or_default()
             )));
         }
         Ok(())
@@ -114,8 +114,8 @@ impl WitnessFile {
 
     /// Writes the vote and last log ID to the witness file, without syncing. Both must already be
     /// durable in the database.
-    pub(crate) fn advance(&self, promise: &WitnessRecord) -> Result<(), DbError> {
-        self.write(promise, 0)
+    pub(crate) fn advance(&self, record: &WitnessRecord) -> Result<(), DbError> {
+        self.write(record, 0)
     }
 
     /// Returns the committed log ID that was read when the witness file was opened.
@@ -151,8 +151,8 @@ impl WitnessFile {
 
     /// Writes and syncs a vote and last log ID that may be older than the current ones. Call this
     /// before truncating the log.
-    pub(crate) fn rewind(&self, promise: &WitnessRecord) -> Result<(), DbError> {
-        self.advance(promise)?;
+    pub(crate) fn rewind(&self, record: &WitnessRecord) -> Result<(), DbError> {
+        self.advance(record)?;
         self.file
             .sync_data()
             .map_err(DbError::io("sync the integrity file 'witness'"))
@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     fn read_record(path: &Path) -> WitnessRecord {
-        WitnessFile::open(path).expect("open").seen
+        WitnessFile::open(path).expect("open").record
     }
 
     #[test]
@@ -218,20 +218,20 @@ mod tests {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("witness");
         let witness = WitnessFile::open(&path).expect("new");
-        assert_eq!(witness.seen, WitnessRecord::default());
-        let promise = WitnessRecord {
+        assert_eq!(witness.record, WitnessRecord::default());
+        let record = WitnessRecord {
             vote: Some(Vote::new(7, u64::MAX)),
             last: Some(LogId::new(CommittedLeaderId::new(7, u64::MAX), u64::MAX)),
         };
-        witness.advance(&promise).expect("write");
-        assert_eq!(read_record(&path), promise);
+        witness.advance(&record).expect("write");
+        assert_eq!(read_record(&path), record);
         let committed = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
         witness.record_committed(&committed).expect("write");
         witness.rewind(&WitnessRecord::default()).expect("write");
         assert_eq!(read_record(&path), WitnessRecord::default());
-        let opened = WitnessFile::open(&path).expect("open");
-        assert_eq!(opened.committed(), Some(committed));
-        witness.advance(&promise).expect("write");
+        let reopened = WitnessFile::open(&path).expect("open");
+        assert_eq!(reopened.committed(), Some(committed));
+        witness.advance(&record).expect("write");
         let mut bytes = std::fs::read(&path).expect("read");
         bytes[3] ^= 1;
         std::fs::write(&path, bytes).expect("write");

@@ -29,9 +29,10 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Writes one Raft snapshot.
 pub struct SnapshotBuilder {
     pub(crate) disk: Disk,
-    pub(crate) images: Arc<RaftSnapshotStore>,
-    /// The state to write, at first as it was when the builder was created.
+    pub(crate) snapshot_store: Arc<RaftSnapshotStore>,
+    /// The state to write. The first attempt uses the state from the creation of the builder.
     pub(crate) applied: Arc<AppliedState>,
+    /// The current state, which a retry writes instead.
     pub(crate) latest: Published<AppliedState>,
 }
 
@@ -40,6 +41,7 @@ impl SnapshotBuilder {
         let mut failures = 0;
         loop {
             self.disk.ensure_healthy()?;
+            // Stop retrying once the database is closed.
             self.disk.with_db(ACTION, |_| Ok(()))?;
 
             match self.build().await {
@@ -74,17 +76,19 @@ impl SnapshotBuilder {
             return Err(DbError::io(ACTION)(io::ErrorKind::StorageFull.into()));
         }
 
-        let images = Arc::clone(&self.images);
+        let snapshot_store = Arc::clone(&self.snapshot_store);
         let applied = Arc::clone(&self.applied);
         let jobs = self.disk.blocking();
         let started = Instant::now();
-        let built = jobs
-            .run_as(JobKind::LowPriority, ACTION, move || images.build(&applied))
+        let snapshot = jobs
+            .run_as(JobKind::LowPriority, ACTION, move || {
+                snapshot_store.build(&applied)
+            })
             .await?;
 
-        let times = self.disk.figures().snapshot_times();
+        let times = self.disk.metrics().snapshot_times();
         times.observe_time(started.elapsed());
-        Ok(built)
+        Ok(snapshot)
     }
 }
 

@@ -174,14 +174,14 @@ impl RaftSnapshotFile {
     pub(crate) fn check_digests(&self) -> Result<SnapshotMeta, DbError> {
         let mut reader = self.reader();
         let (meta, head_bytes) = read_meta(&mut reader)?;
-        let content = self
+        let image_bytes = self
             .bytes()
             .checked_sub((head_bytes + DIGEST_BYTES) as u64)
             .ok_or_else(|| rejection_error("the file is incomplete"))?;
 
         let mut hash = HashWriter(Sha256::new());
         let mut digest = [0; DIGEST_BYTES];
-        io::copy(&mut reader.by_ref().take(content), &mut hash)
+        io::copy(&mut reader.by_ref().take(image_bytes), &mut hash)
             .and_then(|_| reader.read_exact(&mut digest))
             .map_err(DbError::io("read a snapshot"))?;
 

@@ -35,7 +35,7 @@ pub(crate) struct RaftSnapshotStore {
     /// The newest snapshot.
     current: Mutex<Option<StoredSnapshot>>,
     /// Counter for the names of temporary files.
-    next: AtomicU64,
+    next_temporary_number: AtomicU64,
 }
 
 #[derive(Clone)]
@@ -65,7 +65,7 @@ impl RaftSnapshotStore {
             path,
             hooks,
             current: Mutex::new(current),
-            next: AtomicU64::new(0),
+            next_temporary_number: AtomicU64::new(0),
         })
     }
 
@@ -79,9 +79,9 @@ impl RaftSnapshotStore {
     /// the current snapshot doesn't include the log entry `position`. Blocks.
     pub(crate) fn remove_replaced(&self, position: Option<LogId>) -> Result<bool, DbError> {
         let current = self.current();
-        let covers =
+        let includes_position =
             |current: &Snapshot| next_index(current.meta.last_log_id) >= next_index(position);
-        let Some(current) = current.filter(covers) else {
+        let Some(current) = current.filter(includes_position) else {
             return Ok(false);
         };
 
@@ -109,10 +109,10 @@ impl RaftSnapshotStore {
         temporary.write(&meta, &applied.state)?;
         self.hooks.reached(Step::SnapshotWritten);
 
-        let built = self.sync_and_rename(&temporary, meta)?;
-        self.make_current(&built);
+        let stored = self.sync_and_rename(&temporary, meta)?;
+        self.make_current(&stored);
         self.remove_old(SNAPSHOTS_KEPT)?;
-        Ok(built.snapshot())
+        Ok(stored.snapshot())
     }
 
     /// Creates a temporary file for receiving a Raft snapshot. Blocks.
@@ -128,8 +128,12 @@ impl RaftSnapshotStore {
         file: &RaftSnapshotFile,
         meta: &SnapshotMeta,
     ) -> Result<UninstalledSnapshot, DbError> {
-        let own = file.path().parent() == Some(&self.path);
-        let received = if own { file.clone() } else { self.copy(file)? };
+        let is_in_directory = file.path().parent() == Some(&self.path);
+        let received = if is_in_directory {
+            file.clone()
+        } else {
+            self.copy(file)?
+        };
         self.hooks.reached(Step::SnapshotWritten);
 
         Ok(UninstalledSnapshot(
@@ -157,8 +161,8 @@ impl RaftSnapshotStore {
     pub(crate) fn newest_write_time(&self) -> Option<i64> {
         let file = self.current()?.snapshot;
         let written = std::fs::metadata(file.path()).ok()?.modified().ok()?;
-        let since = written.duration_since(SystemTime::UNIX_EPOCH).ok()?;
-        i64::try_from(since.as_secs()).ok()
+        let since_epoch = written.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        i64::try_from(since_epoch.as_secs()).ok()
     }
 
     fn before_write(&self) -> Result<(), DbError> {
@@ -168,7 +172,7 @@ impl RaftSnapshotStore {
     }
 
     fn create_temporary(&self) -> Result<RaftSnapshotFile, DbError> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_temporary_number.fetch_add(1, Ordering::Relaxed);
         let path = self.path.join(format!("{number}.{TEMPORARY_EXTENSION}"));
         RaftSnapshotFile::create(path).map_err(DbError::io("create a snapshot"))
     }
@@ -221,11 +225,11 @@ impl RaftSnapshotStore {
         }
     }
 
-    fn remove_old(&self, kept: usize) -> Result<(), DbError> {
+    fn remove_old(&self, keep_count: usize) -> Result<(), DbError> {
         let files = list_newest_first(&self.path).map_err(removal_failed)?;
         files
             .iter()
-            .skip(kept)
+            .skip(keep_count)
             .try_for_each(|old| remove(old).map_err(removal_failed))
     }
 }
@@ -269,16 +273,16 @@ fn newest_usable(
 ) -> Result<Option<StoredSnapshot>, DirError> {
     for file in list_newest_first(path)? {
         match check_file(&file) {
-            Ok(found) if next_index(found.meta.last_log_id) > next_index(applied) => {
+            Ok(snapshot) if next_index(snapshot.meta.last_log_id) > next_index(applied) => {
                 tracing::warn!(
                     file = %file.display(),
                     "removed a snapshot newer than the applied state"
                 );
                 remove(&file)?;
             }
-            Ok(found) => {
-                let usable = next_index(found.meta.last_log_id) >= next_index(purged);
-                return Ok(usable.then_some(found));
+            Ok(snapshot) => {
+                let is_usable = next_index(snapshot.meta.last_log_id) >= next_index(purged);
+                return Ok(is_usable.then_some(snapshot));
             }
             Err(error) if error.is_from_newer_version() => {
                 tracing::warn!(
@@ -331,15 +335,15 @@ fn is_complete(file: &Path) -> bool {
 }
 
 fn all_files(path: &Path) -> Result<Vec<PathBuf>, DirError> {
-    let failed = |source| DirError::Io {
+    let list_error = |source| DirError::Io {
         action: "list",
         path: path.to_owned(),
         source,
     };
 
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(failed)? {
-        files.push(entry.map_err(failed)?.path());
+    for entry in std::fs::read_dir(path).map_err(list_error)? {
+        files.push(entry.map_err(list_error)?.path());
     }
     Ok(files)
 }
@@ -373,7 +377,7 @@ mod tests {
         let file = folder.path().join("1-1-1.snap");
         std::fs::write(&file, "old").expect("written");
         remove(&file).expect("removed");
-        remove(&file).expect("it is gone");
+        remove(&file).expect("no error for a missing file");
         remove(folder.path()).expect_err("a directory");
     }
 }

@@ -61,12 +61,12 @@ impl DiskCleanupTracker {
             "for which root key the disk was cleaned",
         )?;
 
-        let read = Self {
+        let tracker = Self {
             directory: directory.to_owned(),
             mark: Arc::new(Mutex::new(stored)),
         };
-        read.prune_leftover_paths();
-        Ok(read)
+        tracker.prune_leftover_paths();
+        Ok(tracker)
     }
 
     /// Returns the path of the data directory.
@@ -83,10 +83,11 @@ impl DiskCleanupTracker {
                 if (mark.epoch, mark.key_id) == (root.epoch, root.key_id)
                     && mark.purges >= purges =>
             {
-                let left = mark.left.iter().map(|name| self.directory.join(name));
-                match left.collect::<Vec<_>>() {
-                    left if left.is_empty() => OldRecordLocation::Nowhere,
-                    left => OldRecordLocation::Left(left),
+                if mark.left.is_empty() {
+                    OldRecordLocation::Nowhere
+                } else {
+                    let paths = mark.left.iter().map(|name| self.directory.join(name));
+                    OldRecordLocation::Left(paths.collect())
                 }
             }
             _ => OldRecordLocation::InDatabase,
@@ -97,8 +98,8 @@ impl DiskCleanupTracker {
     pub(crate) fn prune_leftover_paths(&self) {
         if let Some(mark) = &mut *self.mark() {
             // Keep a path whose existence can't be checked.
-            let is_there = |name: &String| self.directory.join(name).try_exists().unwrap_or(true);
-            mark.left.retain(is_there);
+            let exists = |name: &String| self.directory.join(name).try_exists().unwrap_or(true);
+            mark.left.retain(exists);
         }
     }
 
@@ -117,9 +118,9 @@ impl DiskCleanupTracker {
         };
 
         if is_older {
-            let none = LastCleanupRecord::default();
-            write(tables, &none)?;
-            *mark = Some(none);
+            let empty_mark = LastCleanupRecord::default();
+            write(tables, &empty_mark)?;
+            *mark = Some(empty_mark);
         }
         Ok(())
     }

@@ -75,22 +75,22 @@ impl IntactData {
     }
 
     fn add_from_tables(&mut self, tables: &Tables) {
-        let vote = readable(|| log::table::get(&tables.meta, VOTE, "the vote"));
+        let vote = try_read(|| log::table::get(&tables.meta, VOTE, "the vote"));
         self.vote = latest_vote(self.vote, vote.flatten());
 
-        let state = readable(|| state::table::read(tables)?.load());
+        let state = try_read(|| state::table::read(tables)?.load());
         if let Some(state) = state
             && next_index(state.applied.last_applied) > next_index(self.base.last_applied)
         {
             self.base = state.applied;
         }
 
-        let newest = readable(|| log::table::newest_entry(&tables.log)).flatten();
+        let newest = try_read(|| log::table::newest_entry(&tables.log)).flatten();
         self.required.last = self.required.last.max(newest);
 
         // Read each entry separately, because a scan ends at the first unreadable page.
         for index in next_index(self.base.last_applied).. {
-            match readable(|| tables.log.get(&index.to_be_bytes())).flatten() {
+            match try_read(|| tables.log.get(&index.to_be_bytes())).flatten() {
                 Some(encoded) => self.add_entry(index, encoded),
                 None if self.entries.contains_key(&index) => {}
                 None => break,
@@ -105,8 +105,8 @@ impl IntactData {
             return;
         };
 
-        let known = self.entries.get(&index);
-        if known.is_none_or(|(known, _)| *known < entry.log_id) {
+        let existing = self.entries.get(&index);
+        if existing.is_none_or(|(log_id, _)| *log_id < entry.log_id) {
             self.required.last = self.required.last.max(Some(entry.log_id));
             self.entries.insert(index, (entry.log_id, encoded));
         }
@@ -117,7 +117,9 @@ impl IntactData {
         let mut last = self.base.last_applied;
         (next_index(last)..).map_while(move |index| {
             let entry = self.entries.get(&index)?;
-            follows(last.replace(entry.0), entry.0).then_some(entry)
+            let (log_id, _) = entry;
+            let previous = last.replace(*log_id);
+            follows(previous, *log_id).then_some(entry)
         })
     }
 
@@ -157,22 +159,23 @@ impl IntactData {
         dir: &DataDir,
         witness: &mut WitnessFile,
     ) -> Result<PathBuf, OpenError> {
-        let failed = |error: DbError| OpenError::io(dir.path(), &error);
-        let new = ScratchDir::create(dir, "rebuilt")?;
-        let db = ReplacementDb::open(engine, new.path().to_owned()).map_err(failed)?;
-        self.write(db.tables()).map_err(failed)?;
-        db.close().map_err(failed)?;
+        let open_error = |error: DbError| OpenError::io(dir.path(), &error);
+        let new_directory = ScratchDir::create(dir, "rebuilt")?;
+        let db =
+            ReplacementDb::open(engine, new_directory.path().to_owned()).map_err(open_error)?;
+        self.write(db.tables()).map_err(open_error)?;
+        db.close().map_err(open_error)?;
 
-        let replaced = replace_database(dir.path(), new.path())?;
+        let corrupted_path = replace_database(dir.path(), new_directory.path())?;
         if self.last() < witness.record().last {
             let vote = self.vote;
             let last = self.last();
             witness
                 .accept_loss(WitnessRecord { vote, last })
-                .map_err(failed)?;
+                .map_err(open_error)?;
         }
 
-        Ok(replaced)
+        Ok(corrupted_path)
     }
 
     fn write(&self, tables: &Tables) -> Result<(), DbError> {
@@ -188,10 +191,10 @@ impl IntactData {
         }
 
         state::table::store_all(tables, 0, &self.base)?;
-        let stored = |(log_id, encoded): &(LogId, Vec<u8>)| -> KeyValuePair {
+        let to_table_row = |(log_id, encoded): &(LogId, Vec<u8>)| -> KeyValuePair {
             (log_id.index.to_be_bytes().to_vec(), encoded.clone())
         };
-        tables.log.put_all(self.log().map(stored))
+        tables.log.put_all(self.log().map(to_table_row))
     }
 }
 
@@ -200,6 +203,6 @@ fn latest_vote(one: Option<Vote>, other: Option<Vote>) -> Option<Vote> {
 }
 
 /// Returns the result of `read`, or `None` if the database is too corrupted for it.
-fn readable<T>(read: impl FnOnce() -> Result<T, DbError>) -> Option<T> {
+fn try_read<T>(read: impl FnOnce() -> Result<T, DbError>) -> Option<T> {
     catch_panic("read a corrupted database", read).ok()
 }

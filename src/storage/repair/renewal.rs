@@ -81,7 +81,7 @@ pub struct Renewal {
     purges: Option<u64>,
     /// Last applied log entry when copying began. Raft snapshots and log entries up to this one may
     /// contain obsolete records.
-    begun_at: Option<LogId>,
+    applied_at_start: Option<LogId>,
     copy: StateCopy,
     changes: ChangeSubscription,
 }
@@ -103,7 +103,8 @@ struct RemainingData {
     mark: Option<LastCleanupRecord>,
 }
 
-/// The database to use after the swap attempt, and the value that [`Renewal::finish`] returns.
+/// The database to use after the swap attempt, and the value that [`Renewal::finish`] returns:
+/// `Ok(None)` after a swap, and `Ok(Some(_))` if it is too early for one.
 type SwapOutcome = (DurableDb, Result<Option<Renewal>, RenewalError>);
 
 impl StorageHandle {
@@ -118,16 +119,16 @@ impl StorageHandle {
         self.writer.store().await?;
 
         let writer = self.writer.clone();
-        let later_changes = self.disk.change_recorder().clone();
-        let begun = self
+        let change_recorder = self.disk.change_recorder().clone();
+        let subscription = self
             .disk
             .read_on_state_thread("copy the state", move |tables| {
                 // No state write runs concurrently. Two generations mean that a Raft snapshot is
                 // being installed.
                 let is_installing = tables.state_generations().len() != 1;
-                Ok((!is_installing).then(|| (writer.stored(), later_changes.subscribe())))
+                Ok((!is_installing).then(|| (writer.stored(), change_recorder.subscribe())))
             });
-        let (stored, changes) = begun.await?.ok_or(RenewalError::Busy)?;
+        let (stored, changes) = subscription.await?.ok_or(RenewalError::Busy)?;
 
         let LastWrittenStateInfo {
             generation,
@@ -137,23 +138,23 @@ impl StorageHandle {
             return Err(RenewalError::Busy);
         };
 
-        let erases = self.old_records(&applied.state) == OldRecordLocation::InDatabase;
+        let has_old_records = self.old_records(&applied.state) == OldRecordLocation::InDatabase;
         let storage = self.clone();
         let root = root.clone();
         let jobs = self.blocking();
         let kind = JobKind::LongDatabaseAccess;
-        let copied = jobs.run_as(kind, "copy the state", move || {
+        let copy_job = jobs.run_as(kind, "copy the state", move || {
             let copy = StateCopy::create(&storage, generation, &applied);
             Ok(copy.map(|copy| Renewal {
-                begun_at: applied.last_applied,
-                purges: erases.then(|| applied.state.purge_count()),
+                applied_at_start: applied.last_applied,
+                purges: has_old_records.then(|| applied.state.purge_count()),
                 storage,
                 root,
                 copy,
                 changes,
             }))
         });
-        copied.await?
+        copy_job.await?
     }
 
     /// Removes the files left behind by an unfinished database renewal. Performs blocking I/O.
@@ -172,13 +173,13 @@ impl StorageHandle {
 
     /// Checks that a renewal may write `bytes` more.
     fn check_free_space(&self, bytes: u64) -> Result<(), RenewalError> {
-        let figures = self.read_disk_stats()?;
-        if figures.allows(DiskUse::Compaction, bytes) {
+        let stats = self.read_disk_stats()?;
+        if stats.allows(DiskUse::Compaction, bytes) {
             return Ok(());
         }
         Err(RenewalError::InsufficientSpace {
-            needed: figures.budget.reserve_for(DiskUse::Compaction) + bytes,
-            free: figures.free_bytes,
+            needed: stats.budget.reserve_for(DiskUse::Compaction) + bytes,
+            free: stats.free_bytes,
         })
     }
 }
@@ -208,30 +209,30 @@ impl Renewal {
         // Swap on the state thread. Otherwise the swap could wait for a long state write, such as
         // installing a Raft snapshot, and block the log and the vote in the meantime.
         let disk = storage.disk.clone();
-        let replaced = storage.disk.run_on_state_thread(move || {
+        let swap_job = storage.disk.run_on_state_thread(move || {
             let started = Instant::now();
-            let replaced = disk.replace_db(action, move |db| renewal.swap_in(db))?;
-            if matches!(replaced, Ok(None)) {
+            let swap_result = disk.replace_db(action, move |db| renewal.swap_in(db))?;
+            if matches!(swap_result, Ok(None)) {
                 tracing::info!(
                     "a new database has replaced the old one, and writes waited for {} ms",
                     started.elapsed().as_millis()
                 );
             }
-            Ok(replaced)
+            Ok(swap_result)
         });
-        if let Some(unfinished) = replaced.await?? {
+        if let Some(unfinished) = swap_job.await?? {
             return Ok(Some(unfinished));
         }
 
-        let removed = jobs.run(action, move || {
+        let cleanup_job = jobs.run(action, move || {
             storage.remove_unfinished_renewal()?;
             storage.disk.reached(Step::RenewalOldRemoved);
-            storage.clean.prune_leftover_paths();
+            storage.cleanup_tracker.prune_leftover_paths();
             // Ignore the error: the measurement is repeated later.
             let _ = storage.measure_free_space();
             Ok(())
         });
-        removed.await?;
+        cleanup_job.await?;
         Ok(None)
     }
 
@@ -239,7 +240,11 @@ impl Renewal {
     /// time. Returns `false` and copies nothing if no Raft snapshot is free of obsolete records
     /// yet.
     fn copy_recorded_changes(mut self) -> Result<(Self, bool), RenewalError> {
-        if !self.storage.images.remove_replaced(self.begun_at)? {
+        if !self
+            .storage
+            .snapshot_store
+            .remove_replaced(self.applied_at_start)?
+        {
             return Ok((self, false));
         }
         self.copy = self.copy.write(self.changes.take())?;
@@ -249,32 +254,32 @@ impl Renewal {
     /// Completes the new database and swaps it with `db`. The outer error is fatal: it means that
     /// neither database is usable.
     fn swap_in(self, db: DurableDb) -> Result<SwapOutcome, DbError> {
-        let rest = match self.collect_remaining_data(&db) {
-            Ok(Some(rest)) => rest,
+        let remaining = match self.collect_remaining_data(&db) {
+            Ok(Some(remaining)) => remaining,
             Ok(None) => return Ok((db, Ok(Some(self)))),
             Err(error) => return Ok((db, Err(error))),
         };
 
         let storage = self.storage;
         let copy = self.copy;
-        let mark = rest.mark.clone();
+        let mark = remaining.mark.clone();
         let generation = copy.generation;
         let expected = (
-            rest.applied.last_applied,
-            rest.log.last().map(|(index, _)| index.clone()),
+            remaining.applied.last_applied,
+            remaining.log.last().map(|(index, _)| index.clone()),
         );
 
         // A panic of sled in the new database doesn't affect the old one.
-        let path = match catch_panic("write a new database", || copy.complete(rest)) {
+        let path = match catch_panic("write a new database", || copy.complete(remaining)) {
             Ok(path) => path,
             Err(error) => return Ok((db, Err(error.into()))),
         };
         storage.disk.reached(Step::RenewalCopyClosed);
 
-        let (db, replaced) = db.swap_with(&path, || {
+        let (db, swap_result) = db.swap_with(&path, || {
             storage.disk.reached(Step::RenewalExchanged);
         })?;
-        if replaced.is_ok() {
+        if swap_result.is_ok() {
             // sled can silently lose its latest writes on open, so check the last applied log ID,
             // which was written last. If the check fails, the old database still exists.
             let applied = position(&db.tables().state(generation)?)?.last_applied;
@@ -283,7 +288,7 @@ impl Renewal {
             }
 
             if let Some(mark) = mark {
-                storage.clean.set(mark);
+                storage.cleanup_tracker.set(mark);
             }
             // The mirror was in the directory of the old database.
             let vote = get(&db.tables().meta, VOTE, "the vote")?;
@@ -291,7 +296,7 @@ impl Renewal {
             storage.disk.mirror().rewrite(vote, log);
         }
 
-        Ok((db, replaced.map(|()| None).map_err(Into::into)))
+        Ok((db, swap_result.map(|()| None).map_err(Into::into)))
     }
 
     /// Reads the data that the new database still lacks. The caller must have exclusive access to
@@ -310,7 +315,7 @@ impl Renewal {
 
         let purged: Option<LogId> = get(&tables.meta, PURGED, "the purged position")?;
         // Allow one unpurged entry: Raft keeps the last entry if it can.
-        if next_index(purged) + 1 < next_index(self.begun_at) {
+        if next_index(purged) + 1 < next_index(self.applied_at_start) {
             return Ok(None);
         }
 
@@ -330,8 +335,9 @@ impl Renewal {
         }
 
         let meta: Result<Vec<_>, DbError> = tables.meta.scan_all().collect();
-        let mut left = copies_kept_by_repairs(db.dir().path())?;
-        left.insert(0, COPY_DIR.to_owned());
+        let mut leftover_paths = copies_kept_by_repairs(db.dir().path())?;
+        // After the swap, this directory has the old database.
+        leftover_paths.insert(0, COPY_DIR.to_owned());
 
         Ok(Some(RemainingData {
             log,
@@ -342,7 +348,7 @@ impl Renewal {
                 epoch: self.root.epoch,
                 key_id: self.root.key_id,
                 purges,
-                left,
+                left: leftover_paths,
             }),
         }))
     }
@@ -424,13 +430,13 @@ impl StateCopy {
     /// Checks that all records can be read from the disk.
     fn verify_records(self) -> Result<Self, DbError> {
         let db = self.db.reopen()?;
-        let mut found = StateChecksum::default();
+        let mut checksum = StateChecksum::default();
         for stored in db.tables().state(self.generation)?.scan_all() {
             let (id, value) = stored?;
-            found.add(&id, &value);
+            checksum.add(&id, &value);
         }
 
-        if found == self.tally {
+        if checksum == self.tally {
             Ok(Self { db, ..self })
         } else {
             Err(incomplete_copy_error())
@@ -438,18 +444,18 @@ impl StateCopy {
     }
 
     /// Writes the remaining data, closes the database and returns its directory.
-    fn complete(self, rest: RemainingData) -> Result<PathBuf, DbError> {
-        let copy = self.write(rest.changes)?;
+    fn complete(self, remaining: RemainingData) -> Result<PathBuf, DbError> {
+        let copy = self.write(remaining.changes)?;
         let generation = copy.generation;
         let tally = copy.tally;
-        let last = rest.log.last().map(|(index, _)| index.clone());
+        let last = remaining.log.last().map(|(index, _)| index.clone());
 
-        copy.db.tables().log.put_all(&rest.log)?;
-        copy.db.tables().meta.put_all(&rest.meta)?;
-        if let Some(mark) = &rest.mark {
+        copy.db.tables().log.put_all(&remaining.log)?;
+        copy.db.tables().meta.put_all(&remaining.meta)?;
+        if let Some(mark) = &remaining.mark {
             write_mark(copy.db.tables(), mark)?;
         }
-        write_position(copy.db.tables(), generation, &rest.applied, tally)?;
+        write_position(copy.db.tables(), generation, &remaining.applied, tally)?;
 
         // This is the last check before the new database replaces the old one.
         let db = copy.db.reopen()?;
@@ -486,14 +492,18 @@ fn write_position(
 ///
 /// [`DbError`] if a directory can't be listed.
 pub fn copies_kept_by_repairs(directory: &Path) -> Result<Vec<String>, DbError> {
-    let failed = || DbError::io("list the data directory");
-    let mut found = names_in(directory).map_err(failed())?;
-    found.retain(|name| name.starts_with(REPLACED_DIR));
+    let list_error = || DbError::io("list the data directory");
+    let mut paths = names_in(directory).map_err(list_error())?;
+    paths.retain(|name| name.starts_with(REPLACED_DIR));
 
-    let mut damaged = names_in(&directory.join(QUARANTINE)).map_err(failed())?;
-    damaged.retain(|name| name.contains(".snap"));
-    found.extend(damaged.iter().map(|name| format!("{QUARANTINE}/{name}")));
-    Ok(found)
+    let mut quarantined = names_in(&directory.join(QUARANTINE)).map_err(list_error())?;
+    quarantined.retain(|name| name.contains(".snap"));
+    paths.extend(
+        quarantined
+            .iter()
+            .map(|name| format!("{QUARANTINE}/{name}")),
+    );
+    Ok(paths)
 }
 
 fn names_in(directory: &Path) -> io::Result<Vec<String>> {

@@ -33,7 +33,7 @@ pub(crate) struct OpenedDb {
     pub(crate) db: DurableDb,
     pub(crate) witness: WitnessFile,
     pub(crate) mirror: LogMirror,
-    pub(crate) heads: LogPositions,
+    pub(crate) positions: LogPositions,
     pub(crate) history: LogHistory,
     pub(crate) loaded: LoadedState,
     /// Description of the corruption and of its effect, or `None` if the database was intact.
@@ -43,9 +43,9 @@ pub(crate) struct OpenedDb {
 }
 
 /// The verified content of a database.
-struct Verified {
-    stored: UndecodedState,
-    heads: LogPositions,
+struct VerifiedContent {
+    stored_state: UndecodedState,
+    positions: LogPositions,
     history: LogHistory,
     mirror: LogMirror,
     was_used_by_older_release: bool,
@@ -59,8 +59,8 @@ pub(crate) fn open(
     on_loss: OnDataLoss,
 ) -> Result<OpenedDb, OpenError> {
     let path = dir.path().to_owned();
-    let has_other = working_copy::has_renewal_database(&path);
-    if has_other {
+    let has_renewal_database = working_copy::has_renewal_database(&path);
+    if has_renewal_database {
         tracing::warn!(
             other = %path.join(working_copy::COPY_DIR).display(),
             "a renewal of the database was interrupted: the other one is removed as soon as this \
@@ -82,9 +82,9 @@ pub(crate) fn open(
             (verify(&*engine, &dir, &witness, boot_id)?, Some(damage))
         }
     };
-    let Verified {
-        stored,
-        heads,
+    let VerifiedContent {
+        stored_state,
+        positions,
         history,
         mirror,
         was_used_by_older_release,
@@ -92,14 +92,14 @@ pub(crate) fn open(
 
     let db = DurableDb::open(engine, dir)?;
     let loaded = catch_panic(READ_ACTION, || {
-        check_same_content(db.tables(), &stored, heads)?;
-        stored.remove_other_tables(db.tables())?;
-        log::table::finish_purge(db.tables(), heads, &witness)?;
-        stored.load_up_to(heads.committed, db.tables())
+        check_same_content(db.tables(), &stored_state, positions)?;
+        stored_state.remove_other_tables(db.tables())?;
+        log::table::finish_purge(db.tables(), positions, &witness)?;
+        stored_state.load_up_to(positions.committed, db.tables())
     })
     .map_err(|error| OpenError::from_read_error(&path, &error))?;
 
-    if has_other {
+    if has_renewal_database {
         // An interrupted database rewrite may have left a copy behind. It is safe to remove now
         // that the current database is verified and durable.
         working_copy::remove_leftover(db.dir())?;
@@ -109,7 +109,7 @@ pub(crate) fn open(
         db,
         witness,
         mirror,
-        heads,
+        positions,
         history,
         loaded,
         damage,
@@ -123,40 +123,42 @@ fn verify(
     dir: &DataDir,
     witness: &WitnessFile,
     boot_id: Option<&str>,
-) -> Result<Verified, OpenError> {
+) -> Result<VerifiedContent, OpenError> {
     db::read_copy(engine, dir, |tables| {
-        let read = catch_panic(READ_ACTION, || {
-            let stored = state::table::read(tables)?;
+        let result = catch_panic(READ_ACTION, || {
+            let stored_state = state::table::read(tables)?;
             let history = LogHistory::default();
-            let heads = log::table::load(tables, stored.last_applied(), witness, &history)?;
-            log::table::check_purged_part(tables, heads)?;
+            let positions =
+                log::table::load(tables, stored_state.last_applied(), witness, &history)?;
+            log::table::check_purged_part(tables, positions)?;
 
-            let entries = || log::table::entries_after(tables, heads.purged);
-            let former = MirrorContent::read(&dir.database(), boot_id);
-            former.check(entries()?)?;
+            let entries = || log::table::entries_after(tables, positions.purged);
+            let old_mirror = MirrorContent::read(&dir.database(), boot_id);
+            old_mirror.check(entries()?)?;
 
             let mirror = LogMirror::new(dir.database(), boot_id.map(str::to_owned));
-            mirror.rewrite(heads.vote, entries()?);
+            mirror.rewrite(positions.vote, entries()?);
 
-            Ok(Verified {
-                stored,
-                heads,
+            Ok(VerifiedContent {
+                stored_state,
+                positions,
                 history,
                 mirror,
-                was_used_by_older_release: former
-                    .shows_older_release(witness.record(), heads.purged),
+                was_used_by_older_release: old_mirror
+                    .shows_older_release(witness.record(), positions.purged),
             })
         });
-        read.map_err(|error| OpenError::from_read_error(dir.path(), &error))
+        result.map_err(|error| OpenError::from_read_error(dir.path(), &error))
     })
 }
 
 /// Rebuilds the database if `error` may be caused by corruption, and returns a description of what
 /// happened.
 ///
-/// A corrupted database can return bytes that look like data of a newer release. Real data of such
-/// a release is in the log mirror or the Raft snapshot too, where it counts as missing. Such a
-/// database is only rebuilt without any loss.
+/// An error about a newer release may be corruption too, because wrong bytes can look like newer
+/// data. In that case the database is rebuilt only if nothing is lost. This protects data that
+/// really is newer: it is unreadable in the log mirror or the Raft snapshot too, and so counts as
+/// lost.
 fn rebuild(
     mut error: OpenError,
     engine: &Arc<dyn Engine>,
@@ -207,17 +209,17 @@ fn rebuild(
     Ok(damage)
 }
 
-/// Checks that the database ends like its verified copy. It doesn't if the disk returns other bytes
-/// at each read.
+/// Checks that the database has the same vote, last entry and state position as its verified copy.
+/// They can differ if the disk returns other bytes at each read.
 fn check_same_content(
     tables: &Tables,
-    stored: &UndecodedState,
-    heads: LogPositions,
+    stored_state: &UndecodedState,
+    positions: LogPositions,
 ) -> Result<(), DbError> {
     let vote = log::table::get(&tables.meta, log::table::VOTE, "the vote")?;
     let newest = log::table::newest_entry(&tables.log)?;
-    let has_last = heads.last == heads.purged || newest == heads.last;
-    if has_last && vote == heads.vote && stored.is_position_of(tables)? {
+    let has_last = positions.last == positions.purged || newest == positions.last;
+    if has_last && vote == positions.vote && stored_state.is_position_of(tables)? {
         return Ok(());
     }
     Err(DbError::Damaged(

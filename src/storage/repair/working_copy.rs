@@ -37,7 +37,7 @@ pub struct DataDirCopy {
     _lock: DirectoryLock,
     path: PathBuf,
     /// Time of the last write to the original database.
-    written: Option<SystemTime>,
+    modified_at: Option<SystemTime>,
 }
 
 impl DataDirCopy {
@@ -65,7 +65,7 @@ impl DataDirCopy {
                 damage = Some(error);
                 Ok(())
             }
-            checked => checked,
+            result => result,
         })?;
 
         if damage.is_some() {
@@ -91,7 +91,7 @@ impl DataDirCopy {
         };
         remove_directory(&copy)?;
 
-        let written = latest_modified_time(&path.join(DATABASE));
+        let modified_at = latest_modified_time(&path.join(DATABASE));
         if let Err(error) = copy_data(path, &copy) {
             // Remove the partial copy: it may have filled the disk, and the node needs space to
             // start.
@@ -103,7 +103,7 @@ impl DataDirCopy {
             original: path.to_owned(),
             _lock: lock,
             path: copy,
-            written,
+            modified_at,
         })
     }
 
@@ -128,7 +128,7 @@ impl DataDirCopy {
 
     /// Returns the modification time of the original database, if the file system reports one.
     pub fn original_modified_time(&self) -> Option<SystemTime> {
-        self.written
+        self.modified_at
     }
 
     /// Removes the copy and leaves the original unchanged.
@@ -160,28 +160,28 @@ impl DataDirCopy {
     ///
     /// [`DirError::Io`] if a file operation fails.
     pub fn replace_original(self) -> Result<PathBuf, DirError> {
-        let place = &self.original;
+        let directory = &self.original;
         // Use the owner of `node.json`, because the directory itself may be a mount point owned by
         // root.
-        chown_like(&place.join(IDENTITY), &self.path)?;
+        chown_like(&directory.join(IDENTITY), &self.path)?;
 
         // Replace `VERSION` first, because the new database may be too new for older programs.
-        move_small_file(&self.path.join(VERSION), &place.join(VERSION))?;
-        let kept = replace_database(place, &self.path.join(DATABASE))?;
+        move_small_file(&self.path.join(VERSION), &directory.join(VERSION))?;
+        let backup_path = replace_database(directory, &self.path.join(DATABASE))?;
         // Replace the witness file last. This is safe because the new database also satisfies the
         // old witness file.
-        move_small_file(&self.path.join(WITNESS), &place.join(WITNESS))?;
+        move_small_file(&self.path.join(WITNESS), &directory.join(WITNESS))?;
 
         // The node belongs to the cluster in the new database. After a crash at this point, the
         // recovery must be repeated.
         for departure in Departure::ALL {
-            departure.store_in(place, false)?;
+            departure.store_in(directory, false)?;
         }
-        PreparedTakeover::remove(place)?;
+        PreparedTakeover::remove(directory)?;
 
         remove_directory(&self.path)?;
-        sync_directory(place)?;
-        Ok(kept)
+        sync_directory(directory)?;
+        Ok(backup_path)
     }
 }
 
@@ -213,27 +213,28 @@ impl Drop for ScratchDir {
     }
 }
 
-/// Durably replaces the database of the data directory `place` with the closed database in the
-/// directory `new`. Returns the new path of the replaced database. A crash at any point leaves one
-/// of the two intact and in place.
-pub(crate) fn replace_database(place: &Path, new: &Path) -> Result<PathBuf, DirError> {
-    let mut kept = place.join(REPLACED_DIR);
+/// Durably replaces the database of the data `directory` with the closed database in the directory
+/// `new`. Returns the new path of the replaced database. A crash at any point leaves one of the two
+/// intact and in place.
+pub(crate) fn replace_database(directory: &Path, new: &Path) -> Result<PathBuf, DirError> {
+    let mut backup_path = directory.join(REPLACED_DIR);
     let mut number = 1;
-    while kept.exists() {
+    while backup_path.exists() {
         number += 1;
-        kept = place.join(format!("{REPLACED_DIR}-{number}"));
+        backup_path = directory.join(format!("{REPLACED_DIR}-{number}"));
     }
 
-    std::fs::rename(new, &kept).map_err(to_dir_error("move", new))?;
+    // Move the new database to the backup path first. The exchange then leaves the old one there.
+    std::fs::rename(new, &backup_path).map_err(to_dir_error("move", new))?;
     // Neither database is below `recovery/` now, so a retry can't delete them.
-    if let Err(error) = exchange(&kept, &place.join(DATABASE)) {
-        // Ignore the error: `kept` is still the new database, and only takes up space.
-        let _ = remove_directory(&kept);
+    if let Err(error) = exchange(&backup_path, &directory.join(DATABASE)) {
+        // Ignore the error: `backup_path` is still the new database, and only takes up space.
+        let _ = remove_directory(&backup_path);
         return Err(error);
     }
 
-    sync_directory(place)?;
-    Ok(kept)
+    sync_directory(directory)?;
+    Ok(backup_path)
 }
 
 /// Removes the leftovers of an interrupted recovery or renewal, which are as large as the database.
@@ -243,9 +244,9 @@ pub(crate) fn remove_leftover(dir: &DataDir) -> Result<(), DirError> {
 
 /// Returns whether `recovery/` contains a database left by an interrupted renewal (database
 /// rewrite), as opposed to a recovery. That database may be the only intact copy.
-pub(crate) fn has_renewal_database(place: &Path) -> bool {
+pub(crate) fn has_renewal_database(directory: &Path) -> bool {
     // `db` is a file in a sled database, but a directory in a data directory.
-    place.join(COPY_DIR).join(DATABASE).is_file()
+    directory.join(COPY_DIR).join(DATABASE).is_file()
 }
 
 /// Swaps two directories atomically. They should have the same parent, so that one fsync makes the
@@ -258,9 +259,13 @@ pub(crate) fn exchange(one: &Path, other: &Path) -> Result<(), DirError> {
 /// Rejects symlinks, because the link target would stay on disk.
 pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
     let database = dir.database();
-    let found = std::fs::symlink_metadata(&database).map_err(to_dir_error("read", &database))?;
-    let place = std::fs::metadata(dir.path()).map_err(to_dir_error("read", dir.path()))?;
-    if !found.is_dir() || system::device(&found) != system::device(&place) {
+    let database_metadata =
+        std::fs::symlink_metadata(&database).map_err(to_dir_error("read", &database))?;
+    let directory_metadata =
+        std::fs::metadata(dir.path()).map_err(to_dir_error("read", dir.path()))?;
+    if !database_metadata.is_dir()
+        || system::device(&database_metadata) != system::device(&directory_metadata)
+    {
         let reason = io::Error::other("it is a link, or on a file system of its own");
         return Err(to_dir_error("exchange", &database)(reason));
     }
@@ -283,14 +288,15 @@ fn move_small_file(from: &Path, to: &Path) -> Result<(), DirError> {
 /// Recursively gives `path` the same owner as `model`. This lets the node's user read files created
 /// by root.
 fn chown_like(model: &Path, path: &Path) -> Result<(), DirError> {
-    let look = |path: &Path| std::fs::symlink_metadata(path).map_err(to_dir_error("read", path));
-    let owner = look(model)?;
-    let own = look(path)?;
+    let read_metadata =
+        |path: &Path| std::fs::symlink_metadata(path).map_err(to_dir_error("read", path));
+    let owner = read_metadata(model)?;
+    let metadata = read_metadata(path)?;
 
-    system::copy_owner_as_root(&owner, &own, path)
+    system::copy_owner_as_root(&owner, &metadata, path)
         .map_err(to_dir_error("change the owner of", path))?;
 
-    if own.is_dir() {
+    if metadata.is_dir() {
         for entry in std::fs::read_dir(path).map_err(to_dir_error("list", path))? {
             chown_like(model, &entry.map_err(to_dir_error("list", path))?.path())?;
         }
@@ -380,85 +386,93 @@ mod tests {
     #[test]
     fn a_working_copy_replaces_the_original_or_is_discarded_completely() {
         let folder = tempfile::tempdir().expect("folder");
-        let place = folder.path().join("data");
-        let missing = DataDirCopy::create(&place).err().expect("nothing to copy");
-        assert!(matches!(missing, DirError::Io { .. }), "{missing}");
-        assert!(!place.exists());
+        let directory = folder.path().join("data");
+        let error = DataDirCopy::create(&directory)
+            .err()
+            .expect("nothing to copy");
+        assert!(matches!(error, DirError::Io { .. }), "{error}");
+        assert!(!directory.exists());
 
-        drop(DataDir::open(&place).expect("new"));
-        let database = place.join(DATABASE);
+        drop(DataDir::open(&directory).expect("new"));
+        let database = directory.join(DATABASE);
         std::fs::create_dir(&database).expect("a directory");
         std::fs::write(database.join("log"), "old").expect("written");
-        std::fs::write(place.join(WITNESS), "1").expect("written");
+        std::fs::write(directory.join(WITNESS), "1").expect("written");
 
-        let copy = DataDirCopy::create(&place).expect("a copy");
-        let locked = DataDir::open(&place).expect_err("it is locked");
-        assert!(matches!(locked, DirError::InUse { .. }), "{locked}");
+        let copy = DataDirCopy::create(&directory).expect("a copy");
+        let error = DataDir::open(&directory).expect_err("a locked directory");
+        assert!(matches!(error, DirError::InUse { .. }), "{error}");
         assert!(copy.original_modified_time().is_some());
         std::fs::write(copy.path().join(DATABASE).join("log"), "new").expect("written");
         copy.discard().expect("removed");
         assert_eq!(read(&database.join("log")), "old");
-        assert!(!place.join(COPY_DIR).exists());
+        assert!(!directory.join(COPY_DIR).exists());
 
         let link = database.join("link");
         std::os::unix::fs::symlink("missing", &link).expect("a link");
-        assert!(DataDirCopy::create(&place).is_err(), "it cannot be copied");
-        assert!(!place.join(COPY_DIR).exists());
+        assert!(
+            DataDirCopy::create(&directory).is_err(),
+            "a broken link was copied"
+        );
+        assert!(!directory.join(COPY_DIR).exists());
         std::fs::remove_file(&link).expect("removed");
 
-        for kept in ["before-recovery", "before-recovery-2"] {
-            let copy = DataDirCopy::create(&place).expect("a copy");
+        for backup_path in ["before-recovery", "before-recovery-2"] {
+            let copy = DataDirCopy::create(&directory).expect("a copy");
             let old = read(&database.join("log"));
             std::fs::write(copy.path().join(DATABASE).join("log"), "new").expect("written");
             std::fs::write(copy.path().join(WITNESS), "2").expect("written");
-            assert_eq!(copy.replace_original().expect("replaced"), place.join(kept));
+            assert_eq!(
+                copy.replace_original().expect("replaced"),
+                directory.join(backup_path)
+            );
             assert_eq!(read(&database.join("log")), "new");
-            assert_eq!(read(&place.join(WITNESS)), "2");
-            assert_eq!(read(&place.join(kept).join("log")), old);
-            assert!(!place.join(COPY_DIR).exists());
+            assert_eq!(read(&directory.join(WITNESS)), "2");
+            assert_eq!(read(&directory.join(backup_path).join("log")), old);
+            assert!(!directory.join(COPY_DIR).exists());
         }
 
         // Root may run a recovery for the node's user, on a volume that belongs to root.
-        let identity = place.join(IDENTITY);
+        let identity = directory.join(IDENTITY);
         if rustix::process::geteuid().is_root() {
             lchown(&identity, Some(65534), Some(65534)).expect("another owner");
         }
-        let copy = DataDirCopy::create(&place).expect("a copy");
+        let copy = DataDirCopy::create(&directory).expect("a copy");
         std::fs::write(copy.path().join(WITNESS), "3").expect("written");
         copy.replace_original().expect("replaced");
-        let owner = |path: &Path| std::fs::metadata(path).expect("it exists").uid();
-        for path in [VERSION, WITNESS, DATABASE].map(|name| place.join(name)) {
+        let owner = |path: &Path| std::fs::metadata(path).expect("a file").uid();
+        for path in [VERSION, WITNESS, DATABASE].map(|name| directory.join(name)) {
             assert_eq!(owner(&path), owner(&identity), "{}", path.display());
         }
         assert_eq!(owner(&database.join("log")), owner(&identity));
 
         // Simulate an interrupted recovery.
-        std::fs::create_dir(place.join(COPY_DIR)).expect("a directory");
-        remove_leftover(&DataDir::open(&place).expect("it can be used")).expect("removed");
-        assert!(!place.join(COPY_DIR).exists());
+        std::fs::create_dir(directory.join(COPY_DIR)).expect("a directory");
+        remove_leftover(&DataDir::open(&directory).expect("a valid directory")).expect("removed");
+        assert!(!directory.join(COPY_DIR).exists());
     }
 
     #[test]
     fn a_working_copy_keeps_the_database_of_an_interrupted_renewal() {
         let folder = tempfile::tempdir().expect("folder");
-        let place = folder.path();
-        drop(DataDir::open(place).expect("new"));
-        std::fs::write(place.join(WITNESS), "1").expect("written");
+        let directory = folder.path();
+        drop(DataDir::open(directory).expect("new"));
+        std::fs::write(directory.join(WITNESS), "1").expect("written");
         for name in [DATABASE, COPY_DIR] {
-            std::fs::create_dir(place.join(name)).expect("a directory");
-            std::fs::write(place.join(name).join(DATABASE), name).expect("written");
+            std::fs::create_dir(directory.join(name)).expect("a directory");
+            std::fs::write(directory.join(name).join(DATABASE), name).expect("written");
         }
-        let copy = DataDirCopy::create(place).expect("a copy");
-        assert_eq!(copy.renewal_database(), Some(place.join(COPY_DIR)));
+        let copy = DataDirCopy::create(directory).expect("a copy");
+        assert_eq!(copy.renewal_database(), Some(directory.join(COPY_DIR)));
         assert_eq!(read(&copy.path().join(DATABASE).join(DATABASE)), DATABASE);
         copy.discard().expect("removed");
-        DataDirCopy::create(place)
+        DataDirCopy::create(directory)
             .expect("a copy")
             .replace_original()
             .expect("replaced");
-        assert_eq!(read(&place.join(COPY_DIR).join(DATABASE)), COPY_DIR);
+        assert_eq!(read(&directory.join(COPY_DIR).join(DATABASE)), COPY_DIR);
         assert_eq!(
-            std::fs::read_dir(place.join(COPY_DIR))
+            std::fs::read_dir(directory.join(COPY_DIR))
                 .expect("a list")
                 .count(),
             1
@@ -470,12 +484,12 @@ mod tests {
         let folder = tempfile::tempdir().expect("folder");
         let dir = DataDir::open(folder.path()).expect("new");
         std::fs::create_dir(dir.database()).expect("a directory");
-        check_exchange(&dir).expect("it can be exchanged");
+        check_exchange(&dir).expect("a real directory");
         assert!(!folder.path().join(COPY_DIR).exists());
         let elsewhere = folder.path().join("elsewhere");
         std::fs::rename(dir.database(), &elsewhere).expect("moved");
         std::os::unix::fs::symlink(&elsewhere, dir.database()).expect("a link");
-        let refused = check_exchange(&dir).expect_err("a link").to_string();
-        assert!(refused.contains("it is a link"), "{refused}");
+        let error = check_exchange(&dir).expect_err("a link").to_string();
+        assert!(error.contains("it is a link"), "{error}");
     }
 }

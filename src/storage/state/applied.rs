@@ -61,10 +61,11 @@ impl AppliedState {
         let mut changes = RecordChanges::default();
         let reply = self.apply_one(entry, &mut changes)?;
 
-        // The database also reads the old records. A rejected proposal has moved none of them.
-        let freed = bytes_before.saturating_sub(self.state.stored_size().bytes);
+        // Count the old records too, because the write reads them. Limit `moved_bytes` to the size
+        // of the actual changes, because a rejected proposal has moved nothing.
+        let freed_bytes = bytes_before.saturating_sub(self.state.stored_size().bytes);
         let old_bytes =
-            usize::try_from(freed).unwrap_or(DB_BATCH_BYTES) + moved_bytes.min(changes.bytes);
+            usize::try_from(freed_bytes).unwrap_or(DB_BATCH_BYTES) + moved_bytes.min(changes.bytes);
         changes.bytes += old_bytes;
         if changes.bytes as u64 > atomic_bytes_max(&self.state) {
             changes = RecordChanges::whole_state();
@@ -80,12 +81,14 @@ impl AppliedState {
                 return Err(DbError::Outdated(newer.requirement().clone()));
             }
             EntryPayload::Normal(LoggedCommand::Known(command)) => {
-                let was_hidden = self.state.restore_in_progress().is_some();
+                let was_restoring = self.state.restore_in_progress().is_some();
                 let (outcomes, changed) = self.state.apply(&command);
-                let is_hidden = self.state.restore_in_progress().is_some();
+                let is_restoring = self.state.restore_in_progress().is_some();
 
                 let revision = next_index(self.last_applied);
-                if was_hidden == is_hidden {
+                // The start or end of a restore hides or reveals all records, so everything counts
+                // as changed.
+                if was_restoring == is_restoring {
                     self.policies.record_changes(revision, &changed);
                     self.versions.record_changes(revision, &changed);
                 } else {
@@ -130,7 +133,8 @@ impl RecordChanges {
     }
 
     /// Returns whether these changes must be written before the `later` ones are added, because
-    /// together they could exceed an atomic batch. One copy of the whole state takes any changes.
+    /// together they could exceed an atomic batch. That never applies if the whole state is
+    /// written, which has no size limit.
     pub(crate) fn is_too_large_with(&self, later: &Self) -> bool {
         let is_large = self.is_full_batch() || self.bytes + later.bytes > 2 * DB_BATCH_BYTES;
         is_large && !self.is_whole_state && !later.is_whole_state

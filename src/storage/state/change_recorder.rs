@@ -23,8 +23,8 @@ impl ChangeRecorder {
 
     /// Remembers the new value of a database record. Does nothing if there is no subscriber.
     pub(crate) fn record_change(&self, id: &[u8], value: Option<&[u8]>) {
-        if let Some(noted) = &mut *self.lock_changes() {
-            noted.insert(id.to_vec(), value.map(<[u8]>::to_vec));
+        if let Some(changes) = &mut *self.lock_changes() {
+            changes.insert(id.to_vec(), value.map(<[u8]>::to_vec));
         }
     }
 
@@ -37,8 +37,8 @@ impl ChangeRecorder {
 impl ChangeSubscription {
     /// Returns the newest value of each record that has changed since the last call.
     pub(crate) fn take(&self) -> Changes {
-        let mut noted = self.0.lock_changes();
-        noted.as_mut().map(std::mem::take).unwrap_or_default()
+        let mut changes = self.0.lock_changes();
+        changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 }
 
@@ -56,14 +56,14 @@ mod tests {
     fn changes_are_recorded_only_while_there_is_a_subscriber() {
         let changes = ChangeRecorder::default();
         changes.record_change(b"a", Some(b"0"));
-        let follower = changes.subscribe();
+        let subscription = changes.subscribe();
         changes.record_change(b"a", Some(b"1"));
         changes.record_change(b"b", Some(b"1"));
         changes.record_change(b"a", None);
         let expected = [(b"a".to_vec(), None), (b"b".to_vec(), Some(b"1".to_vec()))];
-        assert_eq!(follower.take(), Changes::from(expected));
-        assert_eq!(follower.take(), Changes::new());
-        drop(follower);
+        assert_eq!(subscription.take(), Changes::from(expected));
+        assert_eq!(subscription.take(), Changes::new());
+        drop(subscription);
         changes.record_change(b"a", Some(b"2"));
         assert!(changes.lock_changes().is_none());
     }

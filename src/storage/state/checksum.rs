@@ -44,19 +44,19 @@ mod tests {
 
     #[test]
     fn the_checksum_ignores_order_and_removed_records() {
-        let mut one = StateChecksum::default();
-        one.add(b"a", b"1");
-        one.add(b"b", b"2");
-        one.subtract(b"a", b"1");
-        one.add(b"a", b"3");
+        let mut checksum = StateChecksum::default();
+        checksum.add(b"a", b"1");
+        checksum.add(b"b", b"2");
+        checksum.subtract(b"a", b"1");
+        checksum.add(b"a", b"3");
         let mut other = StateChecksum::default();
         other.add(b"a", b"3");
-        assert_ne!(one, other);
+        assert_ne!(checksum, other);
         other.add(b"b", b"2");
-        assert_eq!(one, other);
+        assert_eq!(checksum, other);
         let mut moved = StateChecksum::default();
         moved.add(b"a3", b"");
         moved.add(b"b", b"2");
-        assert_ne!(one, moved);
+        assert_ne!(checksum, moved);
     }
 }

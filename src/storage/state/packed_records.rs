@@ -29,18 +29,18 @@ impl PackedRecords {
         self.0.push(chunk);
     }
 
-    /// Calls `take` with each ID and value in insertion order, until it fails. Frees each buffer
-    /// after its last record, so that `take` can reuse the memory.
+    /// Calls `visit` with each ID and value in insertion order, until it fails. Frees each buffer
+    /// after its last record, so that `visit` can reuse the memory.
     pub(crate) fn consume<E>(
         self,
-        mut take: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         for chunk in self.0 {
             let mut rest = chunk.bytes.as_slice();
             for (id_bytes, value_bytes) in chunk.lengths {
-                let (record, later) = rest.split_at(id_bytes + value_bytes);
-                take(&record[..id_bytes], &record[id_bytes..])?;
-                rest = later;
+                let (record, remainder) = rest.split_at(id_bytes + value_bytes);
+                visit(&record[..id_bytes], &record[id_bytes..])?;
+                rest = remainder;
             }
         }
         Ok(())

@@ -108,7 +108,7 @@ impl AppliedStatePublisher {
 /// The state machine. There is one instance, which openraft owns.
 pub struct StateStore {
     disk: Disk,
-    images: Arc<RaftSnapshotStore>,
+    snapshot_store: Arc<RaftSnapshotStore>,
     publisher: AppliedStatePublisher,
     writer: StateWriter,
     /// Whether to check that applied entries are consecutive.
@@ -119,7 +119,7 @@ pub struct StateStore {
 impl StateStore {
     pub(crate) fn new(
         disk: Disk,
-        images: Arc<RaftSnapshotStore>,
+        snapshot_store: Arc<RaftSnapshotStore>,
         loaded: LoadedState,
         traced: TracedProposals,
     ) -> Self {
@@ -133,7 +133,7 @@ impl StateStore {
 
         Self {
             disk,
-            images,
+            snapshot_store,
             publisher,
             writer,
             strict: true,
@@ -176,11 +176,11 @@ impl StateStore {
     /// an upgrade is safer than skipping the entry or letting Raft fail.
     async fn apply_or_halt(&self, mut entries: Vec<Entry>) -> Result<Vec<Reply>, DbError> {
         let newer = entries.iter().enumerate().find_map(newer_command);
-        let Some((place, required)) = newer else {
+        let Some((position, required)) = newer else {
             return self.apply_entries(entries).await;
         };
 
-        entries.truncate(place);
+        entries.truncate(position);
         self.apply_entries(entries).await?;
 
         tracing::error!(
@@ -202,8 +202,8 @@ impl StateStore {
         let mut replies = Vec::with_capacity(entries.len());
 
         for entry in entries {
-            let (done, changes, reply) = self.apply_entry(applied, entry).await?;
-            applied = done;
+            let (next_state, changes, reply) = self.apply_entry(applied, entry).await?;
+            applied = next_state;
             replies.push(reply);
 
             // Queue the changes before publishing the state, so that a later `store` call persists
@@ -236,25 +236,25 @@ impl StateStore {
 
     async fn install(&self, meta: SnapshotMeta, file: RaftSnapshotFile) -> Result<(), DbError> {
         self.disk.ensure_healthy()?;
-        let own = self.publisher.published.load_full();
-        if next_index(meta.last_log_id) < next_index(own.last_applied) {
+        let current = self.publisher.published.load_full();
+        if next_index(meta.last_log_id) < next_index(current.last_applied) {
             return Err(DbError::SnapshotRefused(
                 "older than the applied state".to_owned(),
             ));
         }
 
-        let images = Arc::clone(&self.images);
+        let snapshot_store = Arc::clone(&self.snapshot_store);
         let disk = self.disk.clone();
-        let (applied, adopted) = self
+        let (applied, stored_snapshot) = self
             .disk
             .blocking()
             .run("read a snapshot", move || {
-                let state = file.load(&meta, &own.state)?;
+                let state = file.load(&meta, &current.state)?;
                 if let Some(required) = MinimumRelease::of(state.level()) {
                     disk.raise_level_blocking(&required)?;
                 }
 
-                let adopted = images.adopt(&file, &meta)?;
+                let stored_snapshot = snapshot_store.adopt(&file, &meta)?;
                 let applied = AppliedState {
                     state,
                     last_applied: meta.last_log_id,
@@ -262,18 +262,18 @@ impl StateStore {
                     policies: PolicyChanges::unknown_until(next_index(meta.last_log_id)),
                     versions: VersionChanges::unknown_until(next_index(meta.last_log_id)),
                 };
-                Ok((applied, adopted))
+                Ok((applied, stored_snapshot))
             })
             .await?;
 
-        let replaced = self.writer.replace_all(&applied).await?;
+        let old_generation = self.writer.replace_all(&applied).await?;
         self.publisher.publish(&applied);
 
-        let images = Arc::clone(&self.images);
+        let snapshot_store = Arc::clone(&self.snapshot_store);
         self.disk
             .write_on_state_thread("remove the old state", move |tables| {
-                images.replace_all(&adopted)?;
-                tables.drop_state(replaced)
+                snapshot_store.replace_all(&stored_snapshot)?;
+                tables.drop_state(old_generation)
             })
             .await?;
         self.disk.reached(Step::InstallOldDropped);
@@ -303,17 +303,17 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder {
             disk: self.disk.clone(),
-            images: Arc::clone(&self.images),
+            snapshot_store: Arc::clone(&self.snapshot_store),
             applied: self.publisher.published.load_full(),
             latest: self.published(),
         }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<RaftSnapshotFile>, StorageError> {
-        let images = Arc::clone(&self.images);
+        let snapshot_store = Arc::clone(&self.snapshot_store);
         self.disk
             .blocking()
-            .run("receive a snapshot", move || images.receive())
+            .run("receive a snapshot", move || snapshot_store.receive())
             .await
             .map(Box::new)
             .map_err(RaftOperation::WriteSnapshot.error_mapper())
@@ -330,18 +330,18 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
-        Ok(self.images.current())
+        Ok(self.snapshot_store.current())
     }
 }
 
 /// Returns whether a log entry is cheap to apply regardless of the state's size. Creating or
 /// deleting a key is cheap.
 fn is_cheap_to_apply(entry: &Entry) -> bool {
-    let is_short =
+    let is_cheap =
         |proposal: &Proposal| matches!(proposal.op, Op::CreateKey { .. } | Op::DeleteKey { .. });
     match &entry.payload {
         EntryPayload::Normal(LoggedCommand::Known(command)) => {
-            command.proposals.iter().all(is_short)
+            command.proposals.iter().all(is_cheap)
         }
         EntryPayload::Normal(LoggedCommand::Newer(_)) => false,
         EntryPayload::Blank | EntryPayload::Membership(_) => true,
@@ -350,10 +350,10 @@ fn is_cheap_to_apply(entry: &Entry) -> bool {
 
 /// Returns the entry's position and the release it requires, or `None` if this release supports its
 /// commands.
-fn newer_command((place, entry): (usize, &Entry)) -> Option<(usize, MinimumRelease)> {
+fn newer_command((position, entry): (usize, &Entry)) -> Option<(usize, MinimumRelease)> {
     match &entry.payload {
         EntryPayload::Normal(LoggedCommand::Newer(newer)) => {
-            Some((place, newer.requirement().clone()))
+            Some((position, newer.requirement().clone()))
         }
         _ => None,
     }

@@ -27,11 +27,12 @@ const POSITION: &[u8] = &[0];
 /// needs about eight times this amount of memory for a batch.
 const ATOMIC_CHANGE_BYTES: u64 = 6 << 20;
 
-/// A batch may be larger by the state's predicted memory divided by this number. It then takes a
-/// part of the memory that the prediction has for reading a snapshot.
+/// Divisor that raises the size limit of an atomic batch with the size of the state: by the state's
+/// predicted peak memory divided by this number. The prediction includes room for reading a
+/// snapshot, of which such a batch uses a part.
 const STATE_PER_ATOMIC_CHANGE: u64 = 32;
 
-/// What each changed record adds to the size of a change, besides its values.
+/// Bytes that are counted for each changed record, in addition to its values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 
 /// Metadata stored with the state: last applied log ID, membership and checksum.
@@ -75,14 +76,14 @@ pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
         }
     }
 
-    let complete = tally == position.tally;
+    let is_complete = tally == position.tally;
     let expected = position.tally;
     let stored = UndecodedState {
         position,
         generation,
         records,
     };
-    if complete {
+    if is_complete {
         return Ok(stored);
     }
 
@@ -179,8 +180,12 @@ pub(crate) fn change_record(
     value: Option<&[u8]>,
 ) -> Result<usize, DbError> {
     // Count the parts first, because that is much cheaper than reading a record that doesn't exist.
-    let known = table.stored_part_count(id)?;
-    let old = if known > 0 { table.get(id)? } else { None };
+    let old_part_count = table.stored_part_count(id)?;
+    let old = if old_part_count > 0 {
+        table.get(id)?
+    } else {
+        None
+    };
     if let Some(old) = &old {
         tally.subtract(id, old);
     }
@@ -188,7 +193,7 @@ pub(crate) fn change_record(
     match value {
         Some(value) => {
             tally.add(id, value);
-            batch.put_without_lookup(known, id, value)?;
+            batch.put_without_lookup(old_part_count, id, value)?;
         }
         None => batch.remove(table, id)?,
     }
@@ -280,8 +285,9 @@ pub(super) fn bytes_moved_by(state: &State, entry: &Entry) -> usize {
         .sum()
 }
 
-/// Returns by how much one operation can enlarge a database with `state`, by making a node write
-/// the whole state again. Reads all key versions.
+/// Returns the most bytes by which a single operation can enlarge a database with `state`. That is
+/// the size of a second copy if an operation could force a rewrite of the whole state, and
+/// otherwise 0. Reads all key versions.
 pub fn largest_copy_bytes(state: &State) -> u64 {
     if exceeds_batch(state, state.largest_key_bytes()) {
         new_database_bytes(state)

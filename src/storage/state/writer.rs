@@ -1,9 +1,9 @@
 //! Persists the applied state, so that a start doesn't have to replay the whole log.
 //!
 //! Each generation of the state has a table `state-<n>`: record ID → record (both defined in
-//! `machine`), and the position under key 0. `meta/generation` names the current generation. Each
-//! batch holds the changes of some entries together with the position after them, so the table is
-//! always consistent.
+//! `state_machine`), and the position under key 0. `meta/generation` names the current generation.
+//! Each batch holds the changes of some entries together with the position after them, so the table
+//! is always consistent.
 //!
 //! The table may lag behind, because the log has the later entries: they are purged only after
 //! [`StateWriter::store`] and an fsync. Requests therefore don't wait for this table, and all
@@ -37,7 +37,7 @@ pub(crate) struct StateWriter(Arc<Shared>);
 struct Shared {
     disk: Disk,
     /// Changes that are not stored yet, and the state that results from them.
-    waiting: Mutex<Option<(RecordChanges, AppliedState)>>,
+    pending: Mutex<Option<(RecordChanges, AppliedState)>>,
     stored: Mutex<LastWrittenStateInfo>,
 }
 
@@ -74,7 +74,7 @@ impl StateWriter {
         };
         Self(Arc::new(Shared {
             disk,
-            waiting: Mutex::default(),
+            pending: Mutex::default(),
             stored: Mutex::new(stored),
         }))
     }
@@ -97,6 +97,8 @@ impl StateWriter {
         }
 
         let (before, after) = self.0.add(changes, applied);
+        // Schedule a write for the first pending change, and an immediate one when the batch fills
+        // up.
         if before != after {
             // Use a weak reference, so that this task doesn't keep the storage open.
             let shared = Arc::downgrade(&self.0);
@@ -187,17 +189,17 @@ impl Shared {
 
     /// Queues state changes. Returns how full the queue was before, and how full it is now.
     fn add(&self, changes: RecordChanges, applied: &AppliedState) -> (QueueFill, QueueFill) {
-        let mut waiting = self.lock_pending();
-        let earlier = waiting.take();
+        let mut pending = self.lock_pending();
+        let earlier = pending.take();
         let before = earlier
             .as_ref()
             .map_or(QueueFill::Empty, |(changes, _)| QueueFill::of(changes));
 
-        let mut all = earlier.map_or_else(RecordChanges::default, |(earlier, _)| earlier);
-        all.extend(changes);
-        let after = QueueFill::of(&all);
+        let mut merged = earlier.map_or_else(RecordChanges::default, |(earlier, _)| earlier);
+        merged.extend(changes);
+        let after = QueueFill::of(&merged);
 
-        *waiting = Some((all, applied.clone()));
+        *pending = Some((merged, applied.clone()));
         (before, after)
     }
 
@@ -206,14 +208,14 @@ impl Shared {
             return Ok(());
         };
 
-        let former = self.stored().generation;
+        let old_generation = self.stored().generation;
         let records = changes.into_records();
-        let generation = store_changes(tables, former, records.as_deref(), &applied)?;
+        let generation = store_changes(tables, old_generation, records.as_deref(), &applied)?;
 
         // Forward the changes to a database renewal only after they are stored. Otherwise the new
         // database could be ahead of its log position and apply them twice. After a change of the
         // generation, the renewal starts again.
-        if generation == former {
+        if generation == old_generation {
             let recorder = self.disk.change_recorder();
             for (id, value) in records.iter().flatten() {
                 recorder.record_change(id, value.as_deref());
@@ -231,7 +233,7 @@ impl Shared {
     // Poisoning is harmless: each change is a single assignment.
 
     fn lock_pending(&self) -> MutexGuard<'_, Option<(RecordChanges, AppliedState)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn stored(&self) -> MutexGuard<'_, LastWrittenStateInfo> {

@@ -81,8 +81,8 @@ pub(super) fn remove_mirror(path: &Path) {
 /// Inverts one byte of `file`, in the middle of the `number`th of `count` equal parts.
 fn invert_byte(file: &Path, number: usize, count: usize) {
     let mut bytes = std::fs::read(file).expect("a file");
-    let at = bytes.len() * (2 * number + 1) / (2 * count);
-    bytes[at] ^= 0xff;
+    let offset = bytes.len() * (2 * number + 1) / (2 * count);
+    bytes[offset] ^= 0xff;
     std::fs::write(file, bytes).expect("written");
 }
 
@@ -106,7 +106,7 @@ async fn a_changed_byte_loses_nothing_and_the_corrupted_database_is_kept() {
     let folder = tempfile::tempdir().expect("folder");
     let original = folder.path().join("original");
     let before = fill_and_close(&original).await;
-    let mut rebuilt = 0;
+    let mut rebuild_count = 0;
     for number in 0..8 {
         let path = folder.path().join(number.to_string());
         copy_directory(&original, &path);
@@ -115,11 +115,11 @@ async fn a_changed_byte_loses_nothing_and_the_corrupted_database_is_kept() {
         assert_complete(open_with(&path, Arc::new(AfterReboot)), &before).await;
         if path.join("before-recovery").exists() {
             assert!(files_in(&path.join("before-recovery")) == corrupted);
-            rebuilt += 1;
+            rebuild_count += 1;
         }
         assert!(!path.join("recovery").exists());
     }
-    assert!(rebuilt > 0);
+    assert!(rebuild_count > 0);
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
     let before = fill_and_close(&original).await;
     remove_mirror(&original);
 
-    let mut refused = 0;
+    let mut refusal_count = 0;
     for number in 0..8 {
         let path = folder.path().join(number.to_string());
         copy_directory(&original, &path);
@@ -148,14 +148,14 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
                 assert!(text.contains("--save FILE"), "{text}");
             }
             assert!(files() == corrupted, "{number}: the files have changed");
-            refused += 1;
+            refusal_count += 1;
             invert_byte(&path.join("db/db"), number, 8);
             open(&path)
         });
         assert_complete(storage, &before).await;
     }
 
-    assert!(refused > 0);
+    assert!(refusal_count > 0);
 }
 
 #[tokio::test]
@@ -181,12 +181,12 @@ async fn a_missing_database_is_rejected() {
     let folder = tempfile::tempdir().expect("folder");
     fill_and_close(folder.path()).await;
     std::fs::remove_dir_all(folder.path().join("db")).expect("remove");
-    let refused = open_error_message(folder.path());
+    let message = open_error_message(folder.path());
     assert!(
-        refused.contains("a vote cast by this node is missing"),
-        "{refused}"
+        message.contains("a vote cast by this node is missing"),
+        "{message}"
     );
-    assert_eq!(open_error_message(folder.path()), refused);
+    assert_eq!(open_error_message(folder.path()), message);
 }
 
 /// A power cut can remove the latest vote from both the log mirror and the witness file.
@@ -202,12 +202,12 @@ async fn after_a_power_cut_only_a_recovery_rebuilds_the_database() {
         empty_data_file(path);
     }
     assert_complete(open(&killed), &before).await;
-    let refused = Storage::open(&cut, Arc::new(AfterReboot))
+    let message = Storage::open(&cut, Arc::new(AfterReboot))
         .err()
         .expect("a refusal")
         .to_string();
-    assert!(refused.contains("the latest vote"), "{refused}");
-    let environment = DiskEnvironment::of_server(Arc::new(AfterReboot));
+    assert!(message.contains("the latest vote"), "{message}");
+    let environment = DiskEnvironment::for_server(Arc::new(AfterReboot));
     let (storage, damage) =
         Storage::open_with(&cut, environment, OnDataLoss::Continue).expect("a storage");
     assert!(damage.expect("damage").contains("may be missing"));
@@ -221,14 +221,14 @@ async fn a_recovery_continues_with_the_entries_before_the_first_missing_one() {
     let before = fill_and_close(path).await;
     empty_data_file(path);
     invert_byte(mirror_files(path).last().expect("a file"), 0, 1);
-    let refused = open_error_message(path);
+    let message = open_error_message(path);
     let (mut storage, damage) = Storage::open_for_recovery(path).expect("a storage");
     let after = content(&mut storage).await;
     let first_missing = after.last.expect("entries").index + 1;
     assert!((121..199).contains(&first_missing), "{first_missing}");
     assert_eq!(after.entries, entries(2, 120..first_missing));
     assert_eq!(after.vote, before.vote);
-    for text in [refused, damage.expect("damage")] {
+    for text in [message, damage.expect("damage")] {
         let missing = format!("log entries {first_missing} to 199 are missing");
         assert!(text.contains(&missing), "{text}");
     }

@@ -50,7 +50,7 @@ const SECTOR_BYTES: usize = 512;
 struct PowerLossSimulator {
     durable: Vec<u8>,
     /// Whether fsyncs have no effect.
-    lies: bool,
+    ignores_fsyncs: bool,
     /// State of the random generator that picks the lost sectors.
     random: u64,
 }
@@ -58,21 +58,23 @@ struct PowerLossSimulator {
 impl PowerLossSimulator {
     /// Returns what a power loss leaves of `current`. Each unsynced sector may or may not survive.
     fn cut(&mut self, current: &[u8]) -> Vec<u8> {
-        let style = self.next() % 4;
-        let mut left = self.durable.clone();
-        if style == 0 || current.len() < left.len() {
-            return left;
+        // Mode 0 keeps only the durable content, 1 keeps all sectors, and 2 keeps a random half.
+        // Mode 3 keeps the new length, but no new sector.
+        let mode = self.next() % 4;
+        let mut surviving = self.durable.clone();
+        if mode == 0 || current.len() < surviving.len() {
+            return surviving;
         }
-        left.resize(current.len(), 0);
-        for (old, new) in left
+        surviving.resize(current.len(), 0);
+        for (old, new) in surviving
             .chunks_mut(SECTOR_BYTES)
             .zip(current.chunks(SECTOR_BYTES))
         {
-            if style == 1 || (style == 2 && self.next().is_multiple_of(2)) {
+            if mode == 1 || (mode == 2 && self.next().is_multiple_of(2)) {
                 old.copy_from_slice(new);
             }
         }
-        left
+        surviving
     }
 
     /// Returns the next random number (xorshift64).
@@ -108,7 +110,7 @@ impl DiskHooks for CrashHooks {
             let mut power = power.lock().expect("lock");
             let database = path.join("db/db");
             let current = std::fs::read(&database).expect("database");
-            if is_synced(step) && !power.lies {
+            if is_synced(step) && !power.ignores_fsyncs {
                 power.durable.clone_from(&current);
             }
             std::fs::write(database, power.cut(&current)).expect("database");
@@ -137,20 +139,20 @@ fn is_synced(step: Step) -> bool {
 
 impl CrashHooks {
     fn new(folder: &Path) -> Arc<Self> {
-        Self::with(folder, None)
+        Self::create(folder, None)
     }
 
-    /// Simulates power losses. If `lies` is set, fsyncs have no effect.
-    fn with_power_loss(folder: &Path, lies: bool) -> Arc<Self> {
+    /// Simulates power losses. If `ignores_fsyncs` is set, fsyncs have no effect.
+    fn with_power_loss(folder: &Path, ignores_fsyncs: bool) -> Arc<Self> {
         let power = PowerLossSimulator {
-            lies,
+            ignores_fsyncs,
             random: 0x9e37_79b9_7f4a_7c15,
             ..PowerLossSimulator::default()
         };
-        Self::with(folder, Some(Mutex::new(power)))
+        Self::create(folder, Some(Mutex::new(power)))
     }
 
-    fn with(folder: &Path, power: Option<Mutex<PowerLossSimulator>>) -> Arc<Self> {
+    fn create(folder: &Path, power: Option<Mutex<PowerLossSimulator>>) -> Arc<Self> {
         let from = folder.join("node");
         drop(DataDir::open(&from).expect("new"));
         Arc::new(Self {
@@ -209,7 +211,8 @@ fn states(log: &[Entry]) -> BTreeMap<u64, State> {
     states
 }
 
-fn next(log_id: Option<LogId>) -> u64 {
+/// Returns the number of log entries up to and including `log_id`.
+fn entry_count(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index + 1)
 }
 
@@ -223,10 +226,17 @@ async fn check(path: &Path, acknowledged: &AcknowledgedWrites, states: &BTreeMap
         found.last.max(found.applied) >= acknowledged.last,
         "{context}"
     );
-    assert_eq!(&found.state, &states[&next(found.applied)], "{context}");
-    assert!(next(found.purged) <= next(found.applied), "{context}");
+    assert_eq!(
+        &found.state,
+        &states[&entry_count(found.applied)],
+        "{context}"
+    );
     assert!(
-        next(found.last.max(found.applied)) >= acknowledged.applied,
+        entry_count(found.purged) <= entry_count(found.applied),
+        "{context}"
+    );
+    assert!(
+        entry_count(found.last.max(found.applied)) >= acknowledged.applied,
         "{context}"
     );
     StorageHelper::new(&mut storage.log, &mut storage.state)
@@ -235,16 +245,23 @@ async fn check(path: &Path, acknowledged: &AcknowledgedWrites, states: &BTreeMap
         .map(drop)
         .expect(&context);
     let started = content(&mut storage).await;
-    assert_eq!(&started.state, &states[&next(started.applied)], "{context}");
-    assert!(next(started.snapshot.and_then(|meta| meta.last_log_id)) <= next(started.applied));
-    storage.handle.close().await.expect("close");
-    let mut again = open(path);
     assert_eq!(
-        content(&mut again).await.applied,
+        &started.state,
+        &states[&entry_count(started.applied)],
+        "{context}"
+    );
+    assert!(
+        entry_count(started.snapshot.and_then(|meta| meta.last_log_id))
+            <= entry_count(started.applied)
+    );
+    storage.handle.close().await.expect("close");
+    let mut reopened = open(path);
+    assert_eq!(
+        content(&mut reopened).await.applied,
         started.applied,
         "{context}"
     );
-    again.handle.close().await.expect("close");
+    reopened.handle.close().await.expect("close");
 }
 
 /// Checks all copies, and that each of `steps` was reached.
@@ -285,13 +302,13 @@ async fn without_fsyncs_a_loss_of_power_loses_what_was_acknowledged() {
     let crashes = CrashHooks::with_power_loss(folder.path(), true);
     let states = Arc::new(write_a_log(&crashes).await);
     let copies = std::mem::take(&mut *crashes.copies.lock().expect("lock"));
-    let (all, mut lost) = (copies.len(), 0);
+    let (copy_count, mut loss_count) = (copies.len(), 0);
     for (_, path, acknowledged) in copies {
         let states = Arc::clone(&states);
-        let checked = task::spawn(async move { check(&path, &acknowledged, &states).await });
-        lost += usize::from(checked.await.is_err());
+        let check_task = task::spawn(async move { check(&path, &acknowledged, &states).await });
+        loss_count += usize::from(check_task.await.is_err());
     }
-    assert!(lost > all / 4, "{lost} of {all}");
+    assert!(loss_count > copy_count / 4, "{loss_count} of {copy_count}");
 }
 
 const STEPS_OF_THE_LOG: [Step; 14] = [
@@ -358,7 +375,7 @@ async fn renew_a_database(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
     // remove files during a copy.
     storage.log.wait_for_purged_deletion().await;
     let unfinished = renewal.finish().await.expect("renewed");
-    assert!(unfinished.is_none(), "something is in the way");
+    assert!(unfinished.is_none(), "the renewal did not finish");
     storage.log.save_vote(&Vote::new(2, 2)).await.expect("vote");
     crashes.acknowledge(|acknowledged| acknowledged.vote = Some(Vote::new(2, 2)));
     crashes.commit(&mut storage, entries(2, 50..60)).await;
@@ -463,12 +480,12 @@ async fn a_kill_before_the_state_is_written_loses_nothing() {
     let before = content(&mut storage).await;
     let killed = folder.path().join("killed");
     copy_directory(&folder.path().join("node"), &killed);
-    let mut left = open(&killed);
+    let mut restarted = open(&killed);
     // The state must be current before Raft runs, or the node could request a retired root key.
-    assert_eq!(content(&mut left).await, before);
-    let mut initial = StorageHelper::new(&mut left.log, &mut left.state);
+    assert_eq!(content(&mut restarted).await, before);
+    let mut initial = StorageHelper::new(&mut restarted.log, &mut restarted.state);
     initial.get_initial_state().await.map(drop).expect("start");
-    assert_eq!(content(&mut left).await, before);
+    assert_eq!(content(&mut restarted).await, before);
 }
 
 #[tokio::test]
@@ -500,8 +517,8 @@ impl DiskHooks for StepNotifier {
 #[tokio::test]
 async fn the_state_is_written_in_the_background() {
     let folder = tempfile::tempdir().expect("folder");
-    let (told, mut written) = tokio::sync::mpsc::unbounded_channel();
-    let mut storage = open_with(folder.path(), Arc::new(StepNotifier(Step::Applied, told)));
+    let (sender, mut written) = tokio::sync::mpsc::unbounded_channel();
+    let mut storage = open_with(folder.path(), Arc::new(StepNotifier(Step::Applied, sender)));
     for index in 0..3 {
         commit_only(&mut storage, entries(1, index..index + 1)).await;
 

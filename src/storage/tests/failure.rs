@@ -20,13 +20,13 @@ struct FailingDisk {
 }
 
 impl FailingDisk {
-    fn fails(
+    fn fail_if_configured(
         &self,
-        at: &Mutex<Option<(DiskFile, io::ErrorKind)>>,
+        fault: &Mutex<Option<(DiskFile, io::ErrorKind)>>,
         file: DiskFile,
     ) -> io::Result<()> {
-        match *at.lock().expect("lock") {
-            Some((broken, kind)) if broken == file => {
+        match *fault.lock().expect("lock") {
+            Some((failing_file, kind)) if failing_file == file => {
                 self.has_failed.notify_one();
                 Err(kind.into())
             }
@@ -37,31 +37,31 @@ impl FailingDisk {
 
 impl DiskHooks for FailingDisk {
     fn before_write(&self, file: DiskFile) -> io::Result<()> {
-        self.fails(&self.write, file)
+        self.fail_if_configured(&self.write, file)
     }
 
     fn before_fsync(&self, file: DiskFile) -> io::Result<()> {
-        self.fails(&self.fsync, file)
+        self.fail_if_configured(&self.fsync, file)
     }
 }
 
 /// Checks that nothing is acknowledged after a failure, even if the disk recovers, and that a
 /// restart finds what was acknowledged before.
-async fn nothing_is_acknowledged_after(breaks: impl FnOnce(&FailingDisk)) {
+async fn assert_nothing_is_acknowledged_after(break_disk: impl FnOnce(&FailingDisk)) {
     let folder = tempfile::tempdir().expect("folder");
-    let broken = Arc::new(FailingDisk::default());
-    let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&broken));
+    let disk = Arc::new(FailingDisk::default());
+    let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&disk));
     storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
     commit(&mut storage, entries(1, 0..8)).await;
-    breaks(&broken);
+    break_disk(&disk);
     storage
         .log
         .blocking_append([entry(1, 8)])
         .await
         .expect_err("append acknowledged");
     let reason = storage.handle.wait_for_failure().await;
-    *broken.write.lock().expect("lock") = None;
-    *broken.fsync.lock().expect("lock") = None;
+    *disk.write.lock().expect("lock") = None;
+    *disk.fsync.lock().expect("lock") = None;
     let mut refusals = vec![
         storage.log.blocking_append([entry(1, 8)]).await,
         storage.log.save_vote(&Vote::new(2, 2)).await,
@@ -76,9 +76,9 @@ async fn nothing_is_acknowledged_after(breaks: impl FnOnce(&FailingDisk)) {
             .await
             .map(drop),
     );
-    for refused in refusals {
-        let refused = refused.expect_err("acknowledged").to_string();
-        assert!(refused.contains(&*reason), "{refused}");
+    for refusal in refusals {
+        let refusal = refusal.expect_err("acknowledged").to_string();
+        assert!(refusal.contains(&*reason), "{refusal}");
     }
     assert!(matches!(
         storage.handle.wait_applied(8).await,
@@ -94,17 +94,17 @@ async fn nothing_is_acknowledged_after(breaks: impl FnOnce(&FailingDisk)) {
 
 #[tokio::test]
 async fn a_failed_fsync_stops_the_storage() {
-    nothing_is_acknowledged_after(|broken| {
-        *broken.fsync.lock().expect("lock") = Some((DiskFile::Database, io::ErrorKind::Other));
+    assert_nothing_is_acknowledged_after(|disk| {
+        *disk.fsync.lock().expect("lock") = Some((DiskFile::Database, io::ErrorKind::Other));
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_full_disk_stops_the_storage() {
-    nothing_is_acknowledged_after(|broken| {
+    assert_nothing_is_acknowledged_after(|disk| {
         let full = io::ErrorKind::StorageFull;
-        *broken.write.lock().expect("lock") = Some((DiskFile::Database, full));
+        *disk.write.lock().expect("lock") = Some((DiskFile::Database, full));
     })
     .await;
 }
@@ -114,7 +114,7 @@ async fn a_subscriber_receives_no_changes_that_failed_to_be_stored() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..3)).await;
-    let copy = storage.handle.disk.change_recorder().subscribe();
+    let subscription = storage.handle.disk.change_recorder().subscribe();
     // The position includes the membership, so this oversized member makes storing it fail.
     let member = Member {
         name: "n".repeat(ENCODED_BYTES_MAX),
@@ -133,15 +133,15 @@ async fn a_subscriber_receives_no_changes_that_failed_to_be_stored() {
         .map(drop)
         .expect("applied");
     storage.state.writer().store().await.expect_err("stored");
-    assert!(copy.take().is_empty());
+    assert!(subscription.take().is_empty());
 }
 
 #[tokio::test]
 async fn a_vote_is_not_given_if_it_is_not_durable() {
     let folder = tempfile::tempdir().expect("folder");
-    let broken = Arc::new(FailingDisk::default());
-    let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&broken));
-    *broken.fsync.lock().expect("lock") = Some((DiskFile::Database, io::ErrorKind::Other));
+    let disk = Arc::new(FailingDisk::default());
+    let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&disk));
+    *disk.fsync.lock().expect("lock") = Some((DiskFile::Database, io::ErrorKind::Other));
     storage
         .log
         .save_vote(&Vote::new(1, 1))
@@ -154,22 +154,22 @@ async fn a_vote_is_not_given_if_it_is_not_durable() {
 async fn a_snapshot_that_cannot_be_written_is_retried_while_the_storage_keeps_working() {
     for fsync in [false, true] {
         let folder = tempfile::tempdir().expect("folder");
-        let broken = Arc::new(FailingDisk::default());
-        let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&broken));
+        let disk = Arc::new(FailingDisk::default());
+        let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&disk));
         commit(&mut storage, entries(1, 0..8)).await;
         let old = build_snapshot(&mut storage).await.meta;
         commit(&mut storage, entries(1, 8..9)).await;
-        let failing = if fsync { &broken.fsync } else { &broken.write };
+        let failing = if fsync { &disk.fsync } else { &disk.write };
         *failing.lock().expect("lock") = Some((DiskFile::Snapshot, io::ErrorKind::StorageFull));
         let mut builder = storage.state.get_snapshot_builder().await;
-        let building = task::spawn(async move {
+        let build_task = task::spawn(async move {
             openraft::RaftSnapshotBuilder::build_snapshot(&mut builder).await
         });
-        broken.has_failed.notified().await;
+        disk.has_failed.notified().await;
         commit(&mut storage, entries(1, 9..10)).await;
         assert_eq!(content(&mut storage).await.snapshot, Some(old));
         *failing.lock().expect("lock") = None;
-        let built = building.await.expect("a task").expect("a snapshot");
+        let built = build_task.await.expect("a task").expect("a snapshot");
         assert_eq!(built.meta.last_log_id, Some(log_id(1, 9)));
         reopen_and_compare(folder.path(), storage).await;
     }
@@ -238,8 +238,8 @@ async fn corrupted_auxiliary_files_are_quarantined() {
 async fn the_same_directory_is_not_opened_twice() {
     let folder = tempfile::tempdir().expect("folder");
     let storage = open(folder.path());
-    let refused = open_error_message(folder.path());
-    assert!(refused.contains("in use by another process"), "{refused}");
+    let refusal = open_error_message(folder.path());
+    assert!(refusal.contains("in use by another process"), "{refusal}");
     storage.handle.close().await.expect("close");
     open(folder.path());
 }

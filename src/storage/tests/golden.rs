@@ -17,7 +17,7 @@ use crate::state::table::Position;
 /// Collects the current encodings, and checks that the recorded ones still decode.
 struct Golden {
     stored: BTreeMap<String, String>,
-    found: BTreeMap<String, String>,
+    current: BTreeMap<String, String>,
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -27,14 +27,14 @@ fn hex(bytes: &[u8]) -> String {
 fn unhex(text: &str) -> Vec<u8> {
     (0..text.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex"))
+        .map(|offset| u8::from_str_radix(&text[offset..offset + 2], 16).expect("hex"))
         .collect()
 }
 
 impl Golden {
     fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(&mut self, name: &str, value: T) {
         let encoded = encode(&value).expect("an encoding");
-        self.found.insert(name.to_owned(), hex(&encoded));
+        self.current.insert(name.to_owned(), hex(&encoded));
         if let Some(stored) = self.stored.get(name) {
             let decoded: T = decode(&unhex(stored)).expect(name);
             assert_eq!(decoded, value, "{name}");
@@ -58,12 +58,12 @@ async fn recorded_encodings_stay_readable() {
     let stored = include_str!("../testdata/encodings.json");
     let mut golden = Golden {
         stored: serde_json::from_str(stored).expect("encodings"),
-        found: BTreeMap::new(),
+        current: BTreeMap::new(),
     };
-    let at = log_id(300, 70_000);
-    let since = StoredMembership::new(Some(log_id(2, 9)), membership());
+    let position = log_id(300, 70_000);
+    let stored_membership = StoredMembership::new(Some(log_id(2, 9)), membership());
 
-    golden.check("log id", at);
+    golden.check("log id", position);
     golden.check("no log id", None::<LogId>);
     golden.check("vote", Vote::new(3, u64::MAX));
     golden.check("committed vote", Vote::new_committed(3, 1));
@@ -83,7 +83,7 @@ async fn recorded_encodings_stay_readable() {
         ("command entry", entry(1, 2).payload),
         ("membership entry", EntryPayload::Membership(membership())),
     ] {
-        let log_id = at;
+        let log_id = position;
         golden.check(name, Entry { log_id, payload });
     }
 
@@ -92,8 +92,8 @@ async fn recorded_encodings_stay_readable() {
     golden.check(
         "position",
         Position {
-            last_applied: Some(at),
-            membership: since.clone(),
+            last_applied: Some(position),
+            membership: stored_membership.clone(),
             tally,
         },
     );
@@ -101,14 +101,14 @@ async fn recorded_encodings_stay_readable() {
         "promise",
         WitnessRecord {
             vote: Some(Vote::new(3, 1)),
-            last: Some(at),
+            last: Some(position),
         },
     );
     golden.check(
         "snapshot description",
         SnapshotMeta {
-            last_log_id: Some(at),
-            last_membership: since,
+            last_log_id: Some(position),
+            last_membership: stored_membership,
             snapshot_id: "name".to_owned(),
         },
     );
@@ -118,8 +118,10 @@ async fn recorded_encodings_stay_readable() {
     commit(&mut storage, entries(1, 0..3)).await;
     let snapshot = build_snapshot(&mut storage).await;
     let file = std::fs::read(snapshot.snapshot.path()).expect("read");
-    golden.found.insert("snapshot file".to_owned(), hex(&file));
+    golden
+        .current
+        .insert("snapshot file".to_owned(), hex(&file));
 
-    let found = serde_json::to_string_pretty(&golden.found).expect("JSON");
-    assert_eq!(golden.found, golden.stored, "encoded now:\n{found}");
+    let current = serde_json::to_string_pretty(&golden.current).expect("JSON");
+    assert_eq!(golden.current, golden.stored, "encoded now:\n{current}");
 }

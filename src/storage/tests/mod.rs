@@ -266,20 +266,20 @@ async fn reads_for_replication_are_bounded_and_never_empty() {
         .blocking_append(all.clone())
         .await
         .expect("append");
-    reads_are_bounded(&mut storage, &all).await;
+    assert_reads_are_bounded(&mut storage, &all).await;
     // Repeat after a restart, so that the entries come from the database instead of the cache.
     storage.handle.close().await.expect("close");
-    reads_are_bounded(&mut open(folder.path()), &all).await;
+    assert_reads_are_bounded(&mut open(folder.path()), &all).await;
 }
 
-async fn reads_are_bounded(storage: &mut Storage, all: &[Entry]) {
-    let some = storage.log.limited_get_log_entries(1, 6).await;
-    assert_eq!(some.expect("read"), all[1..4]);
-    let one = storage.log.limited_get_log_entries(5, 6).await;
-    assert_eq!(one.expect("read"), all[5..]);
+async fn assert_reads_are_bounded(storage: &mut Storage, all: &[Entry]) {
+    let limited = storage.log.limited_get_log_entries(1, 6).await;
+    assert_eq!(limited.expect("read"), all[1..4]);
+    let last = storage.log.limited_get_log_entries(5, 6).await;
+    assert_eq!(last.expect("read"), all[5..]);
     let mut reader = storage.log.get_log_reader().await;
-    let two = reader.try_get_log_entries(2..=3).await;
-    assert_eq!(two.expect("read"), all[2..=3]);
+    let middle = reader.try_get_log_entries(2..=3).await;
+    assert_eq!(middle.expect("read"), all[2..=3]);
 }
 
 #[tokio::test]
@@ -293,13 +293,13 @@ async fn a_log_with_a_gap_is_rejected() {
         .expect("append");
 
     for wrong in [entry(2, 4), entry(2, 2), entry(1, 3)] {
-        let refused = storage
+        let error = storage
             .log
             .blocking_append([wrong])
             .await
-            .expect_err("a hole")
+            .expect_err("a gap")
             .to_string();
-        assert!(refused.contains("does not follow"), "{refused}");
+        assert!(error.contains("does not follow"), "{error}");
     }
     storage
         .log
@@ -309,13 +309,13 @@ async fn a_log_with_a_gap_is_rejected() {
 
     storage.state.apply(entries(2, 0..2)).await.expect("apply");
     for wrong in [entry(2, 1), entry(2, 3)] {
-        let refused = storage
+        let error = storage
             .state
             .apply([wrong])
             .await
-            .expect_err("a hole")
+            .expect_err("a gap")
             .to_string();
-        assert!(refused.contains("the next index is 2"), "{refused}");
+        assert!(error.contains("the next index is 2"), "{error}");
     }
     storage.state.apply([entry(2, 2)]).await.expect("apply");
 }
@@ -325,15 +325,15 @@ async fn wait_applied_returns_once_the_entry_is_applied() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     let handle = storage.handle.clone();
-    let waiting = task::spawn(async move {
+    let waiter = task::spawn(async move {
         handle.wait_applied(7).await.expect("applied");
         handle.applied().load().last_applied
     });
     commit(&mut storage, entries(1, 0..5)).await;
     storage.handle.wait_applied(4).await.expect("applied");
-    assert!(!waiting.is_finished());
+    assert!(!waiter.is_finished());
     commit(&mut storage, entries(1, 5..9)).await;
-    assert_eq!(waiting.await.expect("task"), Some(log_id(1, 8)));
+    assert_eq!(waiter.await.expect("task"), Some(log_id(1, 8)));
     let handle = storage.handle.clone();
     drop(storage);
     assert!(matches!(handle.wait_applied(9).await, Err(DbError::Closed)));
@@ -346,12 +346,10 @@ async fn disk_stats_report_sizes_and_fsyncs() {
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..5)).await;
     build_snapshot(&mut storage).await;
-    let figures = storage.handle.read_disk_stats().expect("figures");
-    assert_eq!(figures.syncs, 1);
-    assert!(figures.sync_time_max >= figures.sync_time_last);
-    assert!(
-        figures.budget.database_bytes > 0 && figures.snapshot_bytes > 0 && figures.free_bytes > 0
-    );
+    let stats = storage.handle.read_disk_stats().expect("statistics");
+    assert_eq!(stats.syncs, 1);
+    assert!(stats.sync_time_max >= stats.sync_time_last);
+    assert!(stats.budget.database_bytes > 0 && stats.snapshot_bytes > 0 && stats.free_bytes > 0);
     storage.handle.close().await.expect("close");
     assert!(matches!(
         storage.handle.read_disk_stats(),
@@ -375,8 +373,8 @@ impl DiskHooks for DeletionCounter {
 #[tokio::test]
 async fn a_purge_does_not_wait_for_the_deletions_of_the_previous_purge() {
     let folder = tempfile::tempdir().expect("folder");
-    let freed = Arc::new(DeletionCounter::default());
-    let mut storage = open_with(folder.path(), Arc::<DeletionCounter>::clone(&freed));
+    let deletions = Arc::new(DeletionCounter::default());
+    let mut storage = open_with(folder.path(), Arc::<DeletionCounter>::clone(&deletions));
     let blank = |index| Entry {
         log_id: log_id(1, index),
         payload: EntryPayload::Blank,
@@ -384,11 +382,15 @@ async fn a_purge_does_not_wait_for_the_deletions_of_the_previous_purge() {
     commit(&mut storage, (0..3000).map(blank).collect()).await;
     storage.log.purge(log_id(1, 2900)).await.expect("purge");
     storage.log.purge(log_id(1, 2950)).await.expect("purge");
-    assert_eq!(freed.0.load(Ordering::SeqCst), 0, "it has waited");
+    assert_eq!(
+        deletions.0.load(Ordering::SeqCst),
+        0,
+        "the second purge waited for the deletions"
+    );
     storage.log.wait_for_purged_deletion().await;
-    assert_eq!(freed.0.load(Ordering::SeqCst), 2);
-    let left = storage.log.try_get_log_entries(..).await.expect("entries");
-    assert_eq!(left.len(), 49);
+    assert_eq!(deletions.0.load(Ordering::SeqCst), 2);
+    let remaining = storage.log.try_get_log_entries(..).await.expect("entries");
+    assert_eq!(remaining.len(), 49);
 }
 
 /// sled would store larger pages in separate blob files, which are never synced.

@@ -4,7 +4,7 @@ use keswick_state_machine::{PolicyRecord, RecordId, RecordKind};
 
 use super::*;
 
-fn at(index: u64, op: Op) -> Entry {
+fn entry_at(index: u64, op: Op) -> Entry {
     Entry {
         log_id: log_id(1, index),
         payload: command(index, op),
@@ -38,20 +38,23 @@ async fn policy_watchers_are_notified_only_of_policy_changes() {
         name: "key".to_owned(),
         record: key(100),
     };
-    commit(&mut storage, vec![at(3, create)]).await;
-    assert!(!changes.has_changed().expect("open"), "a key is no policy");
+    commit(&mut storage, vec![entry_at(3, create)]).await;
+    assert!(
+        !changes.has_changed().expect("an open channel"),
+        "a key is no policy"
+    );
 
     let name = || "app".to_owned();
     let put = Op::PutPolicy {
         name: name(),
         policy: policy(),
     };
-    commit(&mut storage, vec![at(4, put)]).await;
-    assert!(changes.has_changed().expect("open"));
+    commit(&mut storage, vec![entry_at(4, put)]).await;
+    assert!(changes.has_changed().expect("an open channel"));
     assert_eq!(*changes.borrow_and_update(), 5);
     let applied = storage.handle.applied().load_full();
     assert_eq!(applied.policies.revision(), 5);
-    let changed = applied.policies.since(3).expect("it is known what changed");
+    let changed = applied.policies.since(3).expect("known changes");
     assert_eq!(
         changed,
         BTreeSet::from([&RecordId::new(RecordKind::Policy, "app")])
@@ -60,12 +63,16 @@ async fn policy_watchers_are_notified_only_of_policy_changes() {
     let rejected = Op::DeletePolicy {
         name: "none".to_owned(),
     };
-    commit(&mut storage, vec![at(5, rejected)]).await;
+    commit(&mut storage, vec![entry_at(5, rejected)]).await;
     assert!(
-        !changes.has_changed().expect("open"),
+        !changes.has_changed().expect("an open channel"),
         "a rejection is no change"
     );
-    commit(&mut storage, vec![at(6, Op::DeletePolicy { name: name() })]).await;
+    commit(
+        &mut storage,
+        vec![entry_at(6, Op::DeletePolicy { name: name() })],
+    )
+    .await;
     assert_eq!(*changes.borrow_and_update(), 7);
 }
 
@@ -87,17 +94,23 @@ async fn a_restore_hides_policies_until_it_finishes() {
         cluster_id,
         roots,
     };
-    commit(&mut storage, vec![at(2, begin)]).await;
+    commit(&mut storage, vec![entry_at(2, begin)]).await;
     assert_eq!(*changes.borrow_and_update(), 3);
-    assert!(is_unknown_since(&storage, 2), "all are hidden");
+    assert!(
+        is_unknown_since(&storage, 2),
+        "a restore hides all policies"
+    );
 
     let digest = storage.handle.applied().load().state.content_digest();
     let end = Op::EndRestore {
         restore_id: 7,
         digest,
     };
-    commit(&mut storage, vec![at(3, end)]).await;
-    assert!(changes.has_changed().expect("open"));
+    commit(&mut storage, vec![entry_at(3, end)]).await;
+    assert!(changes.has_changed().expect("an open channel"));
     assert_eq!(*changes.borrow_and_update(), 4);
-    assert!(is_unknown_since(&storage, 3), "all are shown");
+    assert!(
+        is_unknown_since(&storage, 3),
+        "the end of a restore reveals all policies"
+    );
 }

@@ -15,8 +15,8 @@ async fn start(storage: Storage) -> Raft<TypeConfig> {
     let config = Arc::new(config.validate().expect("config"));
     let id = storage.handle.node_id();
     // The network is never used: the cluster has one member.
-    let (_, other) = FakeVoter::new(false);
-    Raft::new(id, config, other, storage.log, storage.state)
+    let (_, network) = FakeVoter::new(false);
+    Raft::new(id, config, network, storage.log, storage.state)
         .await
         .expect("raft")
 }

@@ -11,10 +11,10 @@ use crate::repair::working_copy::{COPY_DIR, REPLACED_DIR};
 /// Fill byte of the ciphertexts that must disappear from the disk.
 const OLD_FILL_BYTE: u8 = 0xa7;
 
-/// Returns a key under the root key `epoch` whose ciphertext repeats `filling`, so that it can be
+/// Returns a key under the root key `epoch` whose ciphertext repeats `fill_byte`, so that it can be
 /// found on disk.
-fn marked_key(epoch: u8, filling: u8) -> KeyRecord {
-    let mut sealed = vec![filling; 100];
+fn marked_key(epoch: u8, fill_byte: u8) -> KeyRecord {
+    let mut sealed = vec![fill_byte; 100];
     sealed[..5].copy_from_slice(&[1, 0, 0, 0, epoch]);
     KeyRecord {
         versions: vec![SealedVersion {
@@ -109,7 +109,7 @@ async fn renew(storage: &mut Storage) {
     let renewal = storage.handle.begin_renewal().await.expect("a copy");
     remove_log(storage).await;
     let unfinished = renewal.finish().await.expect("renewed");
-    assert!(unfinished.is_none(), "something is in the way");
+    assert!(unfinished.is_none(), "the renewal did not finish");
 }
 
 #[tokio::test]
@@ -128,7 +128,11 @@ async fn a_renewed_database_has_the_same_content_and_no_older_records() {
 
     let renewal = storage.handle.begin_renewal().await.expect("a copy");
     // The log still has old records.
-    let renewal = renewal.finish().await.expect("asked").expect("too early");
+    let renewal = renewal
+        .finish()
+        .await
+        .expect("no error")
+        .expect("too early");
     // Writes continue during the renewal.
     let created = create(9, "meanwhile", marked_key(2, 2));
     let deleted = operation(
@@ -220,10 +224,10 @@ async fn the_replaced_database_is_kept_until_the_new_one_is_read() {
     storage.handle.close().await.expect("close");
     // Simulate a crash right after the swap, with the new database lost.
     std::fs::rename(&database, &other).expect("renamed");
-    let refused = open_error_message(path);
-    assert!(refused.contains("are missing"), "{refused}");
+    let error = open_error_message(path);
+    assert!(error.contains("are missing"), "{error}");
     std::fs::remove_dir_all(&database).expect("removed");
-    std::fs::rename(&other, &database).expect("it was kept");
+    std::fs::rename(&other, &database).expect("the replaced database");
     // Simulate the same crash with the new database intact.
     copy_directory(&database, &other);
     assert_eq!(content(&mut open(path)).await, before);
@@ -277,18 +281,15 @@ async fn a_renewal_on_a_full_or_failing_disk_leaves_the_database_unchanged() {
     rotate(&mut storage).await;
     let before = content(&mut storage).await;
     disk.is_full.store(true, Ordering::Relaxed);
-    let refused = storage.handle.begin_renewal().await.err();
+    let error = storage.handle.begin_renewal().await.err();
     assert!(
-        matches!(
-            refused,
-            Some(RenewalError::InsufficientSpace { free: 0, .. })
-        ),
-        "{refused:?}"
+        matches!(error, Some(RenewalError::InsufficientSpace { free: 0, .. })),
+        "{error:?}"
     );
     disk.is_full.store(false, Ordering::Relaxed);
     disk.is_broken.store(true, Ordering::Relaxed);
-    let failed = storage.handle.begin_renewal().await.err();
-    assert!(matches!(failed, Some(RenewalError::Db(_))), "{failed:?}");
+    let error = storage.handle.begin_renewal().await.err();
+    assert!(matches!(error, Some(RenewalError::Db(_))), "{error:?}");
     disk.is_broken.store(false, Ordering::Relaxed);
     assert!(storage.handle.failure().is_none());
     assert_eq!(content(&mut storage).await, before);
@@ -304,7 +305,9 @@ impl DiskHooks for StateThreadBlocker {
     fn reached(&self, step: Step) {
         if step == Step::Applied {
             let gate = self.0.lock().expect("lock").take();
-            gate.map_or(Ok(()), |gate| gate.recv()).expect("test");
+            if let Some(gate) = gate {
+                gate.recv().expect("a release");
+            }
         }
     }
 }
@@ -312,8 +315,8 @@ impl DiskHooks for StateThreadBlocker {
 #[tokio::test]
 async fn votes_are_written_while_a_renewal_waits_for_the_state() {
     let folder = tempfile::tempdir().expect("folder");
-    let held = Arc::new(StateThreadBlocker::default());
-    let mut storage = open_with(folder.path(), Arc::<StateThreadBlocker>::clone(&held));
+    let blocker = Arc::new(StateThreadBlocker::default());
+    let mut storage = open_with(folder.path(), Arc::<StateThreadBlocker>::clone(&blocker));
     rotate(&mut storage).await;
     let renewal = storage.handle.begin_renewal().await.expect("a copy");
     remove_log(&mut storage).await;
@@ -325,9 +328,9 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
         .expect("append");
 
     let (release, gate) = std::sync::mpsc::channel();
-    *held.0.lock().expect("lock") = Some(gate);
+    *blocker.0.lock().expect("lock") = Some(gate);
     let Storage { log, state, .. } = &mut storage;
-    let voting = async {
+    let store_votes = async {
         // Store many votes, so that the renewal has reached the blocked state thread before the
         // last one.
         for term in 1..=500 {
@@ -336,7 +339,7 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
         release.send(()).expect("test");
     };
 
-    let all = async { tokio::join!(state.apply([late]), renewal.finish(), voting) };
+    let all = async { tokio::join!(state.apply([late]), renewal.finish(), store_votes) };
     let (applied, renewed, ()) = tokio::time::timeout(Duration::from_secs(60), all)
         .await
         .expect("votes wait for the state");

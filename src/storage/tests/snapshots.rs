@@ -63,7 +63,7 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
     build_snapshot(&mut follower).await;
 
     let received = send(&snapshot, &follower.handle);
-    received.verify(&snapshot.meta).expect("whole");
+    received.verify(&snapshot.meta).expect("an intact snapshot");
     let mut policies = follower.handle.watch_policies();
     policies.mark_unchanged();
 
@@ -72,7 +72,10 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
         .install_snapshot(&snapshot.meta, Box::new(received))
         .await
         .expect("install");
-    assert!(policies.has_changed().expect("open"), "any may be another");
+    assert!(
+        policies.has_changed().expect("open"),
+        "a snapshot may change any policy"
+    );
     let changed = follower.handle.applied().load_full();
     assert_eq!(changed.policies.since(10), None);
 
@@ -108,16 +111,16 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
     commit(&mut follower, entries(1, 0..10)).await;
     let before = content(&mut follower).await;
 
-    let whole = std::fs::read(snapshot.snapshot.path()).expect("read");
+    let intact = std::fs::read(snapshot.snapshot.path()).expect("read");
     let mut damaged = vec![
         Vec::new(),
-        whole[..whole.len() - 1].to_vec(),
-        whole[..20].to_vec(),
+        intact[..intact.len() - 1].to_vec(),
+        intact[..20].to_vec(),
     ];
-    damaged.push([&whole[..], b"x"].concat());
-    for at in (0..whole.len()).step_by(whole.len() / 40) {
-        let mut flipped = whole.clone();
-        flipped[at] ^= 0x10;
+    damaged.push([&intact[..], b"x"].concat());
+    for offset in (0..intact.len()).step_by(intact.len() / 40) {
+        let mut flipped = intact.clone();
+        flipped[offset] ^= 0x10;
         damaged.push(flipped);
     }
 
@@ -135,11 +138,11 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
     let mut other = snapshot.meta.clone();
     other.last_log_id = Some(log_id(2, 98));
     let received = send(&snapshot, &follower.handle);
-    let refused = received
+    let error = received
         .verify(&other)
         .expect_err("another snapshot")
         .to_string();
-    assert!(refused.contains("announced"), "{refused}");
+    assert!(error.contains("announced"), "{error}");
     drop(received);
 
     assert_eq!(content(&mut follower).await, before);
@@ -173,21 +176,21 @@ async fn a_restart_discards_a_partial_snapshot_and_accepts_the_next() {
     assert_eq!(files(&killed).len(), 1);
     let before = content(&mut follower).await;
 
-    let mut again = open(&killed);
+    let mut restarted = open(&killed);
     // The copy may have an older state, so replay the log.
-    apply_rest(&mut again).await;
-    assert_eq!(content(&mut again).await, before);
+    apply_rest(&mut restarted).await;
+    assert_eq!(content(&mut restarted).await, before);
     assert!(files(&killed).is_empty());
 
-    let received = send(&snapshot, &again.handle);
-    again
+    let received = send(&snapshot, &restarted.handle);
+    restarted
         .state
         .install_snapshot(&snapshot.meta, Box::new(received))
         .await
         .expect("install");
-    again.log.purge(log_id(2, 99)).await.expect("purge");
-    let mut again = reopen_and_compare(&killed, again).await;
-    assert_eq!(content(&mut again).await.applied, Some(log_id(2, 99)));
+    restarted.log.purge(log_id(2, 99)).await.expect("purge");
+    let mut restarted = reopen_and_compare(&killed, restarted).await;
+    assert_eq!(content(&mut restarted).await.applied, Some(log_id(2, 99)));
 }
 
 #[tokio::test]
@@ -197,12 +200,12 @@ async fn an_older_snapshot_is_refused() {
     commit(&mut storage, entries(1, 0..10)).await;
     let old = build_snapshot(&mut storage).await;
     commit(&mut storage, entries(1, 10..20)).await;
-    let refused = storage
+    let error = storage
         .state
         .install_snapshot(&old.meta, old.snapshot)
         .await;
     assert!(
-        refused
+        error
             .expect_err("older")
             .to_string()
             .contains("older than the applied state")
@@ -304,13 +307,13 @@ impl DiskHooks for StepRecorder {
 async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
     let folder = tempfile::tempdir().expect("folder");
     let (_leader, snapshot) = leader(&folder.path().join("leader")).await;
-    let notes = Arc::new(StepRecorder::default());
+    let recorder = Arc::new(StepRecorder::default());
     let path = folder.path().join("follower");
     let Storage {
         mut log,
         mut state,
         handle,
-    } = open_with(&path, Arc::<StepRecorder>::clone(&notes));
+    } = open_with(&path, Arc::<StepRecorder>::clone(&recorder));
     log.blocking_append(entries(1, 0..10))
         .await
         .expect("append");
@@ -326,10 +329,10 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
         installed.expect("install");
     }
 
-    let steps = notes.0.lock().expect("lock").clone();
-    let at = |wanted| steps.iter().position(|step| *step == wanted).expect("step");
-    assert!(at(Step::InstallFlipSynced) < at(Step::PurgeSynced));
-    assert!(at(Step::PurgeSynced) < at(Step::PurgeMarked));
+    let steps = recorder.0.lock().expect("lock").clone();
+    let position_of = |wanted| steps.iter().position(|step| *step == wanted).expect("step");
+    assert!(position_of(Step::InstallFlipSynced) < position_of(Step::PurgeSynced));
+    assert!(position_of(Step::PurgeSynced) < position_of(Step::PurgeMarked));
 
     // A failed installation drops the state machine. The purge must not wait for it forever.
     let purge = log.purge(log_id(2, 200));
@@ -357,5 +360,8 @@ async fn a_snapshot_shows_the_state_when_its_builder_was_made() {
     commit(&mut storage, entries(1, 5..9)).await;
     let snapshot = builder.build_snapshot().await.expect("snapshot");
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(1, 4)));
-    snapshot.snapshot.verify(&snapshot.meta).expect("whole");
+    snapshot
+        .snapshot
+        .verify(&snapshot.meta)
+        .expect("an intact snapshot");
 }

@@ -57,7 +57,7 @@ const VALUE_LOCATORS: [(&str, ValueLocator); 5] = [
 #[tokio::test]
 async fn data_with_a_newer_encoding_version_is_rejected_and_left_unchanged() {
     let folder = tempfile::tempdir().expect("folder");
-    for (number, (what, place)) in VALUE_LOCATORS.into_iter().enumerate() {
+    for (number, (what, locate)) in VALUE_LOCATORS.into_iter().enumerate() {
         let path = folder.path().join(number.to_string());
         let mut storage = open(&path);
         storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
@@ -69,23 +69,20 @@ async fn data_with_a_newer_encoding_version_is_rejected_and_left_unchanged() {
         storage.handle.close().await.expect("close");
 
         edit(&path, |tables| {
-            let (table, key) = place(tables);
+            let (table, key) = locate(tables);
             set_version(&table, &key, NEWER)
         });
         for _ in 0..2 {
-            let refused = open_error_message(&path);
-            let told = format!("{what}: unsupported encoding version {NEWER}");
-            assert!(refused.contains(&told), "{refused}");
-            assert!(refused.contains("start that version again"), "{refused}");
-            assert!(
-                !refused.contains("move the data directory away"),
-                "{refused}"
-            );
+            let error = open_error_message(&path);
+            let expected = format!("{what}: unsupported encoding version {NEWER}");
+            assert!(error.contains(&expected), "{error}");
+            assert!(error.contains("start that version again"), "{error}");
+            assert!(!error.contains("move the data directory away"), "{error}");
         }
 
         // With the version restored, all data is still there.
         edit(&path, |tables| {
-            let (table, key) = place(tables);
+            let (table, key) = locate(tables);
             set_version(&table, &key, VERSION)
         });
         let mut storage = open(&path);
@@ -106,14 +103,14 @@ async fn a_snapshot_with_a_newer_format_version_is_rejected_and_kept() {
     bytes[8] = NEWER;
     std::fs::write(path, &bytes).expect("write");
 
-    let refused = snapshot
+    let error = snapshot
         .snapshot
         .verify(&snapshot.meta)
         .expect_err("newer")
         .to_string();
     assert!(
-        refused.contains("unsupported snapshot version 99: this program supports only version 1"),
-        "{refused}"
+        error.contains("unsupported snapshot version 99: this program supports only version 1"),
+        "{error}"
     );
 
     let mut storage = open(folder.path());
@@ -204,35 +201,32 @@ async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
     let Storage {
         mut state, handle, ..
     } = storage;
-    let applying = task::spawn(async move { state.apply(all).await });
+    let apply_task = task::spawn(async move { state.apply(all).await });
     handle.until_outdated().await;
     let required = MinimumRelease::of(TEST_ONLY_LEVEL);
     assert_eq!(handle.required_update(), required);
     assert_eq!(handle.applied().load().last_applied, Some(log_id(1, 19)));
-    let late = handle
+    let wait_error = handle
         .wait_applied(20)
         .await
         .expect_err("applied")
         .to_string();
     let release = required.expect("a requirement").release;
     assert!(
-        late.contains(&format!("release {release} or newer")),
-        "{late}"
+        wait_error.contains(&format!("release {release} or newer")),
+        "{wait_error}"
     );
 
-    assert!(!applying.is_finished());
-    applying.abort();
-    let ended = applying.await.expect_err("it ended");
-    assert!(ended.is_cancelled(), "{ended}");
+    assert!(!apply_task.is_finished());
+    apply_task.abort();
+    let join_error = apply_task.await.expect_err("an aborted task");
+    assert!(join_error.is_cancelled(), "{join_error}");
 
     handle.close().await.expect("close");
-    let refused = open_error_message(folder.path());
+    let error = open_error_message(folder.path());
     assert!(
-        refused.contains(&format!("requires 'keswick {release} or newer'")),
-        "{refused}"
+        error.contains(&format!("requires 'keswick {release} or newer'")),
+        "{error}"
     );
-    assert!(
-        !refused.contains("move the data directory away"),
-        "{refused}"
-    );
+    assert!(!error.contains("move the data directory away"), "{error}");
 }

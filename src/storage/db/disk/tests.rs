@@ -13,32 +13,36 @@ use crate::log::table::put;
 
 /// Disk hooks that announce each fsync and block it until the test releases it.
 struct FsyncGateHooks {
-    begun: Sender<()>,
-    released: Mutex<Receiver<io::Result<()>>>,
+    fsync_started: Sender<()>,
+    fsync_results: Mutex<Receiver<io::Result<()>>>,
 }
 
 impl DiskHooks for FsyncGateHooks {
     fn before_fsync(&self, _file: DiskFile) -> io::Result<()> {
-        self.begun.send(()).expect("test");
-        self.released.lock().expect("lock").recv().expect("test")
+        self.fsync_started.send(()).expect("test");
+        self.fsync_results
+            .lock()
+            .expect("lock")
+            .recv()
+            .expect("test")
     }
 }
 
 struct GatedDisk {
     _folder: tempfile::TempDir,
     disk: Disk,
-    begun: Receiver<()>,
-    release: Sender<io::Result<()>>,
+    fsync_started: Receiver<()>,
+    fsync_result_sender: Sender<io::Result<()>>,
 }
 
 fn start_gated_disk() -> GatedDisk {
     let folder = tempfile::tempdir().expect("folder");
     let dir = DataDir::open(folder.path()).expect("dir");
-    let (begun_sender, begun) = channel();
-    let (release, released) = channel();
+    let (started_sender, fsync_started) = channel();
+    let (fsync_result_sender, fsync_results) = channel();
     let gate = FsyncGateHooks {
-        begun: begun_sender,
-        released: Mutex::new(released),
+        fsync_started: started_sender,
+        fsync_results: Mutex::new(fsync_results),
     };
     make_files_durable(&dir).expect("a directory");
     let mirror = LogMirror::new(dir.database(), None);
@@ -47,47 +51,50 @@ fn start_gated_disk() -> GatedDisk {
     GatedDisk {
         _folder: folder,
         disk,
-        begun,
-        release,
+        fsync_started,
+        fsync_result_sender,
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_that_come_during_an_fsync_share_the_next_one() {
+async fn jobs_that_arrive_during_an_fsync_share_the_next_one() {
     let gated = start_gated_disk();
     let disk = gated.disk.clone();
     let first = task::spawn(async move { disk.barrier().await });
-    gated.begun.recv().expect("first fsync");
+    gated.fsync_started.recv().expect("first fsync");
 
-    let mut waiting = Vec::new();
+    let mut receivers = Vec::new();
     for number in 0..20_u8 {
-        let (done, wait) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let (written, _) = oneshot::channel();
         let job = Job {
             work: Box::new(move |tables| put(&tables.meta, &[number], b"x")),
             written,
-            durable: Some(Box::new(move |outcome| done.send(outcome).expect("test"))),
+            durable: Some(Box::new(move |outcome| sender.send(outcome).expect("test"))),
         };
         assert!(gated.disk.jobs.try_send(job).is_ok());
-        waiting.push(wait);
+        receivers.push(receiver);
     }
 
     assert!(!first.is_finished());
-    gated.release.send(Ok(())).expect("thread");
+    gated.fsync_result_sender.send(Ok(())).expect("thread");
     first.await.expect("task").expect("durable");
 
-    gated.begun.recv().expect("second fsync");
-    for wait in &mut waiting {
-        assert!(wait.try_recv().is_err(), "acknowledged before its fsync");
+    gated.fsync_started.recv().expect("second fsync");
+    for receiver in &mut receivers {
+        assert!(
+            receiver.try_recv().is_err(),
+            "acknowledged before its fsync"
+        );
     }
 
-    gated.release.send(Ok(())).expect("thread");
-    for wait in waiting {
-        wait.await.expect("told").expect("durable");
+    gated.fsync_result_sender.send(Ok(())).expect("thread");
+    for receiver in receivers {
+        receiver.await.expect("a result").expect("durable");
     }
-    assert_eq!(gated.disk.figures().load().syncs, 2);
+    assert_eq!(gated.disk.metrics().load().syncs, 2);
 
-    gated.release.send(Ok(())).expect("thread");
+    gated.fsync_result_sender.send(Ok(())).expect("thread");
     gated.disk.close().await.expect("close");
 }
 
@@ -95,27 +102,27 @@ async fn jobs_that_come_during_an_fsync_share_the_next_one() {
 async fn a_failed_fsync_fails_the_storage_permanently() {
     let gated = start_gated_disk();
     gated
-        .release
+        .fsync_result_sender
         .send(Err(io::ErrorKind::StorageFull.into()))
         .expect("thread");
-    let failed = gated
+    let result = gated
         .disk
         .write_durably(|tables| put(&tables.meta, b"a", b"x"))
         .await;
-    assert!(matches!(failed, Err(DbError::Io { .. })), "{failed:?}");
+    assert!(matches!(result, Err(DbError::Io { .. })), "{result:?}");
 
     // The next fsync would succeed, but must not be attempted.
-    gated.release.send(Ok(())).expect("thread");
-    let refused = gated.disk.barrier().await;
-    assert!(matches!(refused, Err(DbError::Failed(_))), "{refused:?}");
-    let refused = gated
+    gated.fsync_result_sender.send(Ok(())).expect("thread");
+    let result = gated.disk.barrier().await;
+    assert!(matches!(result, Err(DbError::Failed(_))), "{result:?}");
+    let result = gated
         .disk
         .write(|tables| put(&tables.meta, b"b", b"x"))
         .await;
-    assert!(matches!(refused, Err(DbError::Failed(_))), "{refused:?}");
-    let refused = gated.disk.write_on_state_thread("write", |_| Ok(())).await;
-    assert!(matches!(refused, Err(DbError::Failed(_))), "{refused:?}");
-    assert_eq!(gated.disk.figures().load().syncs, 1);
+    assert!(matches!(result, Err(DbError::Failed(_))), "{result:?}");
+    let result = gated.disk.write_on_state_thread("write", |_| Ok(())).await;
+    assert!(matches!(result, Err(DbError::Failed(_))), "{result:?}");
+    assert_eq!(gated.disk.metrics().load().syncs, 1);
 
     let read = gated
         .disk
@@ -134,8 +141,8 @@ async fn a_failed_fsync_fails_the_storage_permanently() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_the_database_fails_the_storage() {
     let gated = start_gated_disk();
-    let failed = gated.disk.write(|_| panic!("as sled does")).await;
-    assert!(matches!(failed, Err(DbError::Panicked(_))), "{failed:?}");
+    let result = gated.disk.write(|_| panic!("as sled does")).await;
+    assert!(matches!(result, Err(DbError::Panicked(_))), "{result:?}");
     assert!(gated.disk.ensure_healthy().is_err());
     assert!(gated.disk.close().await.is_err());
 }
@@ -143,7 +150,7 @@ async fn a_panic_in_the_database_fails_the_storage() {
 #[tokio::test(flavor = "multi_thread")]
 async fn operations_after_close_return_the_closed_error() {
     let gated = start_gated_disk();
-    gated.release.send(Ok(())).expect("thread");
+    gated.fsync_result_sender.send(Ok(())).expect("thread");
     gated.disk.close().await.expect("close");
     gated.disk.close().await.expect("close again");
     assert!(matches!(gated.disk.barrier().await, Err(DbError::Closed)));

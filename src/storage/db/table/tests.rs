@@ -24,6 +24,7 @@ fn put(table: &Table, key: &[u8], value: &[u8]) {
 #[test]
 fn values_of_any_length_round_trip_in_small_parts() {
     let (_folder, _db, table) = table();
+    // A part has up to 4094 bytes of content.
     let lengths = [0, 1, 4093, 4094, 4095, 8188, 8189, 48 << 10, 1 << 20];
     for (key, length) in (0..).zip(&lengths) {
         put(&table, &[key], &value(*length));
@@ -84,8 +85,8 @@ fn a_missing_part_is_reported_as_corruption() {
         put(&table, b"kez", &value(10_000));
         let removed = stored_key(b"key", missing).expect("key");
         tree.remove(removed).expect("remove");
-        let damaged = table.scan_all().find_map(Result::err);
-        assert!(matches!(damaged, Some(DbError::Damaged(_))), "{missing}");
+        let error = table.scan_all().find_map(Result::err);
+        assert!(matches!(error, Some(DbError::Damaged(_))), "{missing}");
         tree.clear().expect("clear");
     }
 }
@@ -104,14 +105,14 @@ fn timed_non_atomic_changes_do_not_block_other_databases() {
     let started = Instant::now();
     let mut longest = Duration::ZERO;
     std::thread::scope(|scope| {
-        let writing = scope.spawn(|| large.apply_non_atomically(batch));
-        while !writing.is_finished() {
-            let begun = Instant::now();
+        let writer = scope.spawn(|| large.apply_non_atomically(batch));
+        while !writer.is_finished() {
+            let put_started = Instant::now();
             // This value has two parts, so sled writes it as an atomic batch.
             put(&small, b"key", &value(5000));
-            longest = longest.max(begun.elapsed());
+            longest = longest.max(put_started.elapsed());
         }
-        writing.join().expect("thread").expect("applied");
+        writer.join().expect("thread").expect("applied");
     });
     assert!(longest < started.elapsed() / 2, "{longest:?}");
     assert_eq!(large.scan_all().count(), 4000);

@@ -52,8 +52,9 @@ fn a_leader_whose_log_differs_only_in_uncommitted_entries_is_accepted() {
     let (history, entries) = history();
     let vote = Vote::new_committed(4, 2);
     let compare = |before: Option<LogId>, entries: &[Entry]| {
-        let marks = before.map_or_else(Vec::new, |before| history.fingerprints_up_to(before));
-        history.compare(&vote, before, &marks, entries)
+        let sent_fingerprints =
+            before.map_or_else(Vec::new, |before| history.fingerprints_up_to(before));
+        history.compare(&vote, before, &sent_fingerprints, entries)
     };
     assert_eq!(compare(None, &[]), Ok(false));
     assert_eq!(compare(None, &entries[..6]), Ok(false));
@@ -71,13 +72,13 @@ fn a_leader_whose_log_differs_only_in_uncommitted_entries_is_accepted() {
 fn a_leader_that_lacks_committed_entries_is_detected() {
     let (history, _) = history();
     let vote = Vote::new_committed(4, 2);
-    let found = history.compare(&vote, Some(log_id(3, 4)), &[], &[entry(4, 5, 0)]);
+    let result = history.compare(&vote, Some(log_id(3, 4)), &[], &[entry(4, 5, 0)]);
     let own = log_id(3, 6);
     let theirs = log_id(4, 5);
-    assert_eq!(found, Err(Contradiction { own, theirs }));
-    let found = history.compare(&vote, Some(log_id(2, 6)), &[], &[]);
+    assert_eq!(result, Err(Contradiction { own, theirs }));
+    let result = history.compare(&vote, Some(log_id(2, 6)), &[], &[]);
     let theirs = log_id(2, 6);
-    assert_eq!(found, Err(Contradiction { own, theirs }));
+    assert_eq!(result, Err(Contradiction { own, theirs }));
     // A former leader's message is not a contradiction, because Raft rejects it anyway.
     history.record_vote(Vote::new(5, 3));
     assert_eq!(
@@ -103,15 +104,15 @@ fn different_entries_with_the_same_log_id_are_detected() {
 
     for last in [7, 8, 9] {
         let before = log_id(3, last);
-        let found = history.compare(&vote, Some(before), &other.fingerprints_up_to(before), &[]);
-        assert_eq!(found.is_ok(), last == 7, "{last}: {found:?}");
-        let found = history.compare(
+        let result = history.compare(&vote, Some(before), &other.fingerprints_up_to(before), &[]);
+        assert_eq!(result.is_ok(), last == 7, "{last}: {result:?}");
+        let result = history.compare(
             &vote,
             None,
             &[],
-            &others[..=usize::try_from(last).expect("few")],
+            &others[..=usize::try_from(last).expect("a small number")],
         );
-        assert_eq!(found.is_ok(), last == 7, "{last}: {found:?}");
+        assert_eq!(result.is_ok(), last == 7, "{last}: {result:?}");
     }
 
     assert_eq!(history.compare(&vote, None, &[], &entries), Ok(true));
@@ -122,7 +123,7 @@ fn a_snapshot_must_include_all_committed_entries() {
     let (history, _) = history();
     let vote = Vote::new_committed(4, 2);
 
-    for (last, fits) in [
+    for (last, is_accepted) in [
         (log_id(3, 6), true),
         (log_id(4, 20), true),
         (log_id(3, 3), true),
@@ -130,13 +131,13 @@ fn a_snapshot_must_include_all_committed_entries() {
         (log_id(4, 3), false),
         (log_id(2, 5), false),
     ] {
-        let found = history.compare_snapshot(&vote, last, true, LeaderHistory::default());
-        assert_eq!(found.is_ok(), fits, "{last}: {found:?}");
+        let result = history.compare_snapshot(&vote, last, true, LeaderHistory::default());
+        assert_eq!(result.is_ok(), is_accepted, "{last}: {result:?}");
     }
 
-    let compare = |vote: &Vote, fits: bool, leaders: &[LogId]| {
+    let compare = |vote: &Vote, is_successor: bool, leaders: &[LogId]| {
         let leaders = LeaderHistory::new(leaders.to_vec()).expect("leaders of a log");
-        history.compare_snapshot(vote, log_id(4, 20), fits, leaders)
+        history.compare_snapshot(vote, log_id(4, 20), is_successor, leaders)
     };
     let contradiction = Err(Contradiction {
         own: log_id(3, 6),
@@ -158,14 +159,25 @@ fn a_snapshot_must_include_all_committed_entries() {
 fn the_leader_list_is_kept_when_a_snapshot_replaces_the_log() {
     let (history, _) = history();
     history.record_appended(fingerprints(&[entry(4, 10, 1), entry(4, 11, 2)]));
-    let known = [log_id(3, 0), log_id(4, 10)];
-    assert_eq!(history.leaders_up_to(log_id(4, 11)).first_entries(), known);
+    let first_entries = [log_id(3, 0), log_id(4, 10)];
+    assert_eq!(
+        history.leaders_up_to(log_id(4, 11)).first_entries(),
+        first_entries
+    );
     // The node's own Raft snapshot replaces the log.
     history.reset_to_snapshot(log_id(4, 11));
-    assert_eq!(history.leaders_up_to(log_id(4, 11)).first_entries(), known);
+    assert_eq!(
+        history.leaders_up_to(log_id(4, 11)).first_entries(),
+        first_entries
+    );
     // A Raft snapshot from a leader replaces the log.
     let last = log_id(6, 50);
-    let leaders = [known[0], known[1], log_id(5, 20), log_id(6, 40)];
+    let leaders = [
+        first_entries[0],
+        first_entries[1],
+        log_id(5, 20),
+        log_id(6, 40),
+    ];
     let vote = Vote::new_committed(6, 2);
     let others = LeaderHistory::new([&leaders[..], &[log_id(7, 60)]].concat()).expect("leaders");
     assert_eq!(history.compare_snapshot(&vote, last, true, others), Ok(()));
@@ -196,11 +208,11 @@ fn dropped_fingerprints_are_not_compared() {
     // These entries follow a Raft snapshot.
     history.record_appended(fingerprints(&[entry(4, 30, 1), entry(4, 31, 2)]));
     assert_eq!(history.fingerprints_up_to(log_id(4, 31)).len(), 2);
-    let many = u64::try_from(HISTORY_FINGERPRINTS_MAX).expect("few");
-    let entries: Vec<Entry> = (32..40 + many).map(|index| entry(4, index, 3)).collect();
+    let count = u64::try_from(HISTORY_FINGERPRINTS_MAX).expect("a small number");
+    let entries: Vec<Entry> = (32..40 + count).map(|index| entry(4, index, 3)).collect();
     history.record_appended(fingerprints(&entries));
     assert!(history.fingerprints_up_to(log_id(4, 31)).is_empty());
-    assert_eq!(history.fingerprints_up_to(log_id(4, 39 + many)).len(), 8);
+    assert_eq!(history.fingerprints_up_to(log_id(4, 39 + count)).len(), 8);
 }
 
 fn state_after(ops: &[(u128, Op)]) -> State {
@@ -218,7 +230,7 @@ fn state_after(ops: &[(u128, Op)]) -> State {
 /// A Raft snapshot from a diverged log lacks more keys than were ever deleted.
 #[test]
 fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
-    let found = Op::Bootstrap {
+    let bootstrap = Op::Bootstrap {
         cluster_id: ClusterId([1; 16]),
         root: RootKeyInfo {
             epoch: 1,
@@ -248,22 +260,28 @@ fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
         name: name.to_owned(),
     };
 
-    let own = [(1, found), (2, create("a")), (3, create("b"))];
-    let with = |more: &[(u128, Op)]| state_after(&[&own[..], more].concat());
-    let before = with(&[]);
+    let own = [(1, bootstrap), (2, create("a")), (3, create("b"))];
+    let state_with = |more: &[(u128, Op)]| state_after(&[&own[..], more].concat());
+    let before = state_with(&[]);
     assert_eq!(before.counts().keys, 2);
 
     assert!(is_possible_successor(&State::default(), &before));
-    assert!(is_possible_successor(&before, &with(&[(4, create("c"))])));
-    assert!(is_possible_successor(&before, &with(&[(4, delete("a"))])));
-    let again = [(4, delete("a")), (5, create("a"))];
-    assert!(is_possible_successor(&before, &with(&again)));
+    assert!(is_possible_successor(
+        &before,
+        &state_with(&[(4, create("c"))])
+    ));
+    assert!(is_possible_successor(
+        &before,
+        &state_with(&[(4, delete("a"))])
+    ));
+    let recreation = [(4, delete("a")), (5, create("a"))];
+    assert!(is_possible_successor(&before, &state_with(&recreation)));
 
     // Keys are missing or were replaced without a deletion.
     assert!(!is_possible_successor(&before, &state_after(&own[..2])));
     let other = [own[0].clone(), own[1].clone(), (9, create("b"))];
     assert!(!is_possible_successor(&before, &state_after(&other)));
-    assert!(!is_possible_successor(&with(&again), &before));
+    assert!(!is_possible_successor(&state_with(&recreation), &before));
 
     // Versions only disappear together with their key.
     let level = KEY_VERSIONS_LEVEL;
@@ -285,15 +303,15 @@ fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
         (id, added)
     };
     let raise = (10, Op::RaiseLevel { level });
-    let rotated = with(&[raise.clone(), rotate(11, 2), rotate(12, 3)]);
+    let rotated = state_with(&[raise.clone(), rotate(11, 2), rotate(12, 3)]);
     assert_eq!(rotated.counts().versions, 2);
     assert!(is_possible_successor(&before, &rotated));
     assert!(!is_possible_successor(&rotated, &before));
-    let other = with(&[raise.clone(), rotate(11, 2), rotate(13, 3)]);
+    let other = state_with(&[raise.clone(), rotate(11, 2), rotate(13, 3)]);
     assert!(!is_possible_successor(&rotated, &other));
-    let deleted = with(&[raise.clone(), rotate(11, 2), (14, delete("a"))]);
+    let deleted = state_with(&[raise.clone(), rotate(11, 2), (14, delete("a"))]);
     assert!(is_possible_successor(&rotated, &deleted));
-    let another = with(&[raise, rotate(11, 2), (14, delete("b"))]);
+    let another = state_with(&[raise, rotate(11, 2), (14, delete("b"))]);
     assert!(
         !is_possible_successor(&rotated, &another),
         "b was deleted, and a lacks a version"
@@ -310,7 +328,7 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
         key_id: [2; 8],
         check: [3; 32],
     };
-    let found = Op::Bootstrap {
+    let bootstrap = Op::Bootstrap {
         cluster_id,
         root: root.clone(),
         keys_elsewhere: false,
@@ -341,7 +359,7 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
     };
 
     let interrupted = [
-        (1, found),
+        (1, bootstrap),
         (2, begin(5)),
         (3, restore(5, "a")),
         (4, restore(5, "b")),

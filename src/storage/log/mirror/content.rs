@@ -56,11 +56,12 @@ impl MirrorContent {
         let mut end = FileEnd::Continued;
         let mut is_same_boot = false;
         for number in *first..=*last {
-            let file = File::open(file_path(directory, number))
-                .ok()
-                .filter(|_| end == FileEnd::Continued)
-                .map(Rc::new)
-                .ok_or(CORRUPTED)?;
+            // The previous file must have announced this one.
+            if end != FileEnd::Continued {
+                return Err(CORRUPTED);
+            }
+            let file = File::open(file_path(directory, number)).map_err(|_| CORRUPTED)?;
+            let file = Rc::new(file);
 
             let mut input = BufReader::new(&*file);
             let mut buffer = Vec::new();
@@ -95,15 +96,15 @@ impl MirrorContent {
     /// can no longer be read is left out, and sets [`Self::doubt`]. Blocks.
     pub(crate) fn read_entries(&mut self, start: u64) -> Vec<(u64, Vec<u8>)> {
         let indexes = self.entries.range(start..).map(|(index, _)| *index);
-        let read = indexes
+        let entries = indexes
             .clone()
             .filter_map(|index| Some((index, self.read_entry(index)?)))
             .collect::<Vec<_>>();
 
-        if read.len() < indexes.count() {
+        if entries.len() < indexes.count() {
             self.doubt = Some(CORRUPTED);
         }
-        read
+        entries
     }
 
     /// Reads the log entry at `index`. Returns `None` if it is missing or unreadable. Blocks.
@@ -113,7 +114,7 @@ impl MirrorContent {
         input.seek(SeekFrom::Start(*offset)).ok()?;
 
         match record::read(&mut input, &mut Vec::new())? {
-            Record::Entry(found, encoded) if found == index => Some(encoded.to_vec()),
+            Record::Entry(found_index, encoded) if found_index == index => Some(encoded.to_vec()),
             _ => None,
         }
     }
@@ -134,28 +135,31 @@ impl MirrorContent {
         }
     }
 
-    /// Checks the entries that both the database's `log` and the mirror have. An entry with another
-    /// log ID is fine if it has replaced the mirror's entry, but then all later entries must differ
-    /// too.
+    /// Checks that the entries that both the database's `log` and the mirror have are equal.
+    ///
+    /// An entry may differ if it has another log ID: a later leader has then replaced it, and the
+    /// mirror is outdated. In that case, all later entries must have been replaced too.
     pub(crate) fn check(&self, log: Scan) -> Result<(), DbError> {
-        let mut replaced = None;
+        let mut first_replaced = None;
         for stored in log {
             let (key, value) = stored?;
             let Some(mirrored) = self.read_entry(parse_index(&key)?) else {
                 continue;
             };
 
-            let wrong = if mirrored == value {
-                replaced
+            // An equal entry after a replaced one shows that the replacement was corruption. A
+            // different entry with the same log ID is corrupted itself.
+            let corrupted_entry = if mirrored == value {
+                first_replaced
             } else {
                 let log_id = parse_entry(&key, &value)?.log_id;
-                replaced.get_or_insert(log_id);
+                first_replaced.get_or_insert(log_id);
                 (parse_entry(&key, &mirrored)?.log_id == log_id).then_some(log_id)
             };
-            if let Some(wrong) = wrong {
+            if let Some(corrupted_entry) = corrupted_entry {
                 return Err(DbError::Damaged(format!(
                     "log entry {} differs from its second copy",
-                    wrong.index
+                    corrupted_entry.index
                 )));
             }
         }
