@@ -118,7 +118,8 @@ impl RawAuditConfig {
             return Err(invalid("audit.file.path", "not specified".to_owned()));
         }
 
-        // A missing key file is created, so this text would become the name of a file.
+        // Reject a PEM key in place of the path. The server creates a missing key file, so the key
+        // would become a file name.
         if self.key.contains("-----BEGIN") && !std::path::Path::new(&self.key).exists() {
             return Err(invalid(
                 "audit.key",
@@ -131,7 +132,7 @@ impl RawAuditConfig {
             self.key
         };
 
-        let rotate_bytes = size(
+        let rotate_bytes = parse_size(
             "audit.file.rotate.size",
             &self.rotate_size,
             ROTATE_BYTES_DEFAULT,
@@ -168,7 +169,11 @@ impl RawAuditConfig {
                 rotate_bytes,
                 rotate_age,
                 keep_files,
-                keep_bytes: size("audit.file.keep.size", &self.keep_size, KEEP_BYTES_DEFAULT)?,
+                keep_bytes: parse_size(
+                    "audit.file.keep.size",
+                    &self.keep_size,
+                    KEEP_BYTES_DEFAULT,
+                )?,
                 compress: resolve_compress(&self.compress)?,
                 sync: resolve_sync(&self.sync)?,
                 neighbor: None,
@@ -182,14 +187,14 @@ impl RawSyslogConfig {
     fn resolve(self) -> Result<SyslogSettings, ConfigError> {
         const KEY: &str = "audit.syslog.address";
         const FORMS: &str = "unix:///PATH, udp://HOST:PORT, tcp://HOST:PORT or tls://HOST:PORT";
-        let wrong = || {
+        let form_error = || {
             invalid(
                 KEY,
                 format!("'{}' is not of the form {FORMS}", self.address),
             )
         };
 
-        let (scheme, rest) = self.address.split_once("://").ok_or_else(wrong)?;
+        let (scheme, rest) = self.address.split_once("://").ok_or_else(form_error)?;
         let has_port = rest
             .rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
@@ -201,7 +206,7 @@ impl RawSyslogConfig {
                 address: rest.to_owned(),
                 ca: (!self.ca.is_empty()).then(|| PathBuf::from(&self.ca)),
             },
-            _ => return Err(wrong()),
+            _ => return Err(form_error()),
         };
 
         Ok(SyslogSettings {
@@ -245,7 +250,7 @@ fn resolve_sync(text: &str) -> Result<SyncPolicy, ConfigError> {
 }
 
 /// Parses a size in bytes: `104857600`, `100MiB`, `10GiB`. Returns `default` if `text` is empty.
-fn size(key: &str, text: &str, default: u64) -> Result<u64, ConfigError> {
+fn parse_size(key: &str, text: &str, default: u64) -> Result<u64, ConfigError> {
     if text.is_empty() {
         return Ok(default);
     }
@@ -279,18 +284,18 @@ fn invalid(key: &str, problem: String) -> ConfigError {
 mod tests {
     use super::*;
 
-    fn resolved(change: impl FnOnce(&mut RawAuditConfig)) -> Result<AuditConfig, String> {
-        let mut file = RawAuditConfig {
+    fn resolve_with(change: impl FnOnce(&mut RawAuditConfig)) -> Result<AuditConfig, String> {
+        let mut raw = RawAuditConfig {
             path: "/a".to_owned(),
             ..RawAuditConfig::default()
         };
-        change(&mut file);
-        file.resolve().map_err(|error| error.to_string())
+        change(&mut raw);
+        raw.resolve().map_err(|error| error.to_string())
     }
 
     #[test]
     fn omitted_audit_settings_have_defaults() {
-        let audit = resolved(|_| {}).expect("complete");
+        let audit = resolve_with(|_| {}).expect("complete");
         assert_eq!(audit.mode, Mode::Required);
         assert_eq!(audit.key, PathBuf::from("/a.key"));
         assert_eq!(
@@ -305,29 +310,26 @@ mod tests {
     fn errors_name_the_invalid_setting() {
         type Change = fn(&mut RawAuditConfig);
         let table: [(Change, &str); 9] = [
-            (|file| file.path.clear(), "audit.file.path"),
-            (|file| file.mode = "strict".to_owned(), "audit.mode"),
-            (|file| file.sync = "2m".to_owned(), "audit.file.sync"),
-            (|file| file.sync = "0s".to_owned(), "audit.file.sync"),
+            (|raw| raw.path.clear(), "audit.file.path"),
+            (|raw| raw.mode = "strict".to_owned(), "audit.mode"),
+            (|raw| raw.sync = "2m".to_owned(), "audit.file.sync"),
+            (|raw| raw.sync = "0s".to_owned(), "audit.file.sync"),
+            (|raw| raw.compress = "rar".to_owned(), "audit.file.compress"),
             (
-                |file| file.compress = "rar".to_owned(),
-                "audit.file.compress",
-            ),
-            (
-                |file| file.rotate_size = "10MB".to_owned(),
+                |raw| raw.rotate_size = "10MB".to_owned(),
                 "audit.file.rotate.size",
             ),
             (
-                |file| file.rotate_size = "1KiB".to_owned(),
+                |raw| raw.rotate_size = "1KiB".to_owned(),
                 "audit.file.rotate.size",
             ),
             (
-                |file| file.keep_files = "-1".to_owned(),
+                |raw| raw.keep_files = "-1".to_owned(),
                 "audit.file.keep.files",
             ),
             (
-                |file| {
-                    file.syslog = Some(RawSyslogConfig {
+                |raw| {
+                    raw.syslog = Some(RawSyslogConfig {
                         address: "udp://host".to_owned(),
                         ..RawSyslogConfig::default()
                     });
@@ -337,7 +339,7 @@ mod tests {
         ];
 
         for (change, key) in table {
-            let error = resolved(change).expect_err(key);
+            let error = resolve_with(change).expect_err(key);
             assert!(error.contains(key), "{error}");
         }
     }

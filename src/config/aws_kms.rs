@@ -42,18 +42,18 @@ pub(crate) struct RawAwsKmsConfig {
 impl RawAwsKmsConfig {
     /// Reads the `aws_kms` section of `root`.
     pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
-        let mut file = Self::default();
+        let mut raw = Self::default();
         if let Some(mut aws_kms) = reader.subsection(root, "aws_kms") {
-            file.enabled = reader.boolean(&mut aws_kms, "enabled");
-            file.address = reader.string(&mut aws_kms, "address");
-            file.clients_key = reader.string(&mut aws_kms, "clients_key");
-            file.require_certificate = reader.boolean(&mut aws_kms, "require_certificate");
-            file.hosts = reader.comma_separated(&mut aws_kms, "hosts");
-            file.region = reader.string(&mut aws_kms, "region");
-            file.account = reader.string(&mut aws_kms, "account");
+            raw.enabled = reader.boolean(&mut aws_kms, "enabled");
+            raw.address = reader.string(&mut aws_kms, "address");
+            raw.clients_key = reader.string(&mut aws_kms, "clients_key");
+            raw.require_certificate = reader.boolean(&mut aws_kms, "require_certificate");
+            raw.hosts = reader.comma_separated(&mut aws_kms, "hosts");
+            raw.region = reader.string(&mut aws_kms, "region");
+            raw.account = reader.string(&mut aws_kms, "account");
             reader.close(&aws_kms);
         }
-        file
+        raw
     }
 
     /// Validates the section and applies the defaults.
@@ -79,14 +79,14 @@ impl RawAwsKmsConfig {
             address: (!self.address.is_empty()).then_some(self.address),
             requires_certificate: self.require_certificate,
             hosts: self.hosts,
-            region: arn_part("region", self.region)?,
-            account: arn_part("account", self.account)?,
+            region: resolve_arn_part("region", self.region)?,
+            account: resolve_arn_part("account", self.account)?,
         })
     }
 }
 
 /// Validates the setting `name`, whose value becomes part of ARNs. Returns `None` if it is not set.
-fn arn_part(name: &'static str, value: String) -> Result<Option<String>, ConfigError> {
+fn resolve_arn_part(name: &'static str, value: String) -> Result<Option<String>, ConfigError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     if !value.bytes().all(is_allowed) {
         return Err(ConfigError::AwsArnPart(name, value));

@@ -35,30 +35,31 @@ pub(crate) struct RawCacheConfig {
 impl RawCacheConfig {
     /// Reads the `cache` section of `root`.
     pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
-        let mut file = Self::default();
+        let mut raw = Self::default();
         if let Some(mut cache) = reader.subsection(root, "cache") {
             if let Some(mut expiry) = reader.subsection(&mut cache, "expiry") {
-                file.any = reader.duration(&mut expiry, "any");
-                file.unused = reader.duration(&mut expiry, "unused");
-                file.offline = reader.duration(&mut expiry, "offline");
+                raw.any = reader.duration(&mut expiry, "any");
+                raw.unused = reader.duration(&mut expiry, "unused");
+                raw.offline = reader.duration(&mut expiry, "offline");
                 reader.close(&expiry);
             }
             reader.close(&cache);
         }
-        file
+        raw
     }
 
     /// Validates the section and applies the defaults.
     pub(crate) fn resolve(self) -> Result<CacheConfig, ConfigError> {
         Ok(CacheConfig {
-            any: expiry("cache expiry", self.any, EXPIRY_ANY_DEFAULT)?,
-            unused: expiry("cache unused expiry", self.unused, EXPIRY_UNUSED_DEFAULT)?,
-            offline: expiry("offline cache expiry", self.offline, Duration::ZERO)?,
+            any: resolve_expiry("cache expiry", self.any, EXPIRY_ANY_DEFAULT)?,
+            unused: resolve_expiry("cache unused expiry", self.unused, EXPIRY_UNUSED_DEFAULT)?,
+            offline: resolve_expiry("offline cache expiry", self.offline, Duration::ZERO)?,
         })
     }
 }
 
-fn expiry(
+/// Validates an expiry, and replaces zero with `default`. `what` names the setting in the error.
+fn resolve_expiry(
     what: &'static str,
     value: GoDuration,
     default: Duration,

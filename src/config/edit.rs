@@ -62,14 +62,15 @@ pub fn list(text: &str, setting: &[&str]) -> Option<Vec<String>> {
 /// [`EditError`] if `text` is not valid YAML.
 pub fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditError> {
     let root = parse_document(text)?.root;
-    let found = find(&root, section).map_or(&[][..], entries);
-    Ok(found
+    let section_entries = find(&root, section).map_or(&[][..], entries);
+    Ok(section_entries
         .iter()
         .filter_map(|(key, _)| Some(key.scalar()?.text.to_string()))
         .collect())
 }
 
-/// Returns each value that begins with a slash, after the path of its setting, such as `tls.ca`.
+/// Returns pairs of a setting, such as `tls.ca`, and its value, for each value that begins with a
+/// slash.
 ///
 /// # Errors
 ///
@@ -80,7 +81,8 @@ pub fn absolute_paths(text: &str) -> Result<Vec<(String, String)>, EditError> {
     Ok(paths)
 }
 
-/// Returns each scalar value, also in lists, after the path of its setting, such as `tls.ca`.
+/// Returns pairs of a setting, such as `tls.ca`, and its value, for each scalar, including list
+/// items.
 ///
 /// # Errors
 ///
@@ -150,18 +152,26 @@ pub fn set(
     let index = neighbour.at.line.saturating_sub(1);
     let line = lines.get(index).copied().unwrap_or_default();
     let indent = &line[..line.len() - line.trim_start_matches(' ').len()];
-    let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
+    let line_ending = if text.contains("\r\n") { "\r\n" } else { "\n" };
 
+    // Replace the existing line. Otherwise insert after the last scalar setting, or else before the
+    // neighbour.
     let (range, new_line) = match (existing, last_scalar) {
         (Some(_), _) => (
             index..index + 1,
-            format!("{indent}{key}: {quoted}{}{end}", comment(line)),
+            format!(
+                "{indent}{key}: {quoted}{}{line_ending}",
+                trailing_comment(line)
+            ),
         ),
         (None, Some(_)) if line.ends_with('\n') => (
             index + 1..index + 1,
-            format!("{indent}{key}: {quoted}{end}"),
+            format!("{indent}{key}: {quoted}{line_ending}"),
         ),
-        (None, _) => (index..index, format!("{indent}{key}: {quoted}{end}")),
+        (None, _) => (
+            index..index,
+            format!("{indent}{key}: {quoted}{line_ending}"),
+        ),
     };
     if range.end <= lines.len() {
         lines.splice(range, [new_line.as_str()]);
@@ -194,17 +204,21 @@ pub fn comment_out(
     };
 
     let mut parts = Vec::new();
-    // The indentation of the setting, while its lines last.
-    let mut setting_indent = None;
+    // The indentation of the setting's first line, or `None` outside of the setting.
+    let mut setting_indent: Option<usize> = None;
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {
         let content = line.trim_start();
         if !content.is_empty() && !content.starts_with('#') {
-            // The items of a list need no further indentation.
+            // Count a dash as indentation, because list items may start in the column of their key.
             let indent = line.len() - content.len() + usize::from(content.starts_with('-'));
-            setting_indent = setting_indent
-                .filter(|own| indent > *own)
-                .or((number == name.at.line).then_some(indent));
-            parts.extend(setting_indent.map(|_| marker));
+            setting_indent = match setting_indent {
+                Some(first_indent) if indent > first_indent => Some(first_indent),
+                _ if number == name.at.line => Some(indent),
+                _ => None,
+            };
+            if setting_indent.is_some() {
+                parts.push(marker);
+            }
         }
         parts.push(line);
     }
@@ -220,7 +234,7 @@ pub fn comment_out(
 
 /// Returns the comment at the end of `line` with the spaces before it, or an empty string if none
 /// is recognized.
-fn comment(line: &str) -> &str {
+fn trailing_comment(line: &str) -> &str {
     let line = line.trim_end();
     let start = line
         .rfind(" #")
@@ -246,7 +260,7 @@ fn is_named(node: &Node, name: &str) -> bool {
 
 /// Returns whether two documents have the same settings, apart from the one at `path`.
 fn is_same_except(old: &Node, new: &Node, path: &[&str]) -> bool {
-    let [key, below @ ..] = path else {
+    let [key, rest_of_path @ ..] = path else {
         return true;
     };
 
@@ -259,8 +273,8 @@ fn is_same_except(old: &Node, new: &Node, path: &[&str]) -> bool {
     };
     others(old) == others(new)
         && match (old.first_value_of(key), new.first_value_of(key)) {
-            (Some(old), Some(new)) => is_same_except(old, new, below),
-            _ => below.is_empty(),
+            (Some(old), Some(new)) => is_same_except(old, new, rest_of_path),
+            _ => rest_of_path.is_empty(),
         }
 }
 

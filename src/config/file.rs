@@ -50,6 +50,7 @@ pub(crate) struct File {
     pub(crate) hints: Vec<String>,
     /// The configured settings without secrets, one per line.
     pub(crate) listing: String,
+    /// The settings that are not empty, for the warnings about ineffective ones.
     pub(crate) given: GivenSettings,
     pub(crate) certificate_files: Vec<(String, std::path::PathBuf)>,
 }
@@ -199,30 +200,30 @@ fn check_version_node(node: &Rc<Node>) -> Result<(), ConfigError> {
 }
 
 fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> RawTlsConfig {
-    let mut file = RawTlsConfig::default();
+    let mut raw = RawTlsConfig::default();
     let Some(mut tls) = reader.subsection(root, "tls") else {
-        return file;
+        return raw;
     };
 
-    file.key = reader.string(&mut tls, "key");
-    file.cert = reader.certificate_file(&mut tls, "cert");
+    raw.key = reader.string(&mut tls, "key");
+    raw.cert = reader.certificate_file(&mut tls, "cert");
     // Don't trim the password: the private key may have been encrypted with a trailing line break.
-    file.password = SecretString::new(reader.string(&mut tls, "password"));
-    file.auth = reader.string(&mut tls, "auth");
-    file.ca = reader.certificate_file(&mut tls, "ca");
+    raw.password = SecretString::new(reader.string(&mut tls, "password"));
+    raw.auth = reader.string(&mut tls, "auth");
+    raw.ca = reader.certificate_file(&mut tls, "ca");
 
     if let Some(mut proxy) = reader.subsection(&mut tls, "proxy") {
-        file.proxy_identities = reader.strings(&mut proxy, "identities");
-        file.ignores_forwarded_for = reader.boolean(&mut proxy, "ignore_forwarded_for");
+        raw.proxy_identities = reader.strings(&mut proxy, "identities");
+        raw.ignores_forwarded_for = reader.boolean(&mut proxy, "ignore_forwarded_for");
         if let Some(mut header) = reader.subsection(&mut proxy, "header") {
-            file.proxy_cert_header = reader.string(&mut header, "cert");
+            raw.proxy_cert_header = reader.string(&mut header, "cert");
             reader.close(&header);
         }
         reader.close(&proxy);
     }
 
     reader.close(&tls);
-    file
+    raw
 }
 
 fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyConfig> {
@@ -230,10 +231,10 @@ fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyCo
         return Vec::new();
     };
 
-    let mut files = Vec::new();
+    let mut raw_policies = Vec::new();
     for (name, node) in policies.into_entries() {
         let path = format!("policy.{name}");
-        let mut file = RawPolicyConfig {
+        let mut raw = RawPolicyConfig {
             name,
             allow: Vec::new(),
             deny: Vec::new(),
@@ -241,15 +242,15 @@ fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyCo
         };
 
         if let Some(mut policy) = reader.section(&node, &path, &path) {
-            file.allow = read_patterns(reader, &mut policy, "allow");
-            file.deny = read_patterns(reader, &mut policy, "deny");
-            file.identities = reader.strings(&mut policy, "identities");
+            raw.allow = read_patterns(reader, &mut policy, "allow");
+            raw.deny = read_patterns(reader, &mut policy, "deny");
+            raw.identities = reader.strings(&mut policy, "identities");
             reader.close(&policy);
         }
-        files.push(file);
+        raw_policies.push(raw);
     }
 
-    files
+    raw_policies
 }
 
 fn read_patterns(reader: &mut Reader<'_>, policy: &mut Section, key: &'static str) -> Vec<String> {
@@ -289,7 +290,7 @@ fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawRouteConfig>
         return Vec::new();
     };
 
-    let mut files = Vec::new();
+    let mut routes = Vec::new();
     for (path, node) in apis.into_entries() {
         let key_path = format!("api.{path}");
         let Some(mut api) = reader.section(&node, &key_path, &key_path) else {
@@ -299,25 +300,25 @@ fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawRouteConfig>
         let mut skip_auth = reader.boolean(&mut api, "skip_auth");
         if skip_auth && !OPEN_ROUTES.contains(&path.as_str()) {
             skip_auth = false;
-            let open = OPEN_ROUTES.join(", ");
+            let list = OPEN_ROUTES.join(", ");
             reader.warn(
                 node.at,
                 format!(
-                    "'{key_path}.skip_auth' ignored: authentication can be skipped only for {open}"
+                    "'{key_path}.skip_auth' ignored: authentication can be skipped only for {list}"
                 ),
             );
         }
 
         let timeout = reader.duration(&mut api, "timeout");
         reader.close(&api);
-        files.push(RawRouteConfig {
+        routes.push(RawRouteConfig {
             path,
             skip_auth,
             timeout,
         });
     }
 
-    files
+    routes
 }
 
 fn read_migrate(reader: &mut Reader<'_>, root: &mut Section) -> Option<RawMigrateConfig> {

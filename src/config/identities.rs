@@ -21,14 +21,14 @@ const IDENTITY_FORMAT_HINT: &str = "write the 64 hexadecimal digits that 'kes id
 /// Reads the identities of a configuration.
 pub(crate) struct IdentityReader {
     /// Valid identities that appear in the configuration in their canonical form.
-    usual: HashSet<Identity>,
+    canonical: HashSet<Identity>,
     /// One warning for each identity that is probably a mistake.
     pub(crate) warnings: Vec<String>,
 }
 
 impl IdentityReader {
     pub(crate) fn new(file: &File) -> Self {
-        let written = file
+        let configured = file
             .policies
             .iter()
             .flat_map(|policy| &policy.identities)
@@ -37,7 +37,7 @@ impl IdentityReader {
             .map(|text| Identity::from(text.as_str()));
 
         Self {
-            usual: written.filter(Identity::is_key_hash).collect(),
+            canonical: configured.filter(Identity::is_key_hash).collect(),
             warnings: Vec::new(),
         }
     }
@@ -67,9 +67,11 @@ impl IdentityReader {
         for text in texts {
             let is_placeholder = text.is_empty() || NO_ADMIN.contains(&text.as_str());
             let is_usable = is_placeholder || Identity::from_user_input(text).is_key_hash();
-            if let Some(mistake) = describe_mistake(text)
-                .or_else(|| (!is_usable).then(|| "no client can have".to_owned()))
-            {
+            let mistake = match describe_mistake(text) {
+                None if !is_usable => Some("no client can have".to_owned()),
+                mistake => mistake,
+            };
+            if let Some(mistake) = mistake {
                 self.warn(format!(
                     "'{key}' has an entry that {mistake}; {IDENTITY_FORMAT_HINT}"
                 ));
@@ -86,7 +88,7 @@ impl IdentityReader {
     /// Older releases ignored other spellings, so existing configurations may contain both.
     fn normalize_unless_duplicate(&self, text: &str) -> Identity {
         let identity = Identity::from_user_input(text);
-        if identity.as_str() != text && self.usual.contains(&identity) {
+        if identity.as_str() != text && self.canonical.contains(&identity) {
             Identity::from(text)
         } else {
             identity
@@ -112,6 +114,6 @@ fn describe_mistake(text: &str) -> Option<String> {
     let has_only_digits = text
         .chars()
         .all(|char| char.is_ascii_hexdigit() || matches!(char, ':' | '-' | ' '));
-    let is_near = has_only_digits && digits >= DIGITS_MIN && text.len() != 64;
-    is_near.then(|| format!("has {} characters", text.len()))
+    let is_mistyped = has_only_digits && digits >= DIGITS_MIN && text.len() != 64;
+    is_mistyped.then(|| format!("has {} characters", text.len()))
 }

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use crate::node::Position;
 use crate::{Config, KeystoreConfig};
 
-/// The line and the value of each setting that is not empty, by its path. Of a list, only the last
+/// The line and the value of each setting that is not empty, by its path. For a list, only the last
 /// item is kept.
 #[derive(Default)]
 pub(crate) struct GivenSettings(BTreeMap<String, (usize, Zeroizing<String>)>);
@@ -41,13 +41,15 @@ impl GivenSettings {
             .collect()
     }
 
+    /// Returns why the setting `path` doesn't have the expected effect, or `None` if it does.
     fn problem(&self, path: &str, value: &str, config: &Config) -> Option<&'static str> {
         let is_missing = |setting| !self.0.contains_key(setting);
         let cluster = config.cluster.as_ref();
         let stores_keys = matches!(config.keystore, KeystoreConfig::Cluster)
             || cluster.is_some_and(|cluster| cluster.migrate);
-        let mounts = config.transit.as_ref().map(|transit| &transit.login);
-        let has_version_prefix = |all: &[String]| all.iter().any(|mount| mount.starts_with("v1/"));
+        let login_mounts = config.transit.as_ref().map(|transit| &transit.login);
+        let has_version_prefix =
+            |mounts: &[String]| mounts.iter().any(|mount| mount.starts_with("v1/"));
 
         Some(match path.split('.').collect::<Vec<_>>()[..] {
             ["tls", "ca"] if !config.tls.verify_clients => {
@@ -56,7 +58,7 @@ impl GivenSettings {
             ["tls", "proxy", ..] if config.tls.proxy_identities.is_empty() => {
                 "has no effect without 'tls.proxy.identities'"
             }
-            // An explicit `enabled: false` shows the intention.
+            // Don't warn if `enabled` is explicitly false, because that is deliberate.
             ["transit", _] if is_missing("transit.enabled") => {
                 "has no effect without 'transit.enabled'"
             }
@@ -79,7 +81,7 @@ impl GivenSettings {
                 "has no effect without 'aws_kms.enabled'"
             }
             ["transit", "token_secrets"]
-                if mounts?.values().all(|mount| mount.roles.is_empty()) =>
+                if login_mounts?.values().all(|mount| mount.roles.is_empty()) =>
             {
                 "has no effect without a role in 'transit.login'"
             }
@@ -129,7 +131,8 @@ impl GivenSettings {
     }
 }
 
-/// Returns how `text` is read differently from what it suggests, or `None` if it is not.
+/// Returns a warning if `text` is taken literally although its author probably expects otherwise,
+/// as with `$NAME` or `~/`.
 pub(crate) fn misread_text(text: &str) -> Option<&'static str> {
     let is_name = |name: &str| {
         name.starts_with(|char: char| char.is_ascii_uppercase())
@@ -140,13 +143,12 @@ pub(crate) fn misread_text(text: &str) -> Option<&'static str> {
     let has_inner_reference = text
         .split_once("${")
         .is_some_and(|(_, rest)| rest.contains('}'));
+    let starts_with_variable = text
+        .strip_prefix('$')
+        .and_then(|rest| rest.split('/').next())
+        .is_some_and(is_name);
 
-    if has_inner_reference
-        || text
-            .strip_prefix('$')
-            .and_then(|rest| rest.split('/').next())
-            .is_some_and(is_name)
-    {
+    if has_inner_reference || starts_with_variable {
         Some("is used as it is written: a variable is replaced only if ${NAME} is the whole value")
     } else if text.starts_with(|char: char| !char.is_ascii() && is_quote(char)) {
         Some("has typographic quotes, which YAML does not remove; replace them with '\"'")

@@ -33,10 +33,10 @@ impl LogLevel {
     /// `LevelError` if `text` has none of these forms.
     pub fn parse(text: &str) -> Result<Self, LevelError> {
         let text = text.trim();
-        Self::read(&text.to_uppercase()).ok_or_else(|| LevelError(text.to_owned()))
+        Self::parse_uppercase(&text.to_uppercase()).ok_or_else(|| LevelError(text.to_owned()))
     }
 
-    fn read(text: &str) -> Option<Self> {
+    fn parse_uppercase(text: &str) -> Option<Self> {
         match text {
             "" | "ON" | "TRUE" | "YES" => return Some(Self::INFO),
             "OFF" | "FALSE" | "NO" => return Some(Self::OFF),
@@ -56,8 +56,8 @@ impl LogLevel {
                 return Some(level);
             }
 
-            let more = parse_integer(rest.trim_start().strip_prefix('+')?)?;
-            return Some(Self(level.0.saturating_add(more)));
+            let offset = parse_integer(rest.trim_start().strip_prefix('+')?)?;
+            return Some(Self(level.0.saturating_add(offset)));
         }
 
         parse_integer(text).map(Self)

@@ -102,7 +102,7 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// The configured settings without secrets, one per line.
     pub listing: String,
-    /// The certificate files of all sections, each after the path of its setting.
+    /// The certificate files of all sections, as pairs of the setting and the file.
     pub certificate_files: Vec<(String, PathBuf)>,
 }
 
@@ -187,7 +187,7 @@ pub enum LogFormat {
 ///
 /// Fails if the file can't be read or [`parse`] rejects it.
 pub fn load(path: &Path) -> Result<Config, ConfigError> {
-    let failed = |verb| {
+    let read_error = |verb| {
         move |source| ConfigError::Read {
             verb,
             path: path.to_owned(),
@@ -195,12 +195,12 @@ pub fn load(path: &Path) -> Result<Config, ConfigError> {
         }
     };
 
-    let file = std::fs::File::open(path).map_err(failed("open"))?;
+    let file = std::fs::File::open(path).map_err(read_error("open"))?;
     let mut yaml = Zeroizing::new(Vec::new());
     let limit = u64::try_from(FILE_BYTES_MAX).unwrap_or(u64::MAX);
     file.take(limit.saturating_add(1))
         .read_to_end(&mut yaml)
-        .map_err(failed("read"))?;
+        .map_err(read_error("read"))?;
 
     parse(&yaml, &env::process_variable)
 }

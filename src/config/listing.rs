@@ -11,7 +11,7 @@ use keswick_base::text::redaction::redact_keys;
 /// Sections in which no setting is secret.
 const PUBLIC_SECTIONS: [&str; 5] = ["admin.", "keys.", "log.", "policy.", "transit."];
 
-/// Texts that are not secret, by the end of their path. Durations and booleans need no entry.
+/// Path suffixes of the string settings that are not secret. Durations and booleans need no entry.
 const PUBLIC_SETTINGS: [&str; 27] = [
     "address",
     "advertise",

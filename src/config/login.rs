@@ -37,13 +37,12 @@ pub(crate) fn read(
     transit: &mut Section,
 ) -> BTreeMap<String, MountSettings> {
     read_entries(reader, transit, "login", |reader, name, mount| {
-        let method = optional(reader, mount, "method")
+        let method = read_optional(reader, mount, "method")
             .unwrap_or_else(|| name.split('/').next().unwrap_or(name).to_owned());
+        let ca = reader.certificate_file(mount, "ca");
         let access = IssuerAccess {
-            ca: Some(reader.certificate_file(mount, "ca"))
-                .filter(|path| !path.is_empty())
-                .map(PathBuf::from),
-            token_file: optional(reader, mount, "token_file").map(PathBuf::from),
+            ca: (!ca.is_empty()).then(|| PathBuf::from(ca)),
+            token_file: read_optional(reader, mount, "token_file").map(PathBuf::from),
         };
 
         // If the method is invalid, read the settings of both methods, so that they are not also
@@ -57,9 +56,10 @@ pub(crate) fn read(
         if BUILT_IN_MOUNTS.contains(&name) {
             return Err("another login method has this name".to_owned());
         }
-        let method = kubernetes
-            .xor(jwt)
-            .ok_or("'method' must be 'kubernetes' or 'jwt'")??;
+        let method = match (kubernetes, jwt) {
+            (Some(method), None) | (None, Some(method)) => method?,
+            _ => return Err("'method' must be 'kubernetes' or 'jwt'".to_owned()),
+        };
         Ok(MountSettings { method, roles })
     })
 }
@@ -110,8 +110,13 @@ fn read_entries<T>(
 }
 
 /// Reads a string. Returns `None` if it is missing or empty.
-fn optional(reader: &mut Reader<'_>, section: &mut Section, key: &'static str) -> Option<String> {
-    Some(reader.string(section, key)).filter(|text| !text.is_empty())
+fn read_optional(
+    reader: &mut Reader<'_>,
+    section: &mut Section,
+    key: &'static str,
+) -> Option<String> {
+    let text = reader.string(section, key);
+    (!text.is_empty()).then_some(text)
 }
 
 fn read_kubernetes(
@@ -119,10 +124,11 @@ fn read_kubernetes(
     mount: &mut Section,
     mut access: IssuerAccess,
 ) -> Result<Method, String> {
-    let mut address = optional(reader, mount, "address");
+    let mut address = read_optional(reader, mount, "address");
     let variable = reader.environment();
 
-    // Another API server must not get the pod's token by default.
+    // Default to the pod's API server and credentials only if no address is set. Another API server
+    // must not get the pod's token.
     if let (None, Some(host), Some(port)) = (
         &address,
         variable("KUBERNETES_SERVICE_HOST"),
@@ -156,8 +162,8 @@ fn read_jwt(
     access: IssuerAccess,
 ) -> Result<Method, String> {
     let files = reader.strings(mount, "public_keys");
-    let url = optional(reader, mount, "jwks_url");
-    let issuer = optional(reader, mount, "issuer").ok_or("'issuer' is required")?;
+    let url = read_optional(reader, mount, "jwks_url");
+    let issuer = read_optional(reader, mount, "issuer").ok_or("'issuer' is required")?;
 
     let keys = match (files.is_empty(), url) {
         (false, None) if access == IssuerAccess::default() => {
@@ -188,18 +194,21 @@ fn read_jwt(
 }
 
 fn read_role(reader: &mut Reader<'_>, role: &mut Section, method: &str) -> Result<Role, String> {
+    // If the method is invalid, read both kinds of binding, so that their settings are not also
+    // reported as unknown.
     let accounts = (method != "jwt").then(|| read_service_accounts(reader, role));
     let claims = (method != "kubernetes").then(|| read_claims(reader, role));
-    let audience = optional(reader, role, "audience");
+    let audience = read_optional(reader, role, "audience");
     let policy = reader.string(role, "policy");
     let ttl = reader.optional_duration(role, "ttl");
     let ttl = ttl.map_or(TTL_DEFAULT, |ttl| {
         ttl.to_std().unwrap_or_default().as_secs()
     });
 
-    let binding = accounts
-        .xor(claims)
-        .ok_or("its mount has no valid 'method'")??;
+    let binding = match (accounts, claims) {
+        (Some(binding), None) | (None, Some(binding)) => binding?,
+        _ => return Err("its mount has no valid 'method'".to_owned()),
+    };
 
     let problem = if method == "jwt" && audience.is_none() {
         "'audience' is required"
@@ -262,10 +271,10 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
     }
 
     // Every client of a shared issuer can get a JWT with that issuer and any audience.
-    let restricts = |(name, patterns): (&String, &Patterns)| {
+    let is_restrictive = |(name, patterns): (&String, &Patterns)| {
         !matches!(name.trim_start_matches('/'), "iss" | "aud") && !patterns.matches_all()
     };
-    if !claims.iter().any(restricts) {
+    if !claims.iter().any(is_restrictive) {
         return Err(
             "the role binds nothing; set 'subject' or 'claims' to values that only your clients \
              have"

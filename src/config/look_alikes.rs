@@ -11,7 +11,7 @@ const HINTS_MAX: usize = 3;
 /// Returns hints for the first few lines that contain a look-alike character, ignoring comments.
 /// Such characters may explain why `text` is invalid.
 pub(crate) fn look_alike_hints(text: &str) -> Vec<String> {
-    let found = text.lines().zip(1..).filter_map(|(line, number)| {
+    let hints = text.lines().zip(1..).filter_map(|(line, number)| {
         let content = line.split('#').next()?;
         let (code, advice) = content
             .chars()
@@ -20,7 +20,7 @@ pub(crate) fn look_alike_hints(text: &str) -> Vec<String> {
             "line {number}: the character U+{code:04X} {advice}"
         ))
     });
-    found.take(HINTS_MAX).collect()
+    hints.take(HINTS_MAX).collect()
 }
 
 fn advice(char: char) -> Option<&'static str> {

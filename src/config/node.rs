@@ -96,7 +96,7 @@ impl Tag {
     }
 
     /// Infers the type of a plain (unquoted) scalar from its text.
-    fn of_plain(text: &str) -> Self {
+    fn from_plain_text(text: &str) -> Self {
         match text {
             "" | "~" | "null" | "Null" | "NULL" => Self::Null,
             "true" | "True" | "TRUE" | "false" | "False" | "FALSE" => Self::Bool,
@@ -108,7 +108,7 @@ impl Tag {
     }
 
     /// Returns the type for an explicit tag, or `None` if the tag is not in the YAML core schema.
-    fn of_explicit(tag: &RawTag) -> Option<Self> {
+    fn from_explicit_tag(tag: &RawTag) -> Option<Self> {
         if !tag.is_yaml_core_schema() {
             return None;
         }
@@ -180,7 +180,7 @@ impl Node {
         // limited.
         *budget = budget.checked_sub(1)?;
 
-        let mut part = |kind: u8, length: usize, text: &[u8]| {
+        let mut hash_part = |kind: u8, length: usize, text: &[u8]| {
             hash.update([kind]);
             hash.update((length as u64).to_be_bytes());
             hash.update(text);
@@ -188,17 +188,17 @@ impl Node {
 
         match &self.kind {
             Kind::Scalar(scalar) => {
-                part(0, scalar.text.len(), scalar.text.as_bytes());
-                part(1, 0, scalar.tag.name().as_bytes());
+                hash_part(0, scalar.text.len(), scalar.text.as_bytes());
+                hash_part(1, 0, scalar.tag.name().as_bytes());
             }
             Kind::Sequence(items) => {
-                part(2, items.len(), &[]);
+                hash_part(2, items.len(), &[]);
                 for item in items {
                     item.hash_into(hash, budget)?;
                 }
             }
             Kind::Mapping(entries) => {
-                part(3, entries.len(), &[]);
+                hash_part(3, entries.len(), &[]);
                 for (key, value) in entries {
                     key.hash_into(hash, budget)?;
                     value.hash_into(hash, budget)?;
@@ -234,11 +234,11 @@ pub(crate) struct Document {
 /// invalid YAML, is nested too deeply, or has a recursive alias.
 pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut mended = lenient_yaml::mask_control_chars(text);
+    let mut fixed_text = lenient_yaml::mask_control_chars(text);
     let mut bytes_left = PARSED_BYTES_MAX;
 
     loop {
-        let current = mended.as_deref().map_or(text, String::as_str);
+        let current = fixed_text.as_deref().map_or(text, String::as_str);
         let error = match first_document(current) {
             Ok(document) => return document,
             Err(error) => error,
@@ -246,7 +246,7 @@ pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
 
         bytes_left = bytes_left.saturating_sub(current.len());
         match lenient_yaml::fix_syntax_error(current, &error) {
-            Some(text) if bytes_left > 0 => mended = Some(text),
+            Some(text) if bytes_left > 0 => fixed_text = Some(text),
             _ => return Err(syntax_error(&error)),
         }
     }
@@ -287,7 +287,7 @@ fn find_trailing_text<'a>(
             "indented less than the beginning of the file",
         )),
         Err(error) => Some((position(error.marker()), SECOND_DOCUMENT)),
-        // An empty document has a scalar that was left out.
+        // Ignore an implicit scalar, which the parser reports for an empty document.
         Ok((Event::Scalar { style, .. }, span))
             if !matches!(style, ScalarStyle::Plain { implicit: true, .. }) =>
         {
@@ -336,11 +336,11 @@ impl Builder {
                 ..
             } => {
                 // The parser reports an omitted value as `~`. Use the empty string, as in the file.
-                let left_out = matches!(style, ScalarStyle::Plain { implicit: true, .. });
-                let text = if left_out { "" } else { &*value };
-                let explicit_tag = tag.and_then(|tag| Tag::of_explicit(&tag));
+                let is_omitted = matches!(style, ScalarStyle::Plain { implicit: true, .. });
+                let text = if is_omitted { "" } else { &*value };
+                let explicit_tag = tag.and_then(|tag| Tag::from_explicit_tag(&tag));
                 let tag = explicit_tag.unwrap_or_else(|| match style {
-                    ScalarStyle::Plain { .. } => Tag::of_plain(text),
+                    ScalarStyle::Plain { .. } => Tag::from_plain_text(text),
                     _ => Tag::Str,
                 });
 
@@ -349,17 +349,17 @@ impl Builder {
                 Ok(self.complete(anchor_id, Node { at, kind, depth: 0 }))
             }
             Event::Alias { anchor_id, .. } => match self.anchors.get(&anchor_id) {
-                Some(node) if self.open.len() + node.depth > EXPANDED_DEPTH_MAX => {
-                    Err(problem(at.line, "aliases exceed the maximum nesting depth"))
-                }
+                Some(node) if self.open.len() + node.depth > EXPANDED_DEPTH_MAX => Err(
+                    error_at_line(at.line, "aliases exceed the maximum nesting depth"),
+                ),
                 Some(node) => Ok(self.add_to_parent(Rc::clone(node))),
-                None => Err(problem(at.line, "an anchor's value contains itself")),
+                None => Err(error_at_line(at.line, "an anchor's value contains itself")),
             },
             Event::SequenceStart { anchor_id, .. } => self.start(at, anchor_id, false),
             Event::MappingStart { anchor_id, .. } => self.start(at, anchor_id, true),
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match self.open.pop() {
                 Some(open) => Ok(self.complete(open.anchor, open.close())),
-                None => Err(problem(at.line, "unexpected end of a collection")),
+                None => Err(error_at_line(at.line, "unexpected end of a collection")),
             },
             // Ignore the events that mark stream and document boundaries.
             _ => Ok(None),
@@ -373,7 +373,7 @@ impl Builder {
         is_mapping: bool,
     ) -> Result<Option<Rc<Node>>, ConfigError> {
         if self.open.len() == DEPTH_MAX {
-            return Err(problem(at.line, "exceeded the maximum nesting depth"));
+            return Err(error_at_line(at.line, "exceeded the maximum nesting depth"));
         }
 
         self.open.push(OpenCollection {
@@ -387,6 +387,7 @@ impl Builder {
 
     fn complete(&mut self, anchor: usize, node: Node) -> Option<Rc<Node>> {
         let node = Rc::new(node);
+        // The parser uses the ID 0 for a node without an anchor.
         if anchor != 0 {
             self.anchors.insert(anchor, Rc::clone(&node));
         }
@@ -436,7 +437,7 @@ fn position(marker: &Marker) -> Position {
     }
 }
 
-fn problem(line: usize, problem: &str) -> ConfigError {
+fn error_at_line(line: usize, problem: &str) -> ConfigError {
     ConfigError::Syntax {
         line,
         problem: problem.to_owned(),
@@ -456,7 +457,7 @@ fn syntax_error(error: &ScanError) -> ConfigError {
     } else {
         text
     };
-    problem(error.marker().line(), text)
+    error_at_line(error.marker().line(), text)
 }
 
 #[cfg(test)]
@@ -477,17 +478,17 @@ mod tests {
         let Kind::Mapping(entries) = &root.kind else {
             panic!("a mapping");
         };
-        let seen: Vec<_> = entries
+        let scalars: Vec<_> = entries
             .iter()
             .map(|(_, value)| {
                 let scalar = value.scalar().expect("a scalar");
                 (scalar.text.as_str(), scalar.tag, value.at.line)
             })
             .collect();
-        assert_eq!(seen[0], ("0123", Tag::Int, 1));
-        assert_eq!(seen[1], ("x", Tag::Str, 2));
-        assert_eq!((seen[2].0, seen[2].1), ("", Tag::Null));
-        assert_eq!((seen[3].0, seen[3].1), ("text\n", Tag::Str));
+        assert_eq!(scalars[0], ("0123", Tag::Int, 1));
+        assert_eq!(scalars[1], ("x", Tag::Str, 2));
+        assert_eq!((scalars[2].0, scalars[2].1), ("", Tag::Null));
+        assert_eq!((scalars[3].0, scalars[3].1), ("text\n", Tag::Str));
     }
 
     #[test]
@@ -508,7 +509,7 @@ mod tests {
             ("+5m", Tag::Str),
         ];
         for (text, tag) in table {
-            assert_eq!(Tag::of_plain(text), tag, "{text}");
+            assert_eq!(Tag::from_plain_text(text), tag, "{text}");
         }
     }
 
@@ -548,9 +549,14 @@ mod tests {
         ];
 
         for (lenient, strict) in table {
-            let print = |text| parse_document(text).map(|root| root.fingerprint().expect("small"));
-            let (lenient_print, strict_print) = (print(lenient), print(strict));
-            assert_eq!(lenient_print.expect(lenient), strict_print.expect(strict));
+            let fingerprint =
+                |text| parse_document(text).map(|root| root.fingerprint().expect("small"));
+            let (lenient_fingerprint, strict_fingerprint) =
+                (fingerprint(lenient), fingerprint(strict));
+            assert_eq!(
+                lenient_fingerprint.expect(lenient),
+                strict_fingerprint.expect(strict)
+            );
         }
     }
 
@@ -570,14 +576,14 @@ mod tests {
     /// The control character U+0092 results from misreading a Windows-1252 apostrophe.
     #[test]
     fn control_characters_are_accepted() {
-        let print = |text: &str| {
+        let fingerprint = |text: &str| {
             let root = parse_document(text).expect(text);
             root.fingerprint().expect("small")
         };
         let commented = "# don\u{92}t\na: b # \u{1b}[0m\nc: d";
-        assert_eq!(print(commented), print("a: b\nc: d"));
+        assert_eq!(fingerprint(commented), fingerprint("a: b\nc: d"));
         let raw = "a: b\u{7f}\nc: '\u{1b}'";
-        assert_eq!(print(raw), print("a: \"b\\x7f\"\nc: \"\\e\""));
+        assert_eq!(fingerprint(raw), fingerprint("a: \"b\\x7f\"\nc: \"\\e\""));
         assert!(parse_document("a: b\0c").is_err());
     }
 

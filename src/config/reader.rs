@@ -50,8 +50,9 @@ pub(crate) struct ReaderWarnings {
 /// Reads typed values from a YAML document, and collects errors and warnings.
 pub(crate) struct Reader<'a> {
     env: Lookup<'a>,
-    issues: Vec<(Position, String)>,
-    missing: Option<(Position, String)>,
+    errors: Vec<(Position, String)>,
+    /// Position and name of the first reference to an environment variable that is not set.
+    missing_variable: Option<(Position, String)>,
     warnings: Vec<(Position, String)>,
     /// Warnings that are also shown with a configuration error, because they may explain it.
     hints: Vec<(Position, String)>,
@@ -59,7 +60,7 @@ pub(crate) struct Reader<'a> {
     /// The settings that have been read, without secrets.
     pub(crate) listing: SettingsListing,
     pub(crate) given: GivenSettings,
-    /// The certificate files that the settings name, each after the path of its setting.
+    /// The configured certificate files, as pairs of the setting and the file.
     pub(crate) certificate_files: Vec<(String, PathBuf)>,
 }
 
@@ -67,8 +68,8 @@ impl<'a> Reader<'a> {
     pub(crate) fn new(env: Lookup<'a>) -> Self {
         Self {
             env,
-            issues: Vec::new(),
-            missing: None,
+            errors: Vec::new(),
+            missing_variable: None,
             warnings: Vec::new(),
             hints: Vec::new(),
             visits: 0,
@@ -89,7 +90,7 @@ impl<'a> Reader<'a> {
         if self.visits > VISITS_MAX {
             return Err(ConfigError::ExcessiveAliasing);
         }
-        if let Some((at, name)) = self.missing {
+        if let Some((at, name)) = self.missing_variable {
             return Err(ConfigError::MissingVariable {
                 name,
                 line: at.line,
@@ -97,8 +98,8 @@ impl<'a> Reader<'a> {
         }
 
         let hints = sort_by_position(self.hints);
-        if !self.issues.is_empty() {
-            return Err(ConfigError::Types(sort_by_position(self.issues)).with_hints(hints));
+        if !self.errors.is_empty() {
+            return Err(ConfigError::Types(sort_by_position(self.errors)).with_hints(hints));
         }
 
         Ok(ReaderWarnings {
@@ -124,8 +125,8 @@ impl<'a> Reader<'a> {
 
     /// Records an error.
     pub(crate) fn record_error(&mut self, at: Position, text: String) {
-        if self.issues.len() < TYPE_ERRORS_MAX {
-            self.issues.push((at, text));
+        if self.errors.len() < TYPE_ERRORS_MAX {
+            self.errors.push((at, text));
         }
     }
 
@@ -144,10 +145,10 @@ impl<'a> Reader<'a> {
             return None;
         }
         let Kind::Mapping(entries) = &node.kind else {
-            self.mismatch(node, kind, may_be_secret(path));
+            self.record_mismatch(node, kind, may_be_secret(path));
             return None;
         };
-        if !self.keys_are_unique(entries) {
+        if !self.check_unique_keys(entries) {
             return None;
         }
 
@@ -167,7 +168,7 @@ impl<'a> Reader<'a> {
         self.section(&node, &path, &path)
     }
 
-    fn keys_are_unique(&mut self, entries: &[(Rc<Node>, Rc<Node>)]) -> bool {
+    fn check_unique_keys(&mut self, entries: &[(Rc<Node>, Rc<Node>)]) -> bool {
         let mut lines: HashMap<&str, usize> = HashMap::new();
         let mut unique = true;
         for (key, _) in entries {
@@ -209,7 +210,7 @@ impl<'a> Reader<'a> {
                 Some(scalar) if scalar.tag == Tag::Merge => merged.push(Rc::clone(value)),
                 Some(scalar) if scalar.tag == Tag::Null => {}
                 Some(scalar) => section.insert(&scalar.text, key, value),
-                None => self.mismatch(key, "string", false),
+                None => self.record_mismatch(key, "string", false),
             }
         }
 
@@ -263,20 +264,20 @@ impl<'a> Reader<'a> {
         }
         let Kind::Sequence(items) = &node.kind else {
             let is_secret = may_be_secret(&section.path);
-            self.mismatch(&node, kind, is_secret);
+            self.record_mismatch(&node, kind, is_secret);
             return Vec::new();
         };
 
-        let mut present = Vec::new();
+        let mut non_null_items = Vec::new();
         for item in items {
             if !self.visit(item) {
                 return Vec::new();
             }
             if !item.is_null() {
-                present.push(Rc::clone(item));
+                non_null_items.push(Rc::clone(item));
             }
         }
-        present
+        non_null_items
     }
 
     /// Reads a list of strings and resolves environment references.
@@ -325,7 +326,7 @@ impl<'a> Reader<'a> {
                     self.listing.add_text(&section.path_of(key), &scalar.text);
                     texts.push((item.at, scalar.text.as_str().to_owned()));
                 }
-                _ => self.mismatch(&item, "string", false),
+                _ => self.record_mismatch(&item, "string", false),
             }
         }
         texts
@@ -400,7 +401,7 @@ impl<'a> Reader<'a> {
         self.given.add(&section.path_of(key), node.at, &value.text);
         match &parsed {
             Some(duration) => self.listing.add_public(&section.path_of(key), duration),
-            None => self.scalar_mismatch(node.at, value.tag, &value.text, KIND),
+            None => self.record_scalar_mismatch(node.at, value.tag, &value.text, KIND),
         }
         parsed
     }
@@ -423,7 +424,7 @@ impl<'a> Reader<'a> {
             "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" | "false" | "False"
             | "FALSE" => false,
             text => {
-                self.scalar_mismatch(node.at, value.tag, text, KIND);
+                self.record_scalar_mismatch(node.at, value.tag, text, KIND);
                 false
             }
         };
@@ -440,7 +441,7 @@ impl<'a> Reader<'a> {
             return None;
         }
         let Some(Scalar { text, tag }) = node.scalar() else {
-            self.mismatch(node, kind, false);
+            self.record_mismatch(node, kind, false);
             return None;
         };
         if *tag == Tag::Binary {
@@ -464,36 +465,40 @@ impl<'a> Reader<'a> {
                 tag: Tag::Str,
             }),
             None => {
-                let missing = (node.at, name.to_owned());
-                if self.missing.as_ref().is_none_or(|first| missing < *first) {
-                    self.missing = Some(missing);
+                let missing_variable = (node.at, name.to_owned());
+                if self
+                    .missing_variable
+                    .as_ref()
+                    .is_none_or(|first| missing_variable < *first)
+                {
+                    self.missing_variable = Some(missing_variable);
                 }
                 None
             }
         }
     }
 
-    fn mismatch(&mut self, node: &Node, kind: &str, is_secret: bool) {
+    fn record_mismatch(&mut self, node: &Node, kind: &str, is_secret: bool) {
         let found = match &node.kind {
             Kind::Sequence(_) => "!!seq",
             Kind::Mapping(_) => "!!map",
             Kind::Scalar(scalar) if is_secret => scalar.tag.name(),
             Kind::Scalar(scalar) => {
-                return self.scalar_mismatch(node.at, scalar.tag, &scalar.text, kind);
+                return self.record_scalar_mismatch(node.at, scalar.tag, &scalar.text, kind);
             }
         };
         self.record_error(node.at, mismatch_text(found, kind));
     }
 
-    fn scalar_mismatch(&mut self, at: Position, tag: Tag, text: &str, kind: &str) {
-        let shown = if text.len() > 10 {
+    fn record_scalar_mismatch(&mut self, at: Position, tag: Tag, text: &str, kind: &str) {
+        let excerpt = if text.len() > 10 {
             let start: String = text.chars().take(7).collect();
             format!("{start}...")
         } else {
             text.to_owned()
         };
 
-        let found = format!("{} `{shown}`", tag.name());
+        let found = format!("{} `{excerpt}`", tag.name());
         self.record_error(at, mismatch_text(&found, kind));
     }
 }

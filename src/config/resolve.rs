@@ -122,65 +122,65 @@ pub(crate) fn resolve(file: File) -> Result<Config, ConfigError> {
 }
 
 fn resolve_migrate(
-    file: RawMigrateConfig,
+    raw: RawMigrateConfig,
     to: &KeystoreConfig,
     is_in_cluster: bool,
 ) -> Result<MigrateConfig, ConfigError> {
-    let refused = |problem: &str| Err(ConfigError::Migrate(problem.to_owned()));
+    let reject = |problem: &str| Err(ConfigError::Migrate(problem.to_owned()));
     if is_in_cluster {
-        return refused(
+        return reject(
             "cannot be combined with `cluster`; use `cluster.migrate` and 'kes cluster migrate'",
         );
     }
 
-    let Some(from) = file.from.resolve()? else {
-        return refused("no keystore specified in `migrate.from`");
+    let Some(from) = raw.from.resolve()? else {
+        return reject("no keystore specified in `migrate.from`");
     };
     if matches!(from, KeystoreConfig::Kes(_)) || matches!(to, KeystoreConfig::Kes(_)) {
-        return refused(
+        return reject(
             "a central KES server does not export or import keys; run the migration on that server",
         );
     }
 
     Ok(MigrateConfig {
         from,
-        from_fingerprint: file.from_fingerprint,
+        from_fingerprint: raw.from_fingerprint,
     })
 }
 
 fn resolve_tls(
-    file: RawTlsConfig,
+    raw: RawTlsConfig,
     admin: &Identity,
     identities: &mut IdentityReader,
 ) -> Result<TlsConfig, ConfigError> {
-    if file.key.is_empty() {
+    if raw.key.is_empty() {
         return Err(ConfigError::NoPrivateKey);
     }
-    if file.cert.is_empty() {
+    if raw.cert.is_empty() {
         return Err(ConfigError::NoCertificate);
     }
 
     // Tools that write YAML turn `on` into `true`.
-    let verify_clients = match file.auth.trim().to_lowercase().as_str() {
+    let verify_clients = match raw.auth.trim().to_lowercase().as_str() {
         "on" | "true" | "yes" => true,
         "off" | "false" | "no" | "" => false,
-        _ => return Err(ConfigError::TlsAuth(file.auth)),
+        _ => return Err(ConfigError::TlsAuth(raw.auth)),
     };
 
-    let proxies = identities.list("tls.proxy.identities", &file.proxy_identities);
+    let proxies = identities.list("tls.proxy.identities", &raw.proxy_identities);
     if proxies.contains(admin) {
         return Err(ConfigError::ProxyIsAdmin(admin.clone()));
     }
 
     Ok(TlsConfig {
-        key: file.key.into(),
-        cert: file.cert.into(),
-        password: (!file.password.expose().is_empty()).then_some(file.password),
+        key: raw.key.into(),
+        cert: raw.cert.into(),
+        password: (!raw.password.expose().is_empty()).then_some(raw.password),
         verify_clients,
-        ca: (!file.ca.is_empty()).then(|| file.ca.into()),
+        ca: (!raw.ca.is_empty()).then(|| raw.ca.into()),
         proxy_identities: proxies,
-        proxy_cert_header: (!file.proxy_cert_header.is_empty()).then_some(file.proxy_cert_header),
-        ignores_forwarded_for: file.ignores_forwarded_for,
+        proxy_cert_header: (!raw.proxy_cert_header.is_empty()).then_some(raw.proxy_cert_header),
+        ignores_forwarded_for: raw.ignores_forwarded_for,
     })
 }
 
@@ -206,35 +206,35 @@ fn header_warning(tls: &TlsConfig) -> Option<String> {
 }
 
 fn resolve_policies(
-    files: Vec<RawPolicyConfig>,
+    raw_policies: Vec<RawPolicyConfig>,
     admin: &Identity,
     proxies: &[Identity],
     identities: &mut IdentityReader,
 ) -> Result<Vec<PolicyConfig>, ConfigError> {
     let proxies: HashSet<&Identity> = proxies.iter().collect();
     let mut policies = Vec::new();
-    for file in files {
-        let key = format!("policy.{}.identities", file.name);
-        let assigned = identities.list(&key, &file.identities);
+    for raw in raw_policies {
+        let key = format!("policy.{}.identities", raw.name);
+        let assigned = identities.list(&key, &raw.identities);
         for identity in &assigned {
             if identity == admin {
                 return Err(ConfigError::AssignedIsAdmin {
-                    policy: file.name,
+                    policy: raw.name,
                     identity: identity.clone(),
                 });
             }
             if proxies.contains(identity) {
                 return Err(ConfigError::AssignedIsProxy {
-                    policy: file.name,
+                    policy: raw.name,
                     identity: identity.clone(),
                 });
             }
         }
 
         policies.push(PolicyConfig {
-            name: file.name,
-            allow: file.allow,
-            deny: file.deny,
+            name: raw.name,
+            allow: raw.allow,
+            deny: raw.deny,
             identities: assigned,
         });
     }
@@ -268,19 +268,19 @@ fn resolve_format(text: &str) -> Result<LogFormat, ConfigError> {
     }
 }
 
-fn resolve_apis(files: Vec<RawRouteConfig>) -> Result<Vec<RouteConfig>, ConfigError> {
+fn resolve_apis(raw_routes: Vec<RawRouteConfig>) -> Result<Vec<RouteConfig>, ConfigError> {
     let mut apis = Vec::new();
-    for file in files {
-        let Some(timeout) = file.timeout.to_std() else {
+    for raw in raw_routes {
+        let Some(timeout) = raw.timeout.to_std() else {
             return Err(ConfigError::NegativeTimeout {
-                nanos: file.timeout.as_nanos(),
-                path: file.path,
+                nanos: raw.timeout.as_nanos(),
+                path: raw.path,
             });
         };
 
         apis.push(RouteConfig {
-            path: file.path,
-            skip_auth: file.skip_auth,
+            path: raw.path,
+            skip_auth: raw.skip_auth,
             timeout: (timeout > Duration::ZERO).then_some(timeout),
         });
     }

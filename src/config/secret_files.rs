@@ -1,11 +1,12 @@
-//! The settings that name the file of a secret, and are sometimes given the secret instead.
+//! Hides a secret that was configured where the path of its file belongs, so that no message quotes
+//! it.
 
 use std::path::Path;
 
 use keswick_base::text::misplaced_secret::{HIDDEN_PATH, looks_like_secret};
 use zeroize::Zeroizing;
 
-/// Settings that name an existing file with a secret, by the end of their path.
+/// Path suffixes of the settings that name an existing file with a secret.
 const SECRET_FILES: [&str; 6] = [
     "join_secret.file",
     "masterKeyPath",

@@ -12,7 +12,7 @@ pub(crate) struct Section {
     pub(crate) path: String,
     entries: Vec<(Rc<Node>, Rc<Node>)>,
     index: HashMap<String, usize>,
-    taken: Vec<&'static str>,
+    known_keys: Vec<&'static str>,
 }
 
 /// Advice for the obsolete `retry` settings. It is never shown as a hint for an error, because
@@ -64,7 +64,7 @@ impl Section {
             path: path.to_owned(),
             entries: Vec::new(),
             index: HashMap::new(),
-            taken: Vec::new(),
+            known_keys: Vec::new(),
         }
     }
 
@@ -78,9 +78,9 @@ impl Section {
 
     /// Returns the value under `key` and marks the key as known.
     pub(crate) fn take(&mut self, key: &'static str) -> Option<Rc<Node>> {
-        self.taken.push(key);
+        self.known_keys.push(key);
         #[cfg(test)]
-        REQUESTED_PATHS.with_borrow_mut(|asked| asked.insert(self.path_of(key)));
+        REQUESTED_PATHS.with_borrow_mut(|paths| paths.insert(self.path_of(key)));
         let &entry = self.index.get(key)?;
         self.entries.get(entry).map(|(_, value)| Rc::clone(value))
     }
@@ -114,7 +114,7 @@ impl Section {
         self.entries.iter().filter_map(|(key, value)| {
             let name = key.scalar()?.text.as_str();
             let is_extension = self.path.is_empty() && name.starts_with("x-");
-            let is_unknown = !self.taken.contains(&name) && !is_extension;
+            let is_unknown = !self.known_keys.contains(&name) && !is_extension;
             is_unknown.then_some((&**key, name, &**value))
         })
     }
@@ -123,8 +123,8 @@ impl Section {
     pub(crate) fn misplaced_section_errors(&self) -> impl Iterator<Item = (Position, String)> {
         self.unknown_entries().filter_map(|(key, name, value)| {
             let path = self.path_of(name);
-            let right = placement_advice(name, value)?;
-            let text = format!("'{path}' has no effect here, and keys would be missing; {right}");
+            let advice = placement_advice(name, value)?;
+            let text = format!("'{path}' has no effect here, and keys would be missing; {advice}");
             Some((key.at, text))
         })
     }
@@ -134,7 +134,7 @@ impl Section {
     pub(crate) fn unknown_key_errors(&self) -> impl Iterator<Item = (Position, String)> {
         self.unknown_entries().map(|(key, name, _)| {
             let path = self.path_of(name);
-            let known = self.taken.join(", ");
+            let known = self.known_keys.join(", ");
             (
                 key.at,
                 format!("unknown key '{path}'; expected one of: {known}"),
@@ -151,17 +151,17 @@ impl Section {
         others.map(|(key, name, _)| {
             let path = self.path_of(name);
             let advice = legacy_advice(&path);
-            let known = self.similar_known_key(name);
-            let explains = advice.is_some_and(|advice| advice != RETRY_ADVICE);
+            let similar_key = self.similar_known_key(name);
+            let may_explain_error = advice.is_some_and(|advice| advice != RETRY_ADVICE);
             // A misspelled keystore type may be the cause of the error "no keystore specified".
-            let is_hint = explains || known.is_some() || self.path == "keystore";
+            let is_hint = may_explain_error || similar_key.is_some() || self.path == "keystore";
 
-            let text = match (advice, known) {
+            let text = match (advice, similar_key) {
                 (Some(advice), _) => {
                     format!("'{path}' is deprecated and ignored; {advice}")
                 }
-                (None, Some(known)) => {
-                    format!("unknown key '{path}' ignored; did you mean '{known}'?")
+                (None, Some(similar_key)) => {
+                    format!("unknown key '{path}' ignored; did you mean '{similar_key}'?")
                 }
                 (None, None) => format!("unknown key '{path}' ignored"),
             };
@@ -175,8 +175,10 @@ impl Section {
 
     /// Returns the known key that matches `name` case-insensitively, if any.
     fn similar_known_key(&self, name: &str) -> Option<&'static str> {
-        let mut known = self.taken.iter().copied();
-        known.find(|known| known.eq_ignore_ascii_case(name))
+        self.known_keys
+            .iter()
+            .copied()
+            .find(|known| known.eq_ignore_ascii_case(name))
     }
 }
 
@@ -187,11 +189,11 @@ fn placement_advice(name: &str, value: &Node) -> Option<String> {
         return None;
     }
 
-    let meant = KEY_STORAGE_SECTIONS
+    let intended_section = KEY_STORAGE_SECTIONS
         .into_iter()
-        .find(|place| place.eq_ignore_ascii_case(name));
-    match meant {
-        Some(place) => Some(format!("use the top-level section '{place}'")),
+        .find(|section| section.eq_ignore_ascii_case(name));
+    match intended_section {
+        Some(section) => Some(format!("use the top-level section '{section}'")),
         None if name == "from" => Some("move it to the top-level section 'migrate'".to_owned()),
         None => None,
     }

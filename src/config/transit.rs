@@ -51,23 +51,25 @@ pub(crate) struct RawTransitConfig {
 impl RawTransitConfig {
     /// Reads the `transit` section of `root`.
     pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
-        let mut file = Self::default();
+        let mut raw = Self::default();
         if let Some(mut transit) = reader.subsection(root, "transit") {
-            file.enabled = reader.boolean(&mut transit, "enabled");
-            file.address = reader.string(&mut transit, "address");
-            file.mounts = reader.comma_separated(&mut transit, "mount");
-            file.kv_mounts = reader.comma_separated(&mut transit, "kv_mount");
-            file.require_certificate = reader.boolean(&mut transit, "require_certificate");
-            file.token_secrets = reader.strings(&mut transit, "token_secrets");
+            raw.enabled = reader.boolean(&mut transit, "enabled");
+            raw.address = reader.string(&mut transit, "address");
+            raw.mounts = reader.comma_separated(&mut transit, "mount");
+            raw.kv_mounts = reader.comma_separated(&mut transit, "kv_mount");
+            raw.require_certificate = reader.boolean(&mut transit, "require_certificate");
+            raw.token_secrets = reader.strings(&mut transit, "token_secrets");
 
-            file.login = login::read(reader, &mut transit);
-            if let Some(login) = transit.peek("login").filter(|_| !file.login.is_empty()) {
-                if !file.enabled {
+            raw.login = login::read(reader, &mut transit);
+            if let Some(login) = transit.peek("login")
+                && !raw.login.is_empty()
+            {
+                if !raw.enabled {
                     reader.warn(
                         login.at,
                         "'transit.login' has no effect without 'transit.enabled'".to_owned(),
                     );
-                } else if file.token_secrets.is_empty() {
+                } else if raw.token_secrets.is_empty() {
                     let text =
                         "'transit.login' needs 'transit.token_secrets'; see connect/login.md";
                     reader.record_error(login.at, text.to_owned());
@@ -76,7 +78,7 @@ impl RawTransitConfig {
 
             reader.close(&transit);
         }
-        file
+        raw
     }
 
     /// Validates the section. Returns `None` if the transit API is disabled.
@@ -152,9 +154,11 @@ fn resolve_mount(text: &str) -> Result<&str, ConfigError> {
                 .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
     });
 
-    (is_path && !is_taken)
-        .then_some(mount)
-        .ok_or_else(|| ConfigError::TransitMount(text.to_owned()))
+    if is_path && !is_taken {
+        Ok(mount)
+    } else {
+        Err(ConfigError::TransitMount(text.to_owned()))
+    }
 }
 
 #[cfg(test)]
@@ -186,12 +190,12 @@ mod tests {
     }
 
     fn mount(mount: &str) -> Result<String, String> {
-        let file = RawTransitConfig {
+        let raw = RawTransitConfig {
             enabled: true,
             mounts: vec![mount.to_owned()],
             ..RawTransitConfig::default()
         };
-        let resolved = file.resolve().map_err(|error| error.to_string())?;
+        let resolved = raw.resolve().map_err(|error| error.to_string())?;
         Ok(resolved.expect("enabled").mounts.concat())
     }
 

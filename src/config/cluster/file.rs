@@ -49,7 +49,7 @@ impl RawClusterConfig {
         let (root_key_file, root_key_value, unseal) = read_root_key(reader, &mut section);
         let (heartbeat, election) = read_timing(reader, &mut section);
 
-        let file = Self {
+        let raw = Self {
             name: reader.string(&mut section, "name"),
             address: reader.string(&mut section, "address"),
             advertise: reader.string(&mut section, "advertise"),
@@ -76,10 +76,11 @@ impl RawClusterConfig {
         };
 
         reader.close(&section);
-        Some(file)
+        Some(raw)
     }
 }
 
+/// The settings `file`, `value` and `unseal` of `cluster.root_key`.
 type RawRootKeyConfig = (String, SecretString, Vec<(String, RawWrappingKeyConfig)>);
 
 fn read_root_key(reader: &mut Reader<'_>, cluster: &mut Section) -> RawRootKeyConfig {
@@ -132,6 +133,7 @@ fn read_unseal(
     services
 }
 
+/// Reads the heartbeat interval and the election timeout.
 fn read_timing(
     reader: &mut Reader<'_>,
     cluster: &mut Section,

@@ -106,15 +106,16 @@ pub fn parse_key_file(content: &[u8]) -> Result<Vec<SecretString>, String> {
 
 /// Reads the file at `path`, up to the size limit. The error is a message for the user.
 fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
-    let words = |error: io::Error| os_error::reason(&error);
-    let file = File::open(path).map_err(words)?;
+    let to_message = |error: io::Error| os_error::reason(&error);
+    let file = File::open(path).map_err(to_message)?;
 
     // Allocate the full capacity now, because reallocation would leave copies of the keys in
     // memory.
     let mut content = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX + 1));
+    // Read one byte more than the limit, to detect a file that is too large.
     file.take(FILE_BYTES_MAX as u64 + 1)
         .read_to_end(&mut content)
-        .map_err(words)?;
+        .map_err(to_message)?;
 
     if content.len() > FILE_BYTES_MAX {
         return Err(format!("more than {FILE_BYTES_MAX} bytes"));
@@ -173,24 +174,27 @@ mod tests {
         std::fs::write(&path, b"# J\xf6rg\nkes:root:v1:b\nkes:root:v1:a\n").expect("written");
         assert_eq!(read(&source), Ok(expected.to_vec()));
 
-        let failed = |problem: &str| {
+        let error_with = |problem: &str| {
             Err(format!(
                 "kesconf: invalid cluster config: cluster.root_key.file: {problem}"
             ))
         };
         std::fs::write(&path, "# nothing\n").expect("written");
-        assert_eq!(read(&source), failed("no root key found"));
-        let shown = path.display();
+        assert_eq!(read(&source), error_with("no root key found"));
+        let path_text = path.display();
         std::fs::write(&path, b"kes:root:v1:\xff").expect("written");
-        assert_eq!(read(&source), failed(&format!("{shown}: not a text file")));
+        assert_eq!(
+            read(&source),
+            error_with(&format!("{path_text}: not a text file"))
+        );
         std::fs::write(&path, "x".repeat(FILE_BYTES_MAX + 1)).expect("written");
         assert_eq!(
             read(&source),
-            failed(&format!("{shown}: more than 65536 bytes"))
+            error_with(&format!("{path_text}: more than 65536 bytes"))
         );
         std::fs::remove_file(&path).expect("removed");
-        let expected = format!("{shown}: no such file or directory");
-        assert_eq!(read(&source), failed(&expected));
+        let expected = format!("{path_text}: no such file or directory");
+        assert_eq!(read(&source), error_with(&expected));
     }
 
     #[test]

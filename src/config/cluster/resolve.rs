@@ -96,7 +96,7 @@ impl RawClusterConfig {
             routes: self.routes,
             heartbeat,
             election,
-            stale_reads: duration(
+            stale_reads: resolve_duration(
                 "cluster.stale_reads",
                 self.stale_reads.unwrap_or(STALE_READS_DEFAULT),
             )?,
@@ -105,19 +105,22 @@ impl RawClusterConfig {
             site: resolve_site(self.site, &self.id)?,
             id: resolve_id(&self.id)?,
             migrate: self.migrate,
-            raise_level_after: resolve_level(&self.raise_level_after)?,
-            keep_deleted_hours: hours(
+            raise_level_after: resolve_raise_level_after(&self.raise_level_after)?,
+            keep_deleted_hours: resolve_hours(
                 "cluster.keep_deleted",
                 self.keep_deleted.unwrap_or(KEEP_DELETED_DEFAULT),
             )?,
-            rotate_every_hours: hours("cluster.rotate_keys", self.rotate_keys.unwrap_or_default())?,
+            rotate_every_hours: resolve_hours(
+                "cluster.rotate_keys",
+                self.rotate_keys.unwrap_or_default(),
+            )?,
         })
     }
 }
 
 /// Converts a duration to whole hours, rounding up.
-fn hours(key: &str, time: GoDuration) -> Result<u32, ConfigError> {
-    let time = duration(key, time)?;
+fn resolve_hours(key: &str, time: GoDuration) -> Result<u32, ConfigError> {
+    let time = resolve_duration(key, time)?;
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     // The conversion can't overflow: a `GoDuration` is at most 2.6 million hours.
     Ok(u32::try_from(seconds.div_ceil(3600)).unwrap_or(u32::MAX))
@@ -166,7 +169,8 @@ fn resolve_site(site: String, id: &str) -> Result<String, ConfigError> {
     let problem = match site.as_str() {
         "" => return Ok(site),
         name if !is_valid_name(name) => "is too long or contains invalid characters",
-        // The nodes of a site that returns with empty disks would otherwise found a second cluster.
+        // Without the ID, nodes of a site that come back with empty disks would bootstrap a second
+        // cluster.
         _ if id.is_empty() => {
             "needs `cluster.id`; start the cluster without a site, and run 'kes cluster save-id' \
              first"
@@ -176,12 +180,12 @@ fn resolve_site(site: String, id: &str) -> Result<String, ConfigError> {
     Err(invalid_value("cluster.site", &site, problem))
 }
 
-fn resolve_level(after: &str) -> Result<Option<Duration>, ConfigError> {
+fn resolve_raise_level_after(after: &str) -> Result<Option<Duration>, ConfigError> {
     const KEY: &str = "cluster.raise_level_after";
     match (after, GoDuration::parse(after)) {
-        ("", _) => Ok(Some(duration(KEY, RAISE_LEVEL_AFTER_DEFAULT)?)),
+        ("", _) => Ok(Some(resolve_duration(KEY, RAISE_LEVEL_AFTER_DEFAULT)?)),
         ("never", _) => Ok(None),
-        (_, Some(after)) => Ok(Some(duration(KEY, after)?)),
+        (_, Some(after)) => Ok(Some(resolve_duration(KEY, after)?)),
         (_, None) => Err(invalid_value(
             KEY,
             after,
@@ -232,7 +236,7 @@ fn check_members(members: &[(String, String)]) -> Result<(), ConfigError> {
 /// Checks the syntax of the address overrides in `routes`. They need not refer to current members,
 /// because nodes can join later.
 fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
-    let mut known: HashSet<String> = HashSet::new();
+    let mut seen_addresses: HashSet<String> = HashSet::new();
     for (address, dialed) in routes {
         if !is_host_port(address) {
             return Err(invalid_value("cluster.routes", address, NO_HOST_PORT));
@@ -246,7 +250,7 @@ fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
             return Err(invalid_value(&key, dialed, NO_HOST_PORT));
         }
 
-        if !known.insert(address.to_ascii_lowercase()) {
+        if !seen_addresses.insert(address.to_ascii_lowercase()) {
             return Err(invalid(&key, "specified twice"));
         }
     }
@@ -257,12 +261,12 @@ fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
 /// Returns the address to advertise. Defaults to this node's address in `members` if none is
 /// configured.
 fn resolve_advertise(
-    given: String,
+    configured: String,
     name: &str,
     members: &[(String, String)],
 ) -> Result<String, ConfigError> {
     const KEY: &str = "cluster.advertise";
-    if given.is_empty() {
+    if configured.is_empty() {
         return match members.iter().find(|(member, _)| member == name) {
             Some((_, address)) => Ok(address.clone()),
             None => {
@@ -272,18 +276,18 @@ fn resolve_advertise(
         };
     }
 
-    if !is_host_port(&given) {
-        return Err(invalid_value(KEY, &given, NO_HOST_PORT));
+    if !is_host_port(&configured) {
+        return Err(invalid_value(KEY, &configured, NO_HOST_PORT));
     }
 
     let other = members
         .iter()
-        .find(|(member, address)| member != name && address.eq_ignore_ascii_case(&given));
+        .find(|(member, address)| member != name && address.eq_ignore_ascii_case(&configured));
     match other {
-        None => Ok(given),
+        None => Ok(configured),
         Some((other, _)) => {
             let problem = format!("is already used by member '{other}'");
-            Err(invalid_value(KEY, &given, &problem))
+            Err(invalid_value(KEY, &configured, &problem))
         }
     }
 }
@@ -348,22 +352,22 @@ fn resolve_timing(
 
     let heartbeat = heartbeat.unwrap_or(HEARTBEAT_DEFAULT);
     let election = election.unwrap_or(ELECTION_DEFAULT);
-    let beat = duration(HEARTBEAT, heartbeat)?;
-    let wait = duration(ELECTION, election)?;
+    let heartbeat_interval = resolve_duration(HEARTBEAT, heartbeat)?;
+    let election_timeout = resolve_duration(ELECTION, election)?;
 
-    if beat < HEARTBEAT_MIN {
+    if heartbeat_interval < HEARTBEAT_MIN {
         let problem = format!("is less than {}ms", HEARTBEAT_MIN.as_millis());
         return Err(invalid_value(HEARTBEAT, &heartbeat.to_string(), &problem));
     }
-    if beat.saturating_mul(HEARTBEATS_PER_ELECTION) > wait {
+    if heartbeat_interval.saturating_mul(HEARTBEATS_PER_ELECTION) > election_timeout {
         let problem = format!("is less than three times the heartbeat of '{heartbeat}'");
         return Err(invalid_value(ELECTION, &election.to_string(), &problem));
     }
 
-    Ok((beat, wait))
+    Ok((heartbeat_interval, election_timeout))
 }
 
-pub(super) fn duration(key: &str, value: GoDuration) -> Result<Duration, ConfigError> {
+pub(super) fn resolve_duration(key: &str, value: GoDuration) -> Result<Duration, ConfigError> {
     value
         .to_std()
         .ok_or_else(|| invalid_value(key, &value.to_string(), "is negative"))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keswick_base::text::duration::GoDuration;
 
-use super::resolve::{NOT_SPECIFIED, duration, invalid, invalid_value};
+use super::resolve::{NOT_SPECIFIED, invalid, invalid_value, resolve_duration};
 use crate::error::ConfigError;
 use crate::keystore::{AwsConfig, read_aws_access};
 use crate::reader::Reader;
@@ -18,7 +18,7 @@ const KEEP_DEFAULT: usize = 24;
 pub struct SnapshotsConfig {
     /// Where the snapshots are stored.
     pub place: SnapshotPlace,
-    /// Time between two files of the cluster.
+    /// Time between two snapshot files, whichever node writes them.
     pub interval: Duration,
     /// Number of files to keep, at least 1.
     pub keep: usize,
@@ -60,7 +60,7 @@ impl S3Url {
     ///
     /// # Errors
     ///
-    /// What is wrong with `text`, as the predicate of a sentence.
+    /// A message that continues a sentence about the URL, such as "is not of the form ...".
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         const FORM: &str = "is not of the form s3://BUCKET/PATH";
         let rest = text.strip_prefix(Self::SCHEME).ok_or(FORM)?;
@@ -121,11 +121,12 @@ impl RawSnapshotsConfig {
         Some(raw)
     }
 
-    /// Validates the section and applies the defaults. `data` is the value of `cluster.path`.
-    pub(super) fn resolve(self, data: &str) -> Result<SnapshotsConfig, ConfigError> {
+    /// Validates the section and applies the defaults. `data_directory` is the value of
+    /// `cluster.path`.
+    pub(super) fn resolve(self, data_directory: &str) -> Result<SnapshotsConfig, ConfigError> {
         const INTERVAL: &str = "cluster.snapshots.interval";
         let place = match self.s3 {
-            None => resolve_directory(self.directory, data)?,
+            None => resolve_directory(self.directory, data_directory)?,
             Some((url, store)) if self.directory.is_empty() => resolve_bucket(&url, store)?,
             Some(_) => {
                 let problem = "`directory` and `s3` are both set; remove one of them";
@@ -133,12 +134,12 @@ impl RawSnapshotsConfig {
             }
         };
 
-        let given = self.interval.unwrap_or(INTERVAL_DEFAULT);
-        let interval = duration(INTERVAL, given)?;
+        let configured = self.interval.unwrap_or(INTERVAL_DEFAULT);
+        let interval = resolve_duration(INTERVAL, configured)?;
         if interval < Duration::from_secs(1) {
             return Err(invalid_value(
                 INTERVAL,
-                &given.to_string(),
+                &configured.to_string(),
                 "is shorter than 1s",
             ));
         }
@@ -174,12 +175,15 @@ fn read_s3(reader: &mut Reader<'_>, snapshots: &mut Section) -> Option<(String, 
     Some((url, store))
 }
 
-fn resolve_directory(directory: String, data: &str) -> Result<SnapshotPlace, ConfigError> {
+fn resolve_directory(
+    directory: String,
+    data_directory: &str,
+) -> Result<SnapshotPlace, ConfigError> {
     const DIRECTORY: &str = "cluster.snapshots.directory";
     if directory.is_empty() {
         return Err(invalid(DIRECTORY, NOT_SPECIFIED));
     }
-    if Path::new(&directory).starts_with(data) {
+    if Path::new(&directory).starts_with(data_directory) {
         let problem = "is inside `cluster.path`, and would be lost with it";
         return Err(invalid_value(DIRECTORY, &directory, problem));
     }

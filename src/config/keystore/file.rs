@@ -76,6 +76,7 @@ pub(super) struct RawKubernetesLoginConfig {
 
 pub(super) struct RawAzureConfig {
     pub(super) endpoint: String,
+    /// Tenant ID, client ID and client secret.
     pub(super) credentials: Option<(String, String, SecretString)>,
     pub(super) managed_identity: Option<String>,
 }
@@ -88,17 +89,17 @@ impl RawKeystoreConfig {
         };
 
         let kes = read_kes(reader, &mut stores);
-        let file = Self {
+        let raw = Self {
             // `allow_missing_keys` only applies to the keystore in use, not to the source of a
             // migration.
             allow_missing_keys: key == "keystore"
                 && reader.boolean(&mut stores, "allow_missing_keys"),
             kes,
-            fs: read(reader, &mut stores, "fs", |reader, fs| {
+            fs: read_subsection(reader, &mut stores, "fs", |reader, fs| {
                 reader.string(fs, "path")
             }),
-            encrypted_fs: read(reader, &mut stores, "encryptedfs", read_encrypted_fs),
-            vault: read(reader, &mut stores, "vault", read_vault),
+            encrypted_fs: read_subsection(reader, &mut stores, "encryptedfs", read_encrypted_fs),
+            vault: read_subsection(reader, &mut stores, "vault", read_vault),
             fortanix: read_nested(reader, &mut stores, "fortanix", "sdkms", read_fortanix),
             keysecure: read_nested(reader, &mut stores, "gemalto", "keysecure", read_keysecure),
             gcp: read_nested(reader, &mut stores, "gcp", "secretmanager", read_gcp),
@@ -108,12 +109,12 @@ impl RawKeystoreConfig {
         };
 
         reader.close(&stores);
-        file
+        raw
     }
 }
 
 /// Reads a subsection using the `fields` callback, then reports any unknown settings in it.
-fn read<'r, T>(
+fn read_subsection<'r, T>(
     reader: &mut Reader<'r>,
     parent: &mut Section,
     key: &'static str,
@@ -125,6 +126,7 @@ fn read<'r, T>(
     Some(value)
 }
 
+/// Reads the subsection `vendor.product`, such as `aws.secretsmanager`.
 fn read_nested<'r, T>(
     reader: &mut Reader<'r>,
     parent: &mut Section,
@@ -132,14 +134,14 @@ fn read_nested<'r, T>(
     product: &'static str,
     fields: impl FnOnce(&mut Reader<'r>, &mut Section) -> T,
 ) -> Option<T> {
-    read(reader, parent, vendor, |reader, section| {
-        read(reader, section, product, fields)
+    read_subsection(reader, parent, vendor, |reader, section| {
+        read_subsection(reader, section, product, fields)
     })
     .flatten()
 }
 
 fn read_ca(reader: &mut Reader<'_>, section: &mut Section) -> Option<PathBuf> {
-    read(reader, section, "tls", |reader, tls| {
+    read_subsection(reader, section, "tls", |reader, tls| {
         optional_path(reader.certificate_file(tls, "ca"))
     })
     .flatten()
@@ -150,7 +152,7 @@ fn read_client_tls(
     reader: &mut Reader<'_>,
     section: &mut Section,
 ) -> (String, String, Option<PathBuf>) {
-    let tls = read(reader, section, "tls", |reader, tls| {
+    let tls = read_subsection(reader, section, "tls", |reader, tls| {
         (
             reader.string(tls, "key"),
             reader.certificate_file(tls, "cert"),
@@ -174,7 +176,7 @@ fn read_encrypted_fs(reader: &mut Reader<'_>, section: &mut Section) -> RawEncry
 }
 
 fn read_vault(reader: &mut Reader<'_>, section: &mut Section) -> RawVaultConfig {
-    let ping = read(reader, section, "status", |reader, status| {
+    let ping = read_subsection(reader, section, "status", |reader, status| {
         reader.duration(status, "ping")
     });
 
@@ -198,7 +200,7 @@ fn read_vault_access(reader: &mut Reader<'_>, section: &mut Section) -> RawVault
         prefix: String::new(),
         ping: GoDuration::default(),
         namespace: reader.string(section, "namespace"),
-        app_role: read(reader, section, "approle", |reader, section| {
+        app_role: read_subsection(reader, section, "approle", |reader, section| {
             RawAppRoleConfig {
                 engine: reader.string(section, "engine"),
                 namespace: reader.string(section, "namespace"),
@@ -206,7 +208,7 @@ fn read_vault_access(reader: &mut Reader<'_>, section: &mut Section) -> RawVault
                 secret: reader.secret(section, "secret"),
             }
         }),
-        kubernetes: read(reader, section, "kubernetes", |reader, section| {
+        kubernetes: read_subsection(reader, section, "kubernetes", |reader, section| {
             RawKubernetesLoginConfig {
                 engine: reader.string(section, "engine"),
                 namespace: reader.string(section, "namespace"),
@@ -214,7 +216,7 @@ fn read_vault_access(reader: &mut Reader<'_>, section: &mut Section) -> RawVault
                 jwt: reader.secret(section, "jwt"),
             }
         }),
-        transit: read(reader, section, "transit", |reader, section| VaultTransit {
+        transit: read_subsection(reader, section, "transit", |reader, section| VaultTransit {
             engine: reader.string(section, "engine"),
             key: reader.string(section, "key"),
         }),
@@ -225,7 +227,7 @@ fn read_vault_access(reader: &mut Reader<'_>, section: &mut Section) -> RawVault
 }
 
 fn read_fortanix(reader: &mut Reader<'_>, section: &mut Section) -> FortanixConfig {
-    let api_key = read(reader, section, "credentials", |reader, credentials| {
+    let api_key = read_subsection(reader, section, "credentials", |reader, credentials| {
         reader.secret(credentials, "key")
     });
 
@@ -238,7 +240,7 @@ fn read_fortanix(reader: &mut Reader<'_>, section: &mut Section) -> FortanixConf
 }
 
 fn read_keysecure(reader: &mut Reader<'_>, section: &mut Section) -> KeySecureConfig {
-    let credentials = read(reader, section, "credentials", |reader, credentials| {
+    let credentials = read_subsection(reader, section, "credentials", |reader, credentials| {
         (
             reader.secret(credentials, "token"),
             reader.string(credentials, "domain"),
@@ -263,7 +265,7 @@ fn read_gcp(reader: &mut Reader<'_>, section: &mut Section) -> GcpConfig {
 }
 
 fn read_gcp_access(reader: &mut Reader<'_>, section: &mut Section) -> GcpConfig {
-    let credentials = read(reader, section, "credentials", |reader, credentials| {
+    let credentials = read_subsection(reader, section, "credentials", |reader, credentials| {
         (
             reader.string(credentials, "client_email"),
             reader.string(credentials, "client_id"),
@@ -293,7 +295,7 @@ fn read_aws(reader: &mut Reader<'_>, section: &mut Section) -> AwsConfig {
 }
 
 pub(crate) fn read_aws_access(reader: &mut Reader<'_>, section: &mut Section) -> AwsConfig {
-    let credentials = read(reader, section, "credentials", |reader, credentials| {
+    let credentials = read_subsection(reader, section, "credentials", |reader, credentials| {
         (
             reader.secret(credentials, "accesskey"),
             reader.secret(credentials, "secretkey"),
@@ -315,21 +317,24 @@ pub(crate) fn read_aws_access(reader: &mut Reader<'_>, section: &mut Section) ->
 fn read_azure(reader: &mut Reader<'_>, section: &mut Section) -> RawAzureConfig {
     RawAzureConfig {
         endpoint: reader.string(section, "endpoint"),
-        credentials: read(reader, section, "credentials", |reader, credentials| {
+        credentials: read_subsection(reader, section, "credentials", |reader, credentials| {
             (
                 reader.string(credentials, "tenant_id"),
                 reader.string(credentials, "client_id"),
                 reader.secret(credentials, "client_secret"),
             )
         }),
-        managed_identity: read(reader, section, "managed_identity", |reader, identity| {
-            reader.string(identity, "client_id")
-        }),
+        managed_identity: read_subsection(
+            reader,
+            section,
+            "managed_identity",
+            |reader, identity| reader.string(identity, "client_id"),
+        ),
     }
 }
 
 fn read_entrust(reader: &mut Reader<'_>, section: &mut Section) -> EntrustConfig {
-    let credentials = read(reader, section, "credentials", |reader, credentials| {
+    let credentials = read_subsection(reader, section, "credentials", |reader, credentials| {
         (
             reader.string(credentials, "username"),
             reader.secret(credentials, "password"),
@@ -353,7 +358,7 @@ fn read_entrust(reader: &mut Reader<'_>, section: &mut Section) -> EntrustConfig
 /// MinIO KES accepts it too, and has only type-checked this section since 2023.
 fn read_kes(reader: &mut Reader<'_>, stores: &mut Section) -> Option<RawKesConfig> {
     let at = stores.peek("kes").map(|node| node.at);
-    let file = read(reader, stores, "kes", |reader, section| {
+    let raw = read_subsection(reader, stores, "kes", |reader, section| {
         let enclave = reader.string(section, "enclave");
         RawKesConfig {
             enclave,
@@ -362,18 +367,20 @@ fn read_kes(reader: &mut Reader<'_>, stores: &mut Section) -> Option<RawKesConfi
         }
     })?;
 
-    if let Some(at) = at.filter(|_| file.endpoints.is_empty()) {
+    if let Some(at) = at
+        && raw.endpoints.is_empty()
+    {
         let problem = "'keystore.kes' ignored: no endpoint specified";
         reader.warn(at, problem.to_owned());
         return None;
     }
 
-    Some(file)
+    Some(raw)
 }
 
 fn read_kes_access(reader: &mut Reader<'_>, section: &mut Section) -> RawKesConfig {
     let (tls_key, tls_cert, ca) = read_client_tls(reader, section);
-    let api_key = read(reader, section, "credentials", |reader, credentials| {
+    let api_key = read_subsection(reader, section, "credentials", |reader, credentials| {
         reader.secret(credentials, "key")
     });
 
@@ -403,24 +410,24 @@ impl RawWrappingKeyConfig {
     /// Reads the settings of one wrapping service.
     pub(crate) fn read(reader: &mut Reader<'_>, section: &mut Section) -> Self {
         Self {
-            vault: read(reader, section, "vault", read_vault_access),
-            aws: read(reader, section, "aws", |reader, section| AwsConfig {
+            vault: read_subsection(reader, section, "vault", read_vault_access),
+            aws: read_subsection(reader, section, "aws", |reader, section| AwsConfig {
                 kms_key: reader.string(section, "key"),
                 ..read_aws_access(reader, section)
             }),
-            gcp: read(reader, section, "gcp", |reader, section| {
+            gcp: read_subsection(reader, section, "gcp", |reader, section| {
                 let key = reader.string(section, "key");
                 (read_gcp_access(reader, section), key)
             }),
-            azure: read(reader, section, "azure", |reader, section| {
+            azure: read_subsection(reader, section, "azure", |reader, section| {
                 let key = reader.string(section, "key");
                 (read_azure(reader, section), key)
             }),
-            kes: read(reader, section, "kes", |reader, section| {
+            kes: read_subsection(reader, section, "kes", |reader, section| {
                 let key = reader.string(section, "key");
                 (read_kes_access(reader, section), key)
             }),
-            pkcs11: read(reader, section, "pkcs11", |reader, section| {
+            pkcs11: read_subsection(reader, section, "pkcs11", |reader, section| {
                 Pkcs11Settings {
                     module: reader.string(section, "module").into(),
                     token: reader.string(section, "token"),

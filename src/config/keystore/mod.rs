@@ -98,8 +98,8 @@ impl KeystoreConfig {
         }
     }
 
-    fn require_feature(&self, feature: &'static str, is_there: bool) -> Result<(), ConfigError> {
-        if is_there {
+    fn require_feature(&self, feature: &'static str, is_enabled: bool) -> Result<(), ConfigError> {
+        if is_enabled {
             return Ok(());
         }
         Err(ConfigError::KeystoreNotCompiledIn {

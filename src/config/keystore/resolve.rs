@@ -91,35 +91,35 @@ fn resolve_fs(path: String) -> Result<KeystoreConfig, ConfigError> {
     Ok(KeystoreConfig::Fs(FsConfig { path: path.into() }))
 }
 
-fn resolve_encrypted_fs(file: RawEncryptedFsConfig) -> Result<KeystoreConfig, ConfigError> {
+fn resolve_encrypted_fs(raw: RawEncryptedFsConfig) -> Result<KeystoreConfig, ConfigError> {
     require_non_empty(
         ENCRYPTED_FS,
         &[
-            (&file.master_key_path, "no master key path specified"),
-            (&file.master_key_cipher, "no master key cipher specified"),
-            (&file.path, "no path specified"),
+            (&raw.master_key_path, "no master key path specified"),
+            (&raw.master_key_cipher, "no master key cipher specified"),
+            (&raw.path, "no path specified"),
         ],
     )?;
 
     Ok(KeystoreConfig::EncryptedFs(EncryptedFsConfig {
-        master_key_path: file.master_key_path.into(),
-        master_key_cipher: file.master_key_cipher,
-        path: file.path.into(),
+        master_key_path: raw.master_key_path.into(),
+        master_key_cipher: raw.master_key_cipher,
+        path: raw.path.into(),
     }))
 }
 
-fn resolve_vault(file: RawVaultConfig) -> Result<KeystoreConfig, ConfigError> {
-    Ok(KeystoreConfig::Vault(Box::new(vault_config(file)?)))
+fn resolve_vault(raw: RawVaultConfig) -> Result<KeystoreConfig, ConfigError> {
+    Ok(KeystoreConfig::Vault(Box::new(vault_config(raw)?)))
 }
 
-fn vault_config(file: RawVaultConfig) -> Result<VaultConfig, ConfigError> {
-    let first = file.endpoints.first().map_or("", String::as_str);
+fn vault_config(raw: RawVaultConfig) -> Result<VaultConfig, ConfigError> {
+    let first = raw.endpoints.first().map_or("", String::as_str);
     require_non_empty(VAULT, &[(first, "no endpoint specified")])?;
 
-    let login = resolve_vault_login(file.app_role, file.kubernetes)?;
-    let transit = file.transit.map(resolve_transit).transpose()?;
+    let login = resolve_vault_login(raw.app_role, raw.kubernetes)?;
+    let transit = raw.transit.map(resolve_transit).transpose()?;
 
-    let client_certificate = match (file.tls_key.as_str(), file.tls_cert.as_str()) {
+    let client_certificate = match (raw.tls_key.as_str(), raw.tls_cert.as_str()) {
         ("", "") => None,
         (_, "") => {
             return Err(invalid(
@@ -136,17 +136,17 @@ fn vault_config(file: RawVaultConfig) -> Result<VaultConfig, ConfigError> {
         (key, cert) => Some((PathBuf::from(key), PathBuf::from(cert))),
     };
 
-    check_ping(file.ping)?;
+    check_ping(raw.ping)?;
     Ok(VaultConfig {
-        endpoints: file.endpoints,
-        engine: or_default(file.engine, "kv"),
-        version: or_default(file.version, "v1"),
-        namespace: file.namespace,
-        prefix: file.prefix,
+        endpoints: raw.endpoints,
+        engine: or_default(raw.engine, "kv"),
+        version: or_default(raw.version, "v1"),
+        namespace: raw.namespace,
+        prefix: raw.prefix,
         login,
         transit,
         client_certificate,
-        ca: file.ca,
+        ca: raw.ca,
     })
 }
 
@@ -276,14 +276,14 @@ fn resolve_aws(config: AwsConfig) -> Result<KeystoreConfig, ConfigError> {
     Ok(KeystoreConfig::Aws(config))
 }
 
-fn resolve_azure(file: RawAzureConfig) -> Result<KeystoreConfig, ConfigError> {
-    Ok(KeystoreConfig::Azure(azure_config(file)?))
+fn resolve_azure(raw: RawAzureConfig) -> Result<KeystoreConfig, ConfigError> {
+    Ok(KeystoreConfig::Azure(azure_config(raw)?))
 }
 
-fn azure_config(file: RawAzureConfig) -> Result<AzureConfig, ConfigError> {
-    require_non_empty(AZURE, &[(&file.endpoint, "no endpoint specified")])?;
+fn azure_config(raw: RawAzureConfig) -> Result<AzureConfig, ConfigError> {
+    require_non_empty(AZURE, &[(&raw.endpoint, "no endpoint specified")])?;
 
-    let login = match (file.credentials, file.managed_identity) {
+    let login = match (raw.credentials, raw.managed_identity) {
         (None, None) => AzureAuthMethod::Ambient,
         (Some(_), Some(_)) => {
             return Err(invalid(
@@ -313,7 +313,7 @@ fn azure_config(file: RawAzureConfig) -> Result<AzureConfig, ConfigError> {
     };
 
     Ok(AzureConfig {
-        endpoint: file.endpoint,
+        endpoint: raw.endpoint,
         login,
     })
 }
@@ -332,12 +332,12 @@ fn resolve_entrust(config: EntrustConfig) -> Result<KeystoreConfig, ConfigError>
     Ok(KeystoreConfig::Entrust(config))
 }
 
-fn resolve_kes(file: RawKesConfig) -> Result<KeystoreConfig, ConfigError> {
-    Ok(KeystoreConfig::Kes(kes_config(file)?))
+fn resolve_kes(raw: RawKesConfig) -> Result<KeystoreConfig, ConfigError> {
+    Ok(KeystoreConfig::Kes(kes_config(raw)?))
 }
 
-fn kes_config(file: RawKesConfig) -> Result<KesConfig, ConfigError> {
-    if !file.enclave.is_empty() {
+fn kes_config(raw: RawKesConfig) -> Result<KesConfig, ConfigError> {
+    if !raw.enclave.is_empty() {
         return Err(invalid(
             KES,
             "enclaves are no longer supported; remove 'enclave' if the server has the keys without \
@@ -346,9 +346,9 @@ fn kes_config(file: RawKesConfig) -> Result<KesConfig, ConfigError> {
     }
 
     let login = match (
-        file.api_key.expose(),
-        file.tls_key.as_str(),
-        file.tls_cert.as_str(),
+        raw.api_key.expose(),
+        raw.tls_key.as_str(),
+        raw.tls_cert.as_str(),
     ) {
         ("", "", "") => return Err(invalid(KES, "no credentials specified")),
         ("", _, "") => return Err(invalid(KES, "invalid tls config: no certificate")),
@@ -370,10 +370,10 @@ fn kes_config(file: RawKesConfig) -> Result<KesConfig, ConfigError> {
     };
 
     Ok(KesConfig {
-        endpoints: file.endpoints,
+        endpoints: raw.endpoints,
         login,
-        ca: file.ca,
-        is_sidecar: file.is_sidecar,
+        ca: raw.ca,
+        is_sidecar: raw.is_sidecar,
     })
 }
 
@@ -385,7 +385,7 @@ impl RawWrappingKeyConfig {
     /// [`ConfigError::Cluster`] if the section doesn't have exactly one service, or if its settings
     /// are incomplete.
     pub(crate) fn resolve(self, key: &str) -> Result<WrappingKeyConfig, ConfigError> {
-        let below = |service: &str, error: ConfigError| match error {
+        let in_section = |service: &str, error: ConfigError| match error {
             ConfigError::Keystore { problem, .. } => ConfigError::Cluster {
                 key: format!("{key}.{service}"),
                 problem,
@@ -393,16 +393,16 @@ impl RawWrappingKeyConfig {
             error => error,
         };
 
-        let vault = self.vault.map(|file| {
-            let config = vault_config(file).map_err(|error| below("vault", error))?;
+        let vault = self.vault.map(|raw| {
+            let config = vault_config(raw).map_err(|error| in_section("vault", error))?;
             Ok(WrappingKeyConfig::Vault(Box::new(config)))
         });
-        let azure = self.azure.map(|(file, key)| {
-            let config = azure_config(file).map_err(|error| below("azure", error))?;
+        let azure = self.azure.map(|(raw, key)| {
+            let config = azure_config(raw).map_err(|error| in_section("azure", error))?;
             Ok(WrappingKeyConfig::Azure(config, key))
         });
-        let kes = self.kes.map(|(file, key)| {
-            let config = kes_config(file).map_err(|error| below("kes", error))?;
+        let kes = self.kes.map(|(raw, key)| {
+            let config = kes_config(raw).map_err(|error| in_section("kes", error))?;
             Ok(WrappingKeyConfig::Kes(config, key))
         });
         let aws = self.aws.map(|config| Ok(WrappingKeyConfig::Aws(config)));
@@ -411,13 +411,16 @@ impl RawWrappingKeyConfig {
             .map(|(config, key)| Ok(WrappingKeyConfig::Gcp(config, key)));
 
         let pkcs11 = self.pkcs11.map(|settings| {
-            let given = [
+            let required_settings = [
                 ("module", settings.module.as_os_str().is_empty()),
                 ("token", settings.token.is_empty()),
                 ("pin", settings.pin.expose().is_empty()),
                 ("key", settings.key.is_empty()),
             ];
-            match given.into_iter().find(|(_, is_missing)| *is_missing) {
+            match required_settings
+                .into_iter()
+                .find(|(_, is_missing)| *is_missing)
+            {
                 None => Ok(WrappingKeyConfig::Pkcs11(settings)),
                 Some((setting, _)) => Err(ConfigError::Cluster {
                     key: format!("{key}.pkcs11"),

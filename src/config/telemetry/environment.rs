@@ -100,13 +100,13 @@ const METRICS: SignalVariableNames = SignalVariableNames {
 
 impl Environment {
     pub(super) fn read(env: Lookup<'_>) -> Self {
-        let one = |name: &'static str| variables(env, [name]);
+        let variable = |name: &'static str| variables(env, [name]);
         Self {
             service: get(env, "OTEL_SERVICE_NAME"),
-            resource: one("OTEL_RESOURCE_ATTRIBUTES"),
-            sampler: one("OTEL_TRACES_SAMPLER"),
-            sampler_argument: one("OTEL_TRACES_SAMPLER_ARG"),
-            interval: one("OTEL_METRIC_EXPORT_INTERVAL"),
+            resource: variable("OTEL_RESOURCE_ATTRIBUTES"),
+            sampler: variable("OTEL_TRACES_SAMPLER"),
+            sampler_argument: variable("OTEL_TRACES_SAMPLER_ARG"),
+            interval: variable("OTEL_METRIC_EXPORT_INTERVAL"),
             traces: ExportEnvironment::read(env, &TRACES),
             metrics: ExportEnvironment::read(env, &METRICS),
         }
@@ -117,15 +117,15 @@ impl ExportEnvironment {
     fn read(env: Lookup<'_>, names: &SignalVariableNames) -> Self {
         let exporter = get(env, names.exporter);
         // The variable lists exporters, but only OTLP is supported.
-        let has_other =
-            exporter.is_some_and(|list| !list.split(',').any(|one| one.trim() == "otlp"));
+        let lacks_otlp =
+            exporter.is_some_and(|list| !list.split(',').any(|name| name.trim() == "otlp"));
 
-        let is_off =
+        let is_sdk_disabled =
             get(env, "OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
 
         let certificate = get(env, names.certificate);
         Self {
-            is_disabled: is_off || has_other,
+            is_disabled: is_sdk_disabled || lacks_otlp,
             endpoint: variables(env, [names.endpoint]),
             common_endpoint: variables(env, ["OTEL_EXPORTER_OTLP_ENDPOINT"]),
             protocol: variables(env, [names.protocol, "OTEL_EXPORTER_OTLP_PROTOCOL"]),

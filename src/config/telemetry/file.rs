@@ -66,16 +66,16 @@ impl RawTelemetryConfig {
 
     /// Reads the optional `telemetry` section of `root`.
     pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
-        let mut file = Self::without_section(reader.environment());
+        let mut raw = Self::without_section(reader.environment());
         let Some(mut section) = reader.subsection(root, "telemetry") else {
-            return file;
+            return raw;
         };
 
-        file.service = reader.string(&mut section, "service");
-        file.attributes = read_string_map(reader, &mut section, "attributes");
+        raw.service = reader.string(&mut section, "service");
+        raw.attributes = read_string_map(reader, &mut section, "attributes");
 
         if let Some(mut traces) = reader.subsection(&mut section, "traces") {
-            file.traces = RawTracesConfig::read(reader, &mut traces);
+            raw.traces = RawTracesConfig::read(reader, &mut traces);
             reader.close(&traces);
         }
 
@@ -86,13 +86,13 @@ impl RawTelemetryConfig {
                     .filter(|keys| *keys <= METRIC_KEYS_MAX)
                     .ok_or_else(|| format!("must be a number between 0 and {METRIC_KEYS_MAX}"))
             });
-            file.metric_keys = keys.unwrap_or_default();
-            file.metrics = RawMetricsConfig::read(reader, &mut metrics);
+            raw.metric_keys = keys.unwrap_or_default();
+            raw.metrics = RawMetricsConfig::read(reader, &mut metrics);
             reader.close(&metrics);
         }
 
         reader.close(&section);
-        file
+        raw
     }
 }
 
@@ -141,7 +141,7 @@ impl RawExportConfig {
             .collect();
 
         let timeout = read_duration(reader, section, path, "timeout", Duration::from_nanos(1));
-        let mut file = Self {
+        let mut raw = Self {
             endpoint: endpoint.unwrap_or_default(),
             protocol,
             headers,
@@ -150,11 +150,11 @@ impl RawExportConfig {
         };
 
         if let Some(mut tls) = reader.subsection(section, "tls") {
-            file.ca = reader.certificate_file(&mut tls, "ca");
+            raw.ca = reader.certificate_file(&mut tls, "ca");
             reader.close(&tls);
         }
 
-        file
+        raw
     }
 }
 
@@ -167,8 +167,8 @@ fn read_duration(
     min: Duration,
 ) -> Option<Duration> {
     let at = section.peek(key).map(|node| node.at);
-    let given = reader.optional_duration(section, key)?;
-    let duration = given.to_std().filter(|duration| *duration >= min);
+    let configured = reader.optional_duration(section, key)?;
+    let duration = configured.to_std().filter(|duration| *duration >= min);
     if let (Some(at), None) = (at, duration) {
         let problem = match min.as_secs() {
             0 => "must be greater than 0".to_owned(),

@@ -78,7 +78,7 @@ impl RawTelemetryConfig {
             .resolve(&environment.metrics, &METRICS, &mut ignored)?;
 
         let resource = if traces.is_some() || metrics.is_some() {
-            resource(self.service, self.attributes, &environment, &mut ignored)
+            resolve_resource(self.service, self.attributes, &environment, &mut ignored)
         } else {
             Vec::new()
         };
@@ -87,13 +87,13 @@ impl RawTelemetryConfig {
             traces: match traces {
                 Some(export) => Some(TracesConfig {
                     export: export.with_resource(resource.clone()),
-                    sampling: sampling(self.traces.sampling, &environment, &mut ignored)?,
+                    sampling: resolve_sampling(self.traces.sampling, &environment, &mut ignored)?,
                 }),
                 None => None,
             },
             metrics: metrics.map(|export| MetricsConfig {
                 export: export.with_resource(resource),
-                interval: interval(self.metrics.interval, &environment, &mut ignored),
+                interval: resolve_interval(self.metrics.interval, &environment, &mut ignored),
             }),
             metric_keys: self.metric_keys,
             warnings: ignored.into_warnings(),
@@ -129,24 +129,25 @@ impl RawExportConfig {
             })
         });
 
-        let full = |text: &str, origin| full_endpoint(text, protocol, origin, signal);
-        let found = match self.endpoint.as_str() {
+        let resolve_endpoint = |text: &str, origin| full_endpoint(text, protocol, origin, signal);
+        let target = match self.endpoint.as_str() {
             "" => {
-                let own = ignored
-                    .first_valid(&environment.endpoint, |text| full(text, Origin::OneSignal));
-                own.or_else(|| {
+                let signal_endpoint = ignored.first_valid(&environment.endpoint, |text| {
+                    resolve_endpoint(text, Origin::OneSignal)
+                });
+                signal_endpoint.or_else(|| {
                     ignored.first_valid(&environment.common_endpoint, |text| {
-                        full(text, Origin::AllSignals)
+                        resolve_endpoint(text, Origin::AllSignals)
                     })
                 })
             }
             text => {
-                let found = full(text, Origin::File);
+                let result = resolve_endpoint(text, Origin::File);
                 let key = format!("{}.endpoint", signal.section);
-                Some(found.map_err(|problem| invalid(&key, &problem))?)
+                Some(result.map_err(|problem| invalid(&key, &problem))?)
             }
         };
-        let Some((endpoint, protocol)) = found else {
+        let Some((endpoint, protocol)) = target else {
             return Ok(None);
         };
 
@@ -210,13 +211,13 @@ pub(super) fn parse_endpoint(text: &str, protocol: Option<Protocol>) -> Result<U
     Ok(uri)
 }
 
-/// Returns the configured protocol, or infers it from the port if `given` is `None`.
-fn protocol_of(uri: &Uri, given: Option<Protocol>) -> Protocol {
+/// Returns the configured protocol, or infers it from the port if `configured` is `None`.
+fn protocol_of(uri: &Uri, configured: Option<Protocol>) -> Protocol {
     let by_port = || match uri.port_u16() {
         Some(GRPC_PORT) => Protocol::Grpc,
         _ => Protocol::Http,
     };
-    given.unwrap_or_else(by_port)
+    configured.unwrap_or_else(by_port)
 }
 
 /// Returns the full export URL and its protocol.
@@ -257,8 +258,8 @@ fn parse_millis(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn interval(
-    file: Option<Duration>,
+fn resolve_interval(
+    configured: Option<Duration>,
     environment: &Environment,
     ignored: &mut IgnoredVariables,
 ) -> Duration {
@@ -270,7 +271,8 @@ fn interval(
             Ok(interval)
         }
     };
-    file.or_else(|| ignored.first_valid(&environment.interval, parse))
+    configured
+        .or_else(|| ignored.first_valid(&environment.interval, parse))
         .unwrap_or(METRIC_EXPORT_INTERVAL)
 }
 
@@ -296,36 +298,31 @@ fn parse_sampler(text: &str) -> Result<(Option<f64>, bool), String> {
     })
 }
 
-fn sampling(
-    file: Option<f64>,
+fn resolve_sampling(
+    configured: Option<f64>,
     environment: &Environment,
     ignored: &mut IgnoredVariables,
 ) -> Result<Sampling, ConfigError> {
-    let sampler = match file {
+    let (fixed_ratio, follows_caller) = match configured {
         Some(ratio) => (Some(ratio), true),
         None => ignored
             .first_valid(&environment.sampler, parse_sampler)
             .unwrap_or((Some(RATIO_DEFAULT), true)),
     };
 
-    let (ratio, follows_caller) = match sampler {
-        (Some(ratio), follows_caller) => (ratio, follows_caller),
-        (None, follows_caller) => {
-            let ratio = ignored.first_valid(&environment.sampler_argument, parse_ratio);
-            (ratio.unwrap_or(1.0), follows_caller)
-        }
-    };
+    let ratio = fixed_ratio
+        .or_else(|| ignored.first_valid(&environment.sampler_argument, parse_ratio))
+        .unwrap_or(1.0);
 
-    let invalid = || {
+    Sampling::new(ratio, follows_caller).ok_or_else(|| {
         invalid(
             "telemetry.traces.sampling",
             "must be a number between 0 and 1",
         )
-    };
-    Sampling::new(ratio, follows_caller).ok_or_else(invalid)
+    })
 }
 
-fn resource(
+fn resolve_resource(
     service: String,
     attributes: Vec<(String, String)>,
     environment: &Environment,
@@ -336,16 +333,17 @@ fn resource(
         .unwrap_or_default();
 
     let mut set = |key: String, value: String| {
-        resource.retain(|(known, _)| *known != key);
+        resource.retain(|(existing, _)| *existing != key);
         resource.push((key, value));
     };
     for (key, value) in attributes {
         set(key, value);
     }
 
-    let service = Some(service).filter(|service| !service.is_empty());
-    if let Some(service) = service.or_else(|| environment.service.clone()) {
+    if !service.is_empty() {
         set("service.name".to_owned(), service);
+    } else if let Some(service) = &environment.service {
+        set("service.name".to_owned(), service.clone());
     }
     if !resource.iter().any(|(key, _)| key == "service.name") {
         resource.push(("service.name".to_owned(), SERVICE_DEFAULT.to_owned()));

@@ -126,9 +126,9 @@ fn a_cluster_may_use_an_external_keystore() {
     )));
     assert!(config.cluster.is_some());
     assert!(matches!(config.keystore, KeystoreConfig::Fs(_)));
-    for nothing in ["", "cluster:\n", "cluster: ~\n"] {
-        assert!(parsed(&valid_file_with(nothing)).cluster.is_none());
-        let missing = error(&format!("{HEAD}{nothing}"));
+    for absent_section in ["", "cluster:\n", "cluster: ~\n"] {
+        assert!(parsed(&valid_file_with(absent_section)).cluster.is_none());
+        let missing = error(&format!("{HEAD}{absent_section}"));
         assert_eq!(missing, "kesconf: no keystore specified");
     }
     let incomplete = error(&format!("{HEAD}{}cluster: {{}}\n", FS.replace("/keys", "")));

@@ -334,10 +334,10 @@ fn a_keystore_missing_from_the_build_names_its_cargo_feature() {
         ),
     ];
 
-    for (yaml, feature, is_there) in stores {
+    for (yaml, feature, is_enabled) in stores {
         let config = keystore(yaml);
         match config.check_supported() {
-            Ok(()) => assert!(is_there, "{feature}"),
+            Ok(()) => assert!(is_enabled, "{feature}"),
             Err(error) => assert_eq!(
                 error.to_string(),
                 format!(
@@ -358,10 +358,10 @@ fn documented_configurations_are_valid() {
         .skip(1)
         .filter_map(|block| block.split("```").next());
     let vendors = ["azure", "fortanix", "gemalto", "entrust"];
-    let mut read = Vec::new();
+    let mut checked_vendors = Vec::new();
     for block in blocks {
-        let is_of = |vendor: &&str| block.starts_with(&format!("keystore:\n  {vendor}:\n"));
-        let Some(vendor) = vendors.into_iter().find(is_of) else {
+        let is_for_vendor = |vendor: &&str| block.starts_with(&format!("keystore:\n  {vendor}:\n"));
+        let Some(vendor) = vendors.into_iter().find(is_for_vendor) else {
             continue;
         };
         // Leave the OpenTelemetry variables unset, because they take effect even if the file
@@ -371,25 +371,28 @@ fn documented_configurations_are_valid() {
             .unwrap_or_else(|error| panic!("{error}\n{block}"));
         assert!(config.keystore.check_supported().is_ok());
         assert!(config.warnings.is_empty(), "{block}");
-        read.push(vendor);
+        checked_vendors.push(vendor);
     }
-    assert_eq!(read, ["azure", "azure", "fortanix", "gemalto", "entrust"]);
+    assert_eq!(
+        checked_vendors,
+        ["azure", "azure", "fortanix", "gemalto", "entrust"]
+    );
 }
 
 /// Two sections with the same content identify the same keystore, regardless of formatting.
 #[test]
-fn keys_migrate_from_one_keystore_to_another() {
+fn a_migration_source_is_validated_and_recognized_by_its_fingerprint() {
     let config = |from: &str| {
         let yaml = format!("{HEAD}keystore: {{fs: {{path: new}}}}\nmigrate:\n  from:\n{from}");
         parse(yaml.as_bytes(), &|_| None).map_err(|error| error.to_string())
     };
-    let plain = |from: &str| {
+    let source_fingerprint = |from: &str| {
         config(from)
             .expect("a configuration")
             .migrate
             .expect("a migration")
             .from_fingerprint
-            .expect("a print")
+            .expect("a fingerprint")
     };
 
     let old = parse(
@@ -398,9 +401,12 @@ fn keys_migrate_from_one_keystore_to_another() {
     )
     .expect("a configuration");
     assert!(old.migrate.is_none());
-    let old = old.keystore_fingerprint.expect("a print");
-    assert_eq!(plain("    fs:\n      path: old # as before\n"), old);
-    assert_ne!(plain("    fs:\n      path: older\n"), old);
+    let old = old.keystore_fingerprint.expect("a fingerprint");
+    assert_eq!(
+        source_fingerprint("    fs:\n      path: old # as before\n"),
+        old
+    );
+    assert_ne!(source_fingerprint("    fs:\n      path: older\n"), old);
 
     for (from, problem) in [
         ("    {}\n", "no keystore specified in `migrate.from`"),

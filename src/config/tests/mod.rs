@@ -684,10 +684,10 @@ fn identities_are_read_in_any_form() {
         Ok(config) => config,
         Err(error) => panic!("{error}\n{yaml}"),
     };
-    let of_admin = |admin: &str| valid_file_with("").replace("identity: disabled", admin);
+    let file_with_admin = |admin: &str| valid_file_with("").replace("identity: disabled", admin);
 
     for text in [IDENTITY, &upper, "${QUOTED}"] {
-        let config = read(&of_admin(&format!("identity: {text}")));
+        let config = read(&file_with_admin(&format!("identity: {text}")));
         assert_eq!(config.admin.as_str(), IDENTITY, "{text}");
         assert!(config.warnings.is_empty(), "{:?}", config.warnings);
 
@@ -710,7 +710,7 @@ fn identities_are_read_in_any_form() {
             "has 47 characters",
         ),
     ] {
-        let config = read(&of_admin(&format!("identity: {text}")));
+        let config = read(&file_with_admin(&format!("identity: {text}")));
         let expected = format!(
             "'admin.identity' {mistake}, so the server has no admin; write the 64 hexadecimal \
              digits that 'kes identity of' prints, or 'disabled'"
@@ -719,7 +719,7 @@ fn identities_are_read_in_any_form() {
     }
 
     for text in ["disabled", "_"] {
-        let config = read(&of_admin(&format!("identity: {text}")));
+        let config = read(&file_with_admin(&format!("identity: {text}")));
         assert!(config.warnings.is_empty(), "{:?}", config.warnings);
     }
 
@@ -752,9 +752,13 @@ fn proxies_without_a_certificate_header_cause_a_warning() {
         );
         assert_eq!(warnings(IDENTITY, header), [expected], "{header}");
     }
-    let none = Vec::<String>::new();
-    assert_eq!(warnings(IDENTITY, "cert: X-Tls-Client-Cert"), none);
-    assert_eq!(warnings("", ""), none, "an entry that is not filled in");
+    let no_warnings = Vec::<String>::new();
+    assert_eq!(warnings(IDENTITY, "cert: X-Tls-Client-Cert"), no_warnings);
+    assert_eq!(
+        warnings("", ""),
+        no_warnings,
+        "an entry that is not filled in"
+    );
 }
 
 /// An uppercase identity must not conflict with the same identity in lowercase elsewhere in the
@@ -793,8 +797,8 @@ fn text_indented_less_than_the_first_line_is_reported() {
     assert!(config.policies.is_empty());
     assert_eq!(config.warnings, [format!("line 10: {warning}")]);
     let expected = format!("no keystore specified\n  line 7: {warning}");
-    let told = error(&format!("{}{FS}", indent(HEAD)));
-    assert!(told.ends_with(&expected), "{told}");
+    let message = error(&format!("{}{FS}", indent(HEAD)));
+    assert!(message.ends_with(&expected), "{message}");
     assert!(
         parsed(&valid_file_with("---\n# nothing\n"))
             .warnings

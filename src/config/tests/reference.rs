@@ -27,7 +27,7 @@ fn requested_paths(yaml: &str) -> BTreeSet<String> {
 
 /// Returns the paths that the code tries to read below `path` if that key is present.
 fn requested_paths_below(path: &str) -> BTreeSet<String> {
-    let start = format!("{path}.");
+    let prefix = format!("{path}.");
     let documents = FORMS.iter().map(|form| {
         path.rsplit('.').fold((*form).to_owned(), |value, key| {
             format!("{{\"{key}\": {value}}}")
@@ -35,7 +35,7 @@ fn requested_paths_below(path: &str) -> BTreeSet<String> {
     });
     documents
         .flat_map(|yaml| requested_paths(&yaml))
-        .filter(|path| path.starts_with(&start))
+        .filter(|path| path.starts_with(&prefix))
         .collect()
 }
 
@@ -44,11 +44,11 @@ fn settings() -> BTreeSet<String> {
     let mut settings = BTreeSet::new();
     let mut paths: Vec<String> = requested_paths("{}").into_iter().collect();
     while let Some(path) = paths.pop() {
-        let below = requested_paths_below(&path);
-        if below.is_empty() || path == SECOND_KEYSTORE {
+        let children = requested_paths_below(&path);
+        if children.is_empty() || path == SECOND_KEYSTORE {
             settings.insert(path);
         } else {
-            paths.extend(below);
+            paths.extend(children);
         }
     }
     settings
@@ -58,22 +58,23 @@ fn settings() -> BTreeSet<String> {
 /// `setting` are read. A path in that heading is prepended to each setting.
 fn documented_settings(page: &str) -> BTreeSet<String> {
     let mut settings = BTreeSet::new();
-    let mut start: Option<String> = None;
+    let mut prefix: Option<String> = None;
     for line in page.lines().filter(|line| !line.starts_with("|-")) {
         let cells = line.strip_prefix("| ");
         let Some(cell) = cells.and_then(|cells| cells.split(" | ").next()) else {
-            start = None;
+            prefix = None;
             continue;
         };
         let mut names = cell.split('`').skip(1).step_by(2);
         if cell.starts_with("setting") {
-            start = Some(
+            prefix = Some(
                 names
                     .next()
                     .map_or_else(String::new, |path| format!("{path}.")),
             );
-        } else if let Some(start) = &start {
-            settings.extend(names.map(|name| format!("{start}{name}").replace("<path>", "<name>")));
+        } else if let Some(prefix) = &prefix {
+            settings
+                .extend(names.map(|name| format!("{prefix}{name}").replace("<path>", "<name>")));
         }
     }
     settings
@@ -82,13 +83,13 @@ fn documented_settings(page: &str) -> BTreeSet<String> {
 #[test]
 fn every_setting_is_in_the_manual() {
     let settings = settings();
-    for known in [
+    for setting in [
         "address",
         "policy.<name>.allow",
         "keys.name",
         "keystore.vault.approle.id",
     ] {
-        assert!(settings.contains(known), "{known}: {settings:?}");
+        assert!(settings.contains(setting), "{setting}: {settings:?}");
     }
     let documented = &documented_settings(CONFIGURATION) | &documented_settings(KEYSTORES);
     let missing = &settings - &documented;
@@ -135,9 +136,9 @@ fn examples_are_valid() {
         .skip(1)
         .filter_map(|block| block.split("```").next());
 
-    let mut read = 0;
+    let mut example_count = 0;
     for block in blocks {
-        let has = |section: &str| block.lines().any(|line| line.starts_with(section));
+        let has_section = |section: &str| block.lines().any(|line| line.starts_with(section));
         let mut yaml = block.to_owned();
         for required in [
             "admin: {identity: disabled}\n",
@@ -145,7 +146,7 @@ fn examples_are_valid() {
             "keystore: {fs: {path: /keys}}\n",
         ] {
             let section = required.split(' ').next().unwrap_or_default();
-            if !has(section) {
+            if !has_section(section) {
                 yaml.push_str(required);
             }
         }
@@ -155,8 +156,8 @@ fn examples_are_valid() {
         let env = |name: &str| (!name.starts_with("OTEL_")).then(|| IDENTITY.to_owned());
         let config = parse(yaml.as_bytes(), &env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
         assert!(config.warnings.is_empty(), "{:?}\n{yaml}", config.warnings);
-        read += 1;
+        example_count += 1;
     }
 
-    assert!(read > 10, "{read}");
+    assert!(example_count > 10, "{example_count}");
 }

@@ -13,7 +13,7 @@ fn commented_out(paragraph: &str) -> Option<String> {
         .skip_while(|line| !line.starts_with('#') || line.starts_with("# "))
         .map(|line| format!("{}\n", &line[1..]))
         .collect();
-    Some(yaml).filter(|yaml| !yaml.is_empty())
+    (!yaml.is_empty()).then_some(yaml)
 }
 
 #[test]
@@ -24,8 +24,9 @@ fn every_part_of_the_sample_is_valid() {
         .filter(|paragraph| !paragraph.contains("\nkeystore:"))
         .map(|paragraph| format!("{paragraph}\n"))
         .collect();
-    let valid = |yaml: &str| assert_eq!(parsed(yaml).warnings, Vec::<String>::new(), "{yaml}");
-    valid(SAMPLE);
+    let assert_valid =
+        |yaml: &str| assert_eq!(parsed(yaml).warnings, Vec::<String>::new(), "{yaml}");
+    assert_valid(SAMPLE);
     let parts: Vec<String> = paragraphs
         .iter()
         .filter_map(|text| commented_out(text))
@@ -33,9 +34,9 @@ fn every_part_of_the_sample_is_valid() {
     assert_eq!(parts.len(), 4, "{parts:?}");
     for part in parts {
         if part.starts_with("keystore:") || part.starts_with("cluster:") {
-            valid(&format!("{without_keystore}{part}"));
+            assert_valid(&format!("{without_keystore}{part}"));
         } else {
-            valid(&format!("{SAMPLE}{part}"));
+            assert_valid(&format!("{SAMPLE}{part}"));
         }
     }
 }
