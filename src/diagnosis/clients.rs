@@ -14,11 +14,11 @@ use crate::observations::Observations;
 const CURRENT_SECONDS: u64 = 5 * 60;
 
 /// Number of occurrences from which a problem is unlikely to be a typing error.
-const REPEATED: u64 = 3;
+const REPEATED_COUNT_MIN: u64 = 3;
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     let mut by_client = BTreeMap::<_, Vec<_>>::new();
-    for (node, report) in &observed.nodes {
+    for (node, report) in &observations.nodes {
         for problem in &report.clients {
             by_client
                 .entry((problem.kind, problem.version.is_some(), &problem.client))
@@ -27,7 +27,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         }
     }
 
-    let truncated = observed
+    let overflow_notes = observations
         .nodes
         .iter()
         .filter(|(_, report)| report.more_clients > 0)
@@ -44,15 +44,15 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 
     by_client
         .values()
-        .filter_map(|at_nodes| merge(at_nodes))
-        .chain(truncated)
+        .filter_map(|node_problems| merge(node_problems))
+        .chain(overflow_notes)
         .collect()
 }
 
-/// Returns one finding for a problem that a client has at several nodes, or `None` if there are no
-/// nodes.
-fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
-    let problems = || at_nodes.iter().map(|(_, problem)| problem);
+/// Merges the nodes' reports of one client's problem into one finding. Returns `None` if there are
+/// no reports.
+fn merge(node_problems: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
+    let problems = || node_problems.iter().map(|(_, problem)| problem);
     let latest = problems().min_by_key(|problem| problem.age)?;
     let count = problems()
         .map(|problem| problem.count)
@@ -85,13 +85,14 @@ fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
             action(latest),
         )
     };
-    Some(finding.on(at_nodes.iter().map(|(node, _)| *node)))
+    Some(finding.on(node_problems.iter().map(|(node, _)| *node)))
 }
 
 fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
     match latest.kind {
         _ if latest.is_resolved => Note,
-        // An object store needs its oldest versions only at its start, and then runs without them.
+        // A problem with a key version stays a warning even if it doesn't recur. An object store
+        // needs its oldest versions only when it starts.
         _ if latest.version.is_some() => Warning,
         // NooBaa stops all its work after one such failure.
         Kind::UnservedRequest if is_kv_failure(&latest.message) => Warning,
@@ -103,11 +104,13 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
         | Kind::Denied
         | Kind::InvalidBody
         | Kind::UnservedRequest
-            if count >= REPEATED =>
+            if count >= REPEATED_COUNT_MIN =>
         {
             Warning
         }
-        Kind::Handshake if count >= REPEATED && is_certificate_alert(&latest.message) => Warning,
+        Kind::Handshake if count >= REPEATED_COUNT_MIN && is_certificate_alert(&latest.message) => {
+            Warning
+        }
         _ => Note,
     }
 }

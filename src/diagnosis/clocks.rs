@@ -12,7 +12,7 @@ const DISCONNECTING_SECONDS: u64 = 24 * 60 * 60;
 
 const CALLER: &str = "the machine that runs this command";
 
-/// Action if the nodes and the caller differ. Nothing shows which of them is right.
+/// Action if the nodes' clocks differ from the local one. Nothing shows which is right.
 const COMPARE_BOTH: &str = "find out which clock is wrong, and synchronize it (NTP); see \
                             'KesClockWrong' in repair/alerts.md";
 
@@ -34,10 +34,10 @@ const CERTIFICATE_CODES: [&str; 8] = [
 
 /// Compares three or more clocks with their median, and that median with the local clock. Compares
 /// fewer clocks with the local one.
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let clocks = sorted_clocks(observed);
-    let (reference, owner, action) = match clocks.len() {
-        ..3 => (observed.now, CALLER, COMPARE_BOTH),
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    let clocks = sorted_clocks(observations);
+    let (reference, reference_name, action) = match clocks.len() {
+        ..3 => (observations.now, CALLER, COMPARE_BOTH),
         count => (
             clocks[count / 2].0,
             clocks[count / 2].1,
@@ -45,16 +45,19 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         ),
     };
 
-    let of_nodes = clocks.iter().filter_map(|&(time, name)| {
-        let message = format!("its clock is {} that of {owner}", offset(time, reference)?);
+    let node_findings = clocks.iter().filter_map(|&(time, name)| {
+        let message = format!(
+            "its clock is {} that of {reference_name}",
+            describe_offset(time, reference)?
+        );
         let severity = Severity::critical_if(is_far_off(time, reference));
         Some(Finding::new(severity, "clock", message, action).on([name]))
     });
 
-    // The caller's clock alone does not harm the cluster.
-    let shared = offset(reference, observed.now).map(|offset| {
+    // This is never critical: if only the local clock is wrong, the cluster is not affected.
+    let cluster_finding = describe_offset(reference, observations.now).map(|offset| {
         let message = format!("the clocks of most nodes are {offset} that of {CALLER}");
-        let severity = if is_far_off(reference, observed.now) {
+        let severity = if is_far_off(reference, observations.now) {
             Warning
         } else {
             Note
@@ -62,13 +65,16 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         Finding::new(severity, "clock", message, COMPARE_BOTH)
     });
 
-    of_nodes.chain(shared).collect()
+    node_findings.chain(cluster_finding).collect()
 }
 
 /// Replaces the advice about certificates if a node's clock is far from the local one.
-pub(crate) fn put_before_certificates(observed: &Observations<'_>, findings: &mut [Finding]) {
-    let mut times = observed.nodes.values().filter_map(|report| report.time);
-    if !times.any(|time| is_far_off(time, observed.now)) {
+pub(crate) fn replace_certificate_advice(
+    observations: &Observations<'_>,
+    findings: &mut [Finding],
+) {
+    let mut times = observations.nodes.values().filter_map(|report| report.time);
+    if !times.any(|time| is_far_off(time, observations.now)) {
         return;
     }
 
@@ -80,8 +86,8 @@ pub(crate) fn put_before_certificates(observed: &Observations<'_>, findings: &mu
 }
 
 /// Returns the Unix time and the name of each node that reports its time, the earliest first.
-fn sorted_clocks<'a>(observed: &Observations<'a>) -> Vec<(i64, &'a str)> {
-    let mut clocks = observed
+fn sorted_clocks<'a>(observations: &Observations<'a>) -> Vec<(i64, &'a str)> {
+    let mut clocks = observations
         .nodes
         .iter()
         .filter_map(|(name, report)| Some((report.time?, *name)))
@@ -91,7 +97,7 @@ fn sorted_clocks<'a>(observed: &Observations<'a>) -> Vec<(i64, &'a str)> {
 }
 
 /// Describes how `time` differs from `reference`, or returns `None` if the two agree.
-fn offset(time: i64, reference: i64) -> Option<String> {
+fn describe_offset(time: i64, reference: i64) -> Option<String> {
     let seconds = time.abs_diff(reference);
     let direction = if time > reference {
         "ahead of"

@@ -17,9 +17,9 @@ const FREQUENT_LEADER_CHANGES: usize = 4;
 /// Round-trip time in milliseconds from which a network is reported as slow.
 const SLOW_ROUND_TRIP_MS: u64 = 200;
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let lists = [settings, lagging_members, slow_links].map(|rule| rule(observed));
-    let single = [
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    let finding_lists = [settings, lagging_members, slow_links].map(|rule| rule(observations));
+    let single_findings = [
         different_clusters,
         leader_changes,
         key_limit,
@@ -32,18 +32,18 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         releases,
         feature_level,
     ]
-    .map(|rule| rule(observed));
+    .map(|rule| rule(observations));
 
-    lists
+    finding_lists
         .into_iter()
         .flatten()
-        .chain(single.into_iter().flatten())
+        .chain(single_findings.into_iter().flatten())
         .collect()
 }
 
 /// Describes which node has which value, given pairs of node and value. Returns `None` if all
 /// values are equal.
-fn difference<'a>(values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<String> {
+fn describe_difference<'a>(values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<String> {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
     values.for_each(|(node, value)| nodes.entry(value).or_default().push(node));
     let groups = nodes
@@ -52,14 +52,14 @@ fn difference<'a>(values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<St
     (nodes.len() > 1).then(|| groups.collect::<Vec<_>>().join("; "))
 }
 
-fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
-    let ids = observed
+fn different_clusters(observations: &Observations<'_>) -> Option<Finding> {
+    let ids = observations
         .surveys
         .iter()
         .map(|survey| &survey.server)
         .filter_map(|server| Some((&*server.name, &*server.cluster.as_ref()?.cluster_id)))
         .filter(|(_, id)| !id.is_empty());
-    let ids = difference(ids)?;
+    let ids = describe_difference(ids)?;
 
     let message = format!("the servers belong to different clusters: {ids}");
     let action = "give clients and this command the servers of one cluster; keep the disks of both";
@@ -71,19 +71,21 @@ fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
     ))
 }
 
-/// Reports leaders with one cluster ID of which one doesn't list the other as a member, which rules
-/// out an election.
-fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
-    let is_ready = |name: &str| observed.nodes[name].not_ready.is_empty();
-    let leaders = observed
+/// Reports two leaders with the same cluster ID, if one doesn't list the other as a member. Two
+/// leaders that do list each other may only be in the middle of an election.
+fn two_leaders(observations: &Observations<'_>) -> Option<Finding> {
+    let is_ready = |name: &str| observations.nodes[name].not_ready.is_empty();
+    let leaders = observations
         .members()
         .filter(|(name, facts)| facts.leader.as_deref() == Some(name) && is_ready(name))
         .collect::<Vec<_>>();
-    let pair = leaders.iter().find_map(|(one, own)| {
+    let pair = leaders.iter().find_map(|(name, own_facts)| {
         let other = leaders.iter().find(|(other, facts)| {
-            other != one && facts.cluster_id == own.cluster_id && !own.lags.contains_key(*other)
+            other != name
+                && facts.cluster_id == own_facts.cluster_id
+                && !own_facts.lags.contains_key(*other)
         });
-        Some([*one, other?.0])
+        Some([*name, other?.0])
     })?;
 
     let message =
@@ -106,13 +108,16 @@ pub fn differing_settings(nodes: &BTreeMap<&str, &BTreeMap<String, String>>) -> 
             let values = nodes
                 .iter()
                 .filter_map(|(node, settings)| Some((*node, settings.get(setting)?.as_str())));
-            Some(format!("`{setting}` differs: {}", difference(values)?))
+            Some(format!(
+                "`{setting}` differs: {}",
+                describe_difference(values)?
+            ))
         })
         .collect()
 }
 
-fn settings(observed: &Observations<'_>) -> Vec<Finding> {
-    let nodes = observed
+fn settings(observations: &Observations<'_>) -> Vec<Finding> {
+    let nodes = observations
         .nodes
         .iter()
         .map(|(name, report)| (*name, &report.settings));
@@ -125,12 +130,12 @@ fn settings(observed: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-fn lagging_members(observed: &Observations<'_>) -> Vec<Finding> {
-    let lagging = observed
+fn lagging_members(observations: &Observations<'_>) -> Vec<Finding> {
+    let lagging = observations
         .members()
         .flat_map(|(_, facts)| &facts.lags)
         .filter(|(name, lag)| {
-            **lag > LAG_ENTRIES_MAX && observed.nodes.contains_key(name.as_str())
+            **lag > LAG_ENTRIES_MAX && observations.nodes.contains_key(name.as_str())
         });
 
     lagging
@@ -142,11 +147,11 @@ fn lagging_members(observed: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-fn no_essential_key(observed: &Observations<'_>) -> Option<Finding> {
-    let is_missing = observed
+fn no_essential_key(observations: &Observations<'_>) -> Option<Finding> {
+    let is_missing = observations
         .members()
         .any(|(_, facts)| facts.decrypts_without_quorum)
-        && observed
+        && observations
             .members()
             .all(|(_, facts)| facts.essential_keys.is_empty());
 
@@ -157,15 +162,15 @@ fn no_essential_key(observed: &Observations<'_>) -> Option<Finding> {
     is_missing.then(|| Finding::new(Note, "no_essential_key", message.to_owned(), action))
 }
 
-fn unprotected_default_keys(observed: &Observations<'_>) -> Option<Finding> {
-    let stores = observed.unprotected_object_stores.join(", ");
+fn unprotected_default_keys(observations: &Observations<'_>) -> Option<Finding> {
+    let stores = observations.unprotected_object_stores.join(", ");
     let message = format!("object stores whose default key is not protected: {stores}");
     let action = "run 'kes access grant NAME --protect'; see deploy/minio.md";
     (!stores.is_empty()).then(|| Finding::new(Note, "default_key_unprotected", message, action))
 }
 
-fn slow_links(observed: &Observations<'_>) -> Vec<Finding> {
-    let links = observed.members().flat_map(|(from, facts)| {
+fn slow_links(observations: &Observations<'_>) -> Vec<Finding> {
+    let links = observations.members().flat_map(|(from, facts)| {
         facts
             .round_trips_ms
             .iter()
@@ -185,12 +190,12 @@ fn slow_links(observed: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-fn leader_changes(observed: &Observations<'_>) -> Option<Finding> {
-    let former = observed
+fn leader_changes(observations: &Observations<'_>) -> Option<Finding> {
+    let former_leaders = observations
         .members()
         .map(|(_, facts)| &facts.former_leaders)
-        .max_by_key(|former| former.len())?;
-    let severity = match former.len() {
+        .max_by_key(|former_leaders| former_leaders.len())?;
+    let severity = match former_leaders.len() {
         0 => return None,
         1..FREQUENT_LEADER_CHANGES => Note,
         _ => Warning,
@@ -198,18 +203,18 @@ fn leader_changes(observed: &Observations<'_>) -> Option<Finding> {
 
     let message = format!(
         "lost leadership; leader changes in the last 15 minutes: {}",
-        former.len()
+        former_leaders.len()
     );
     let action = "look for restarts, pauses, and slow disks or networks; see 'KesLeaderChanges' in \
                   repair/alerts.md";
     Some(
         Finding::new(severity, "leader_changes", message, action)
-            .on(former.iter().map(String::as_str)),
+            .on(former_leaders.iter().map(String::as_str)),
     )
 }
 
-fn key_limit(observed: &Observations<'_>) -> Option<Finding> {
-    let keys = observed.members().map(|(_, facts)| facts.keys).max()?;
+fn key_limit(observations: &Observations<'_>) -> Option<Finding> {
+    let keys = observations.members().map(|(_, facts)| facts.keys).max()?;
     let severity = Severity::critical_if(keys >= CLUSTER_KEYS_MAX as u64);
     let message = format!("the cluster has {keys} of at most {CLUSTER_KEYS_MAX} keys");
     let action = "keep a snapshot, and remove keys that are no longer needed; see 'KesManyKeys' in \
@@ -217,21 +222,21 @@ fn key_limit(observed: &Observations<'_>) -> Option<Finding> {
     (keys >= MANY_CLUSTER_KEYS as u64).then(|| Finding::new(severity, "key_limit", message, action))
 }
 
-fn kv_limit(observed: &Observations<'_>) -> Option<Finding> {
-    let message = observed
+fn kv_limit(observations: &Observations<'_>) -> Option<Finding> {
+    let message = observations
         .members()
         .find_map(|(_, facts)| facts.kv_limit.clone())?;
     let action = "writes fail at the limit; see 'Limits' in connect/kv.md";
     Some(Finding::new(Warning, "kv_limit", message, action))
 }
 
-/// Compares the memory that the state needs with the smallest limit of a member, even of an absent
-/// one.
-fn memory_limit(observed: &Observations<'_>) -> Option<Finding> {
-    let needed = observed
+/// Compares the memory that the state needs with the smallest limit of a member, including members
+/// that don't respond.
+fn memory_limit(observations: &Observations<'_>) -> Option<Finding> {
+    let needed = observations
         .members()
         .filter_map(|(_, facts)| facts.needed_memory);
-    let limits = observed
+    let limits = observations
         .members()
         .flat_map(|(_, facts)| &facts.memory_limits)
         .map(|(name, limit)| (name.as_str(), *limit))
@@ -258,14 +263,15 @@ fn memory_limit(observed: &Observations<'_>) -> Option<Finding> {
     let severity = Severity::critical_if(needed > limit);
     let smallest = limits
         .into_iter()
-        .filter(|(_, own)| *own == limit)
+        .filter(|(_, member_limit)| *member_limit == limit)
         .map(|(name, _)| name);
     Some(Finding::new(severity, "memory_limit", message, action).on(smallest))
 }
 
-/// Compares the memory that the state needs with the limits of members that only warn of it.
-fn unenforced_memory_limit(observed: &Observations<'_>) -> Option<Finding> {
-    let short = observed.nodes.iter().filter_map(|(name, report)| {
+/// Compares the memory that the state needs with the limits of the members that have
+/// `cluster.low_memory: warn`.
+fn unenforced_memory_limit(observations: &Observations<'_>) -> Option<Finding> {
+    let short_nodes = observations.nodes.iter().filter_map(|(name, report)| {
         let facts = report.cluster.as_ref()?;
         let (needed, limit) = high_usage(&Usage {
             used: facts.needed_memory?,
@@ -276,7 +282,7 @@ fn unenforced_memory_limit(observed: &Observations<'_>) -> Option<Finding> {
         })?;
         Some((limit, needed, *name))
     });
-    let (limit, needed, name) = short.min()?;
+    let (limit, needed, name) = short_nodes.min()?;
 
     let message = format!(
         "needs {} MiB of memory for a start or a snapshot, and may use {} MiB; with \
@@ -288,8 +294,8 @@ fn unenforced_memory_limit(observed: &Observations<'_>) -> Option<Finding> {
     Some(Finding::new(Warning, "memory_limit", message, action).on([name]))
 }
 
-fn releases(observed: &Observations<'_>) -> Option<Finding> {
-    let versions = observed
+fn releases(observations: &Observations<'_>) -> Option<Finding> {
+    let versions = observations
         .nodes
         .iter()
         .map(|(name, report)| match report.version.as_str() {
@@ -297,23 +303,23 @@ fn releases(observed: &Observations<'_>) -> Option<Finding> {
             version => (*name, version),
         });
 
-    let message = format!("the releases differ: {}", difference(versions)?);
+    let message = format!("the releases differ: {}", describe_difference(versions)?);
     let action = "see operate/upgrades.md";
     Some(Finding::new(Note, "releases_differ", message, action))
 }
 
-fn feature_level(observed: &Observations<'_>) -> Option<Finding> {
-    let level = observed
+fn feature_level(observations: &Observations<'_>) -> Option<Finding> {
+    let level = observations
         .members()
         .filter_map(|(_, facts)| facts.level)
         .max()?;
-    let newest = observed
+    let newest = observations
         .members()
         .map(|(_, facts)| facts.supported_level)
         .max()
         .filter(|newest| *newest > level)?;
 
-    let older = observed
+    let older = observations
         .members()
         .filter(|(_, facts)| facts.supported_level < newest)
         .map(|(name, _)| name)

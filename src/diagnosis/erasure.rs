@@ -1,19 +1,19 @@
-//! Says where deleted keys may still be.
+//! Findings about the places where deleted keys may still be stored.
 
 use crate::finding::Finding;
 use crate::finding::Severity::Note;
 use crate::observations::Observations;
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    scheduled(observed)
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    scheduled_erasure(observations)
         .into_iter()
-        .chain(unfinished(observed))
-        .chain(other_copies(observed))
+        .chain(unfinished_erasure(observations))
+        .chain(other_copies(observations))
         .collect()
 }
 
-fn scheduled(observed: &Observations<'_>) -> Option<Finding> {
-    let hours = observed
+fn scheduled_erasure(observations: &Observations<'_>) -> Option<Finding> {
+    let hours = observations
         .members()
         .filter_map(|(_, facts)| facts.secrets.as_ref()?.erasure_in_hours)
         .min()?;
@@ -26,13 +26,13 @@ fn scheduled(observed: &Observations<'_>) -> Option<Finding> {
     ))
 }
 
-fn unfinished(observed: &Observations<'_>) -> Option<Finding> {
+fn unfinished_erasure(observations: &Observations<'_>) -> Option<Finding> {
     // With several root keys, the findings about the rotation cover the old records.
-    let members = observed.members().filter(|(_, facts)| {
+    let members = observations.members().filter(|(_, facts)| {
         facts
             .secrets
             .as_ref()
-            .is_some_and(|own| own.has_old_records && own.root_keys.loaded.len() == 1)
+            .is_some_and(|secrets| secrets.has_old_records && secrets.root_keys.loaded.len() == 1)
     });
 
     let finding = Finding::new(
@@ -42,11 +42,12 @@ fn unfinished(observed: &Observations<'_>) -> Option<Finding> {
         "if this lasts, a voter is down or a copy is left; see 'Remove a key for good' in \
          use/keys.md",
     );
-    Some(finding.on(members.map(|(name, _)| name))).filter(|finding| !finding.nodes.is_empty())
+    let finding = finding.on(members.map(|(name, _)| name));
+    (!finding.nodes.is_empty()).then_some(finding)
 }
 
-fn other_copies(observed: &Observations<'_>) -> Vec<Finding> {
-    observed
+fn other_copies(observations: &Observations<'_>) -> Vec<Finding> {
+    observations
         .members()
         .filter(|(_, facts)| !facts.other_copies.is_empty())
         .map(|(name, facts)| {

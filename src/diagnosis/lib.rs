@@ -29,7 +29,7 @@ pub use sites::risk_of_voter_sites;
 pub use snapshots::KeyBackup;
 
 /// Returns all findings, most urgent first.
-pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
+pub fn diagnose(observations: &Observations<'_>) -> Vec<Finding> {
     let rules = [
         reachability::findings,
         readiness::findings,
@@ -45,11 +45,11 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
     ];
     let mut findings = rules
         .iter()
-        .flat_map(|rule| rule(observed))
+        .flat_map(|rule| rule(observations))
         .collect::<Vec<_>>();
 
     reachability::report_each_failed_voter_once(&mut findings);
-    clocks::put_before_certificates(observed, &mut findings);
+    clocks::replace_certificate_advice(observations, &mut findings);
     findings.sort_by_key(|finding| finding.severity);
     findings
 }

@@ -51,18 +51,19 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     partial_report,
 ];
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     let findings = RULES.iter().flat_map(|rule| {
-        observed
+        observations
             .nodes
             .iter()
             .filter_map(|(name, report)| Some(rule(report)?.on([*name])))
     });
-    findings.chain(audit_reach(observed)).collect()
+    findings.chain(audit_reach(observations)).collect()
 }
 
-fn audit_reach(observed: &Observations<'_>) -> Option<Finding> {
-    let starts = observed
+/// Reports the time of the oldest record in each node's audit log.
+fn audit_reach(observations: &Observations<'_>) -> Option<Finding> {
+    let oldest_records = observations
         .nodes
         .iter()
         .filter_map(|(name, report)| {
@@ -71,9 +72,12 @@ fn audit_reach(observed: &Observations<'_>) -> Option<Finding> {
         })
         .collect::<Vec<_>>();
 
-    let message = format!("the audit log reaches back to {}", starts.join(", "));
+    let message = format!(
+        "the audit log reaches back to {}",
+        oldest_records.join(", ")
+    );
     let action = "see 'How long records are kept' in operate/audit.md";
-    (!starts.is_empty()).then(|| Finding::new(Note, "audit_reach", message, action))
+    (!oldest_records.is_empty()).then(|| Finding::new(Note, "audit_reach", message, action))
 }
 
 fn lost_directory(report: &NodeReport) -> Option<Finding> {
@@ -310,26 +314,26 @@ fn restarts(report: &NodeReport) -> Option<Finding> {
 }
 
 fn node_certificate(report: &NodeReport) -> Option<Finding> {
-    let end = report.cluster.as_ref()?.certificate_expires?;
+    let expires_at = report.cluster.as_ref()?.certificate_expires?;
     let message = format!(
         "has not renewed its certificate for the cluster port, which ends at {}",
-        Timestamp::from_seconds(end)
+        Timestamp::from_seconds(expires_at)
     );
     let action = "check its clock and its log; see 'KesCertificateExpiring' in repair/alerts.md";
-    (end.saturating_sub(report.time?) < 3 * DAY)
+    (expires_at.saturating_sub(report.time?) < 3 * DAY)
         .then(|| Finding::new(Critical, "node_certificate", message, action))
 }
 
-/// Reports a process that didn't run for `paused` seconds. Returns `None` if that is too short to
+/// Reports a process that didn't run for `paused_seconds`. Returns `None` if that is too short to
 /// matter.
-pub(crate) fn pauses(paused: u64) -> Option<Finding> {
+pub(crate) fn pauses(paused_seconds: u64) -> Option<Finding> {
     let message = format!(
         "its process did not run for {} of the last 15 minutes",
-        display_seconds(paused)
+        display_seconds(paused_seconds)
     );
     let action = "check CPU limits, swapping and the load of the machine; see 'KesProcessPaused' \
                   in repair/alerts.md";
-    (paused >= PAUSES_REPORTED_FROM.as_secs())
+    (paused_seconds >= PAUSES_REPORTED_FROM.as_secs())
         .then(|| Finding::new(Warning, "process_paused", message, action))
 }
 
@@ -345,22 +349,29 @@ pub(crate) fn free_space(facts: &MemberFacts) -> String {
 
 fn disk_space(report: &NodeReport) -> Option<Finding> {
     let facts = report.cluster.as_ref()?;
-    let low = facts.needed_bytes..warning_bytes(facts.needed_bytes);
+    // Below `needed_bytes`, the node is not ready, and `readiness` reports the full disk.
+    let low_range = facts.needed_bytes..warning_bytes(facts.needed_bytes);
     let action = "free space; see 'KesDiskFillingUp' in repair/alerts.md";
-    low.contains(&facts.free_bytes)
+    low_range
+        .contains(&facts.free_bytes)
         .then(|| Finding::new(Warning, "disk_space", free_space(facts), action))
 }
 
 fn slow_disk(report: &NodeReport) -> Option<Finding> {
-    let facts = report.cluster.as_ref().filter(|_| !has_hung_disk(report))?;
+    if has_hung_disk(report) {
+        return None;
+    }
+
+    let facts = report.cluster.as_ref()?;
     let message = match (facts.slow_fsyncs, facts.slow_write_seconds) {
         (slow @ SLOW_FSYNCS_MIN.., _) => {
             format!("{slow} of its last 64 fsyncs took longer than {SLOW_FSYNC:?}")
         }
-        (_, seconds) => format!(
-            "a write to the disk of {} has taken {} s",
-            facts.directory, seconds?
+        (_, Some(seconds)) => format!(
+            "a write to the disk of {} has taken {seconds} s",
+            facts.directory
         ),
+        (_, None) => return None,
     };
     Some(Finding::new(Warning, "slow_disk", message, CHECK_DISK))
 }

@@ -26,7 +26,8 @@ pub struct Observations<'a> {
     pub nodes: BTreeMap<&'a str, &'a NodeReport>,
     /// Unix time on the machine that runs the diagnosis.
     pub(crate) now: i64,
-    /// The next to expire of the certificates that this machine trusts, if the caller knows it.
+    /// The first certificate to expire among those that this machine trusts, if the caller knows
+    /// it.
     pub trusted_certificate: Option<CertificateFacts>,
     /// Names of the object stores whose default key can be removed, if the caller knows them.
     pub unprotected_object_stores: Vec<String>,
@@ -63,9 +64,9 @@ impl<'a> Observations<'a> {
         self.nodes.insert(name, &survey.server);
 
         for member in &survey.members {
-            let known = self.nodes.get(member.name.as_str());
+            let existing = self.nodes.get(member.name.as_str());
             if let Some(report) = &member.report
-                && known.is_none_or(|known| known.is_partial())
+                && existing.is_none_or(|existing| existing.is_partial())
             {
                 self.nodes.insert(&member.name, report);
             }

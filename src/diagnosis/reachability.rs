@@ -13,7 +13,8 @@ use crate::observations::{Observations, SurveyFailure};
 use crate::readiness::{CHECK_DISK, REPAIR_DISK, has_full_disk, has_hung_disk, waits_for_disk};
 use crate::sites::must_rejoin;
 
-/// Action for members whose names can't be looked up. A stopped container has no name either.
+/// Action for members whose names can't be looked up. The name of a stopped container can't be
+/// looked up either.
 const CHECK_NAME_SERVERS: &str = "check the name servers, and that the member's container or \
                                   machine runs; see 'Name servers' in repair/dependencies.md";
 
@@ -21,23 +22,23 @@ const CHECK_NAME_SERVERS: &str = "check the name servers, and that the member's 
 pub const CHECK_DATES: &str = "check the clock of this machine. If it is right, renew the \
                                certificate; see 'What expires' in operate/certificates.md";
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let mut members = unreachable_members(observed);
-    let servers = failed_servers(observed, &mut members);
-    quorum(observed)
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    let mut members = unreachable_members(observations);
+    let servers = failed_servers(observations, &mut members);
+    quorum(observations)
         .into_iter()
         .chain(members)
-        .chain(one_way_links(observed))
-        .chain(lookups(observed))
-        .chain(copied_members(observed))
-        .chain(paused_members(observed))
+        .chain(one_way_links(observations))
+        .chain(lookups(observations))
+        .chain(copied_members(observations))
+        .chain(paused_members(observations))
         .chain(servers)
         .collect()
 }
 
 /// Returns the surveys of the servers that were neither removed nor replaced by a takeover.
-fn current_surveys<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a Survey> {
-    observed
+fn current_surveys<'a>(observations: &Observations<'a>) -> impl Iterator<Item = &'a Survey> {
+    observations
         .surveys
         .iter()
         .copied()
@@ -50,8 +51,8 @@ fn current_surveys<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a 
         })
 }
 
-/// Removes the voters that have a warning of their own from the finding `failure_tolerance`.
-/// Without other failed voters, that finding is a note, as in a healthy cluster.
+/// Removes from the finding `failure_tolerance` each voter whose failure has its own finding. If no
+/// failed voter is left, `failure_tolerance` becomes a note, as in a healthy cluster.
 pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
     const CAUSES: [&str; 8] = [
         "member_stopped",
@@ -64,7 +65,7 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
         "removed",
     ];
 
-    let explained = findings
+    let explained_nodes = findings
         .iter()
         .filter(|finding| CAUSES.contains(&finding.code))
         .flat_map(|finding| finding.nodes.clone())
@@ -74,7 +75,9 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
         .iter_mut()
         .find(|finding| finding.code == "failure_tolerance");
     if let Some(tolerance) = tolerance {
-        tolerance.nodes.retain(|node| !explained.contains(node));
+        tolerance
+            .nodes
+            .retain(|node| !explained_nodes.contains(node));
         if tolerance.nodes.is_empty() {
             tolerance.severity = Note;
         }
@@ -83,22 +86,26 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
 
 /// Returns the findings about the given addresses that have provided no survey.
 ///
-/// Members don't know each other's addresses for clients. If there are enough silent members to
-/// explain all unreachable addresses, the addresses are added to the findings about these `members`
-/// instead.
-fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<Finding> {
+/// An unreachable client address can't be matched to a member, because members don't know each
+/// other's client addresses. If at least as many members are silent as addresses are unreachable,
+/// the addresses are only appended to the findings in `members`.
+fn failed_servers(observations: &Observations<'_>, members: &mut [Finding]) -> Vec<Finding> {
     // A node with another data directory does respond at the member's address.
-    let mut names = observed.silent_members();
-    for member in surveyed_members(observed) {
+    let mut silent_names = observations.silent_members();
+    for member in surveyed_members(observations) {
         if member.absence_cause() == AbsenceCause::OtherDataDirectory {
-            names.remove(&*member.name);
+            silent_names.remove(&*member.name);
         }
     }
-    let is_silent =
-        |finding: &&mut Finding| finding.nodes.iter().all(|name| names.contains(&**name));
-    let silent = members.iter_mut().filter(is_silent).collect::<Vec<_>>();
+    let is_silent = |finding: &&mut Finding| {
+        finding
+            .nodes
+            .iter()
+            .all(|name| silent_names.contains(&**name))
+    };
+    let silent_members = members.iter_mut().filter(is_silent).collect::<Vec<_>>();
 
-    let unreachable = observed
+    let unreachable = observations
         .failures
         .iter()
         .filter_map(|(address, failure)| match failure {
@@ -107,9 +114,9 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
         })
         .collect::<Vec<_>>();
 
-    let is_explained = (1..=silent.len()).contains(&unreachable.len());
+    let is_explained = (1..=silent_members.len()).contains(&unreachable.len());
     if is_explained {
-        for finding in silent {
+        for finding in silent_members {
             finding.message += &format!(
                 "; this command cannot reach {} either",
                 unreachable.join(", ")
@@ -117,20 +124,24 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
         }
     }
 
-    observed
+    observations
         .failures
         .iter()
         .filter(|(_, failure)| !(is_explained && matches!(failure, SurveyFailure::Unreachable(_))))
-        .map(|(address, failure)| failed_server(failure, observed).on([*address]))
+        .map(|(address, failure)| failed_server(failure, observations).on([*address]))
         .collect()
 }
 
-fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Finding {
-    let severity = Severity::critical_if(observed.surveys.is_empty());
+fn failed_server(failure: &SurveyFailure, observations: &Observations<'_>) -> Finding {
+    let severity = Severity::critical_if(observations.surveys.is_empty());
 
     match failure {
         SurveyFailure::Unsupported => Finding::new(
-            observed.members().next().map_or(Warning, |_| Note),
+            if observations.members().next().is_some() {
+                Note
+            } else {
+                Warning
+            },
             "server_too_old",
             "runs a release without a diagnosis",
             "update the server; until then, use 'kes status' and 'kes cluster status'",
@@ -152,7 +163,10 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             format!("does not respond to this command: {error}"),
             if error.cause == AbsenceCause::Clock {
                 CHECK_DATES
-            } else if observed.members().any(|(_, facts)| !facts.site.is_empty()) {
+            } else if observations
+                .members()
+                .any(|(_, facts)| !facts.site.is_empty())
+            {
                 "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
                  it; otherwise see 'KesDown' in repair/alerts.md"
             } else if error.cause == AbsenceCause::Lookup {
@@ -166,23 +180,23 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
 }
 
 /// Returns one finding for each member that another member can't reach.
-fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
-    let mut failed = BTreeMap::<&str, (&SurveyedMember, BTreeSet<&str>)>::new();
-    for survey in current_surveys(observed) {
+fn unreachable_members(observations: &Observations<'_>) -> Vec<Finding> {
+    let mut absent = BTreeMap::<&str, (&SurveyedMember, BTreeSet<&str>)>::new();
+    for survey in current_surveys(observations) {
         for member in survey
             .members
             .iter()
             .filter(|member| member.report.is_none())
         {
-            let (_, callers) = failed
+            let (_, callers) = absent
                 .entry(&member.name)
                 .or_insert((member, BTreeSet::new()));
             callers.insert(&survey.server.name);
         }
     }
 
-    let findings = failed.into_iter().filter_map(|(name, (member, callers))| {
-        let action = match (observed.nodes.get(name), member.absence_cause()) {
+    let findings = absent.into_iter().filter_map(|(name, (member, callers))| {
+        let action = match (observations.nodes.get(name), member.absence_cause()) {
             // The node's startup is blocked, and its own finding has the reason.
             (Some(report), _) if report.cluster.is_none() => return None,
             (_, AbsenceCause::Clock) => {
@@ -220,17 +234,17 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
 
 /// Returns one finding for each queried server to which other members can't connect, although it
 /// can connect to them.
-fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
+fn one_way_links(observations: &Observations<'_>) -> Vec<Finding> {
     // A node with a hung disk rejects the calls that test the links.
-    current_surveys(observed)
+    current_surveys(observations)
         .filter(|survey| !has_hung_disk(&survey.server))
         .filter_map(|survey| {
-            let failed = survey
+            let failed_members = survey
                 .members
                 .iter()
                 .filter(|member| !member.call_back_error.is_empty());
-            let error = &failed.clone().next()?.call_back_error;
-            let callers = failed
+            let error = &failed_members.clone().next()?.call_back_error;
+            let callers = failed_members
                 .map(|member| &*member.name)
                 .collect::<Vec<_>>()
                 .join(", ");
@@ -244,11 +258,12 @@ fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-/// Reports the nodes that use the last addresses of hosts, because lookups are slow or fail.
-fn lookups(observed: &Observations<'_>) -> Option<Finding> {
+/// Reports the nodes that fall back to cached IP addresses, because DNS lookups are slow or fail.
+/// Skips problems that the error of an unreachable member already names.
+fn lookups(observations: &Observations<'_>) -> Option<Finding> {
     let is_reported =
-        |problem| surveyed_members(observed).any(|member| member.error.contains(problem));
-    let (nodes, problems): (BTreeSet<_>, BTreeSet<_>) = observed
+        |problem| surveyed_members(observations).any(|member| member.error.contains(problem));
+    let (nodes, problems): (BTreeSet<_>, BTreeSet<_>) = observations
         .nodes
         .iter()
         .flat_map(|(name, report)| {
@@ -267,12 +282,14 @@ fn lookups(observed: &Observations<'_>) -> Option<Finding> {
 }
 
 /// Returns the result of each call between members.
-fn surveyed_members<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a SurveyedMember> {
-    current_surveys(observed).flat_map(|survey| &survey.members)
+fn surveyed_members<'a>(
+    observations: &Observations<'a>,
+) -> impl Iterator<Item = &'a SurveyedMember> {
+    current_surveys(observations).flat_map(|survey| &survey.members)
 }
 
-fn copied_members(observed: &Observations<'_>) -> Option<Finding> {
-    let copied = observed
+fn copied_members(observations: &Observations<'_>) -> Option<Finding> {
+    let copied = observations
         .members()
         .flat_map(|(_, facts)| &facts.copied_members);
 
@@ -296,17 +313,17 @@ fn stopped_member(member: &SurveyedMember) -> Finding {
 }
 
 /// Reports the recent pauses of the members that don't respond now, and so can't report them.
-fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
-    let silent = observed
+fn paused_members(observations: &Observations<'_>) -> Vec<Finding> {
+    let silent_members = observations
         .surveys
         .iter()
         .flat_map(|survey| &survey.members)
         .filter(|member| {
-            !observed.nodes.contains_key(&*member.name)
+            !observations.nodes.contains_key(&*member.name)
                 && member.absence_cause() != AbsenceCause::Stopped
         });
 
-    silent
+    silent_members
         .filter_map(|member| {
             let finding = super::node::pauses(member.paused_seconds)?;
             Some((&member.name, finding.on([&*member.name])))
@@ -317,15 +334,19 @@ fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
 }
 
 /// Reports how many more voters may fail, as seen by the server that reaches the most.
-fn quorum(observed: &Observations<'_>) -> Option<Finding> {
-    let (available, missing) = current_surveys(observed)
+fn quorum(observations: &Observations<'_>) -> Option<Finding> {
+    let (available, missing) = current_surveys(observations)
         .map(voters)
         .max_by_key(|(available, missing)| (*available, missing.len()))?;
-    let total = Some(available + missing.len()).filter(|total| *total > 0)?;
+    let total = available + missing.len();
+    if total == 0 {
+        return None;
+    }
+
     let count = format!("{available} of {total} voters can accept changes");
 
-    let Some(spare) = available.checked_sub(total / 2 + 1) else {
-        let action = no_quorum_action(observed);
+    let Some(spare_voters) = available.checked_sub(total / 2 + 1) else {
+        let action = no_quorum_action(observations);
         let message = format!("no quorum: only {count}");
         return Some(Finding::new(Critical, "no_quorum", message, action).on(missing));
     };
@@ -338,26 +359,26 @@ fn quorum(observed: &Observations<'_>) -> Option<Finding> {
             "repair the failed members before you stop another one",
         )
     };
-    let message = match spare {
+    let message = match spare_voters {
         0 => format!("{count}; the cluster survives no further failure"),
-        _ => format!("{count}; the cluster survives the failure of {spare}"),
+        _ => format!("{count}; the cluster survives the failure of {spare_voters}"),
     };
     Some(Finding::new(severity, "failure_tolerance", message, action).on(missing))
 }
 
-fn no_quorum_action(observed: &Observations<'_>) -> &'static str {
-    let has_second_site = observed
+fn no_quorum_action(observations: &Observations<'_>) -> &'static str {
+    let has_second_site = observations
         .members()
         .any(|(_, facts)| !facts.site.is_empty() && !facts.voter);
     let has_lookup_error =
-        surveyed_members(observed).any(|member| member.absence_cause() == AbsenceCause::Lookup);
+        surveyed_members(observations).any(|member| member.absence_cause() == AbsenceCause::Lookup);
 
-    if observed.nodes.values().copied().any(has_hung_disk) {
+    if observations.nodes.values().copied().any(has_hung_disk) {
         REPAIR_DISK
-    } else if observed.nodes.values().copied().any(waits_for_disk) {
+    } else if observations.nodes.values().copied().any(waits_for_disk) {
         CHECK_DISK
-    } else if observed.nodes.values().copied().any(has_full_disk)
-        && surveyed_members(observed).all(|member| member.error.is_empty())
+    } else if observations.nodes.values().copied().any(has_full_disk)
+        && surveyed_members(observations).all(|member| member.error.is_empty())
     {
         "free space on the full disks; see 'A full disk' in repair/recovery.md"
     } else if has_lookup_error && has_second_site {
@@ -398,12 +419,12 @@ fn voters(survey: &Survey) -> (usize, Vec<&str>) {
 }
 
 fn accepts_changes(report: &NodeReport) -> bool {
-    let is_in = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
-    let follows = report
+    let is_in_phase = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
+    let follows_leader = report
         .cluster
         .as_ref()
         .is_some_and(|facts| !facts.rejects_leader);
-    follows
+    follows_leader
         && !waits_for_disk(report)
         && ![
             Phase::DiskFull,
@@ -412,5 +433,5 @@ fn accepts_changes(report: &NodeReport) -> bool {
             Phase::Removed,
         ]
         .iter()
-        .any(is_in)
+        .any(is_in_phase)
 }

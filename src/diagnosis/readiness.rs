@@ -17,16 +17,16 @@ pub(crate) const REPAIR_DISK: &str = "repair the disk or its mount, and the node
 pub(crate) const CHECK_DISK: &str =
     "check the disk and what else uses it; see 'Slow networks and disks' in deploy/cluster.md";
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (name, report) in &observed.nodes {
+    for (name, report) in &observations.nodes {
         for (phase, details) in &report.not_ready {
             let Some(finding) = not_ready(report, phase, details) else {
                 continue;
             };
             let finding = finding.on([*name]);
 
-            let disks = disks_to_free(observed, report);
+            let disks = disks_to_free(observations, report);
             findings.push(match Phase::parse(phase) {
                 Some(
                     phase @ (Phase::NoQuorum | Phase::Stale | Phase::Starting | Phase::DecryptOnly),
@@ -34,7 +34,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
                     with_full_disks(finding, phase, &disks)
                 }
                 Some(Phase::NoQuorum) if !waits_for_disk(report) => {
-                    with_silent_leader(observed, name, finding)
+                    with_silent_leader(observations, name, finding)
                 }
                 _ => finding,
             });
@@ -45,7 +45,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 
 /// Returns the nodes whose full disks keep the node of `report` from catching up with its leader.
 /// Empty if it has no leader, or another problem comes first.
-fn disks_to_free<'a>(observed: &Observations<'a>, report: &NodeReport) -> Vec<&'a str> {
+fn disks_to_free<'a>(observations: &Observations<'a>, report: &NodeReport) -> Vec<&'a str> {
     let facts = report.cluster.as_ref();
     let follows_leader = facts.is_some_and(|facts| facts.leader.is_some() && !facts.rejects_leader);
     if !follows_leader || must_rejoin(report) || has_hung_disk(report) {
@@ -53,17 +53,17 @@ fn disks_to_free<'a>(observed: &Observations<'a>, report: &NodeReport) -> Vec<&'
     }
 
     let is_voter = |report: &NodeReport| report.cluster.as_ref().is_some_and(|facts| facts.voter);
-    let (full, with_space): (Vec<&&NodeReport>, Vec<_>) = observed
+    let (full_voters, voters_with_space): (Vec<&&NodeReport>, Vec<_>) = observations
         .nodes
         .values()
         .filter(|report| is_voter(report))
         .partition(|voter| has_full_disk(voter));
-    let blocks_commits = full.len() >= with_space.len();
+    let blocks_commits = full_voters.len() >= voters_with_space.len();
 
-    let to_free = observed.nodes.iter().filter(|(_, other)| {
+    let nodes_to_free = observations.nodes.iter().filter(|(_, other)| {
         has_full_disk(other) && (other.name == report.name || blocks_commits && is_voter(other))
     });
-    to_free.map(|(name, _)| *name).collect()
+    nodes_to_free.map(|(name, _)| *name).collect()
 }
 
 /// Makes the `finding` about a node in `phase` blame the full `disks` instead of the network.
@@ -92,7 +92,7 @@ pub(crate) fn has_full_disk(report: &NodeReport) -> bool {
         && !facts.is_some_and(|facts| facts.directory_lost)
 }
 
-/// Returns whether a write to the node's disk does not end.
+/// Returns whether a write to the node's disk hangs.
 pub(crate) fn has_hung_disk(report: &NodeReport) -> bool {
     report.not_ready.contains_key(Phase::DiskHung.as_str())
 }
@@ -104,11 +104,12 @@ pub(crate) fn waits_for_disk(report: &NodeReport) -> bool {
         && report.not_ready.contains_key(Phase::NoQuorum.as_str())
 }
 
-/// Adds the leader to the `finding` about the follower `name`, which has no quorum, if another
-/// follower has contact with it. The follower's own network then works, at least in part.
-fn with_silent_leader(observed: &Observations<'_>, name: &str, finding: Finding) -> Finding {
+/// Blames the link to the leader in the `finding` about the follower `name`, which has no quorum.
+/// This applies only if `name` has contact with another follower, which shows that its network
+/// works at least in part.
+fn with_silent_leader(observations: &Observations<'_>, name: &str, finding: Finding) -> Finding {
     let leader_of = |node: &str| {
-        observed
+        observations
             .nodes
             .get(node)?
             .cluster
@@ -116,7 +117,7 @@ fn with_silent_leader(observed: &Observations<'_>, name: &str, finding: Finding)
             .leader
             .as_deref()
     };
-    let witness = observed.contacts_of(name).find_map(|other| {
+    let witness = observations.contacts_of(name).find_map(|other| {
         let leader = leader_of(other).or(leader_of(name))?;
         (leader != name && leader != other).then_some((other, leader))
     });
@@ -176,17 +177,20 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
     };
 
     let mut parts = vec![if details.is_empty() { message } else { details }.to_owned()];
-    if let Some(facts) =
-        facts.filter(|facts| phase == Some(Phase::DiskFull) && facts.needed_bytes > 0)
+    if phase == Some(Phase::DiskFull)
+        && let Some(facts) = facts
+        && facts.needed_bytes > 0
     {
         parts.push(super::node::free_space(facts));
     }
-    if let Some(facts) = facts.filter(|_| phase == Some(Phase::DiskHung)) {
+    if phase == Some(Phase::DiskHung)
+        && let Some(facts) = facts
+    {
         parts.push(format!("a write to {} does not end", facts.directory));
     }
 
-    if let Some(left) = facts.and_then(|facts| facts.reads_left)
-        && left > 0
+    if let Some(seconds_left) = facts.and_then(|facts| facts.reads_left)
+        && seconds_left > 0
         && matches!(
             phase,
             Some(Phase::NoQuorum | Phase::DiskFull | Phase::DiskHung)
@@ -197,7 +201,7 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
         } else {
             "stops serving keys"
         };
-        parts.push(format!("{effect} in {}", display_seconds(left)));
+        parts.push(format!("{effect} in {}", display_seconds(seconds_left)));
     }
 
     if let Some(time) = facts.and_then(|facts| facts.complete_as_of) {

@@ -11,9 +11,9 @@ use crate::finding::Severity::{Critical, Note, Warning};
 use crate::node::{DAY, high_usage};
 use crate::observations::Observations;
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let mut findings = certificates(observed);
-    for (name, report) in &observed.nodes {
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    let mut findings = certificates(observations);
+    for (name, report) in &observations.nodes {
         findings.extend(server_certificate(report).map(|finding| finding.on([*name])));
         findings.extend(
             report
@@ -23,25 +23,29 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         );
     }
 
-    findings.extend(versions_of_keys(observed));
-    findings.extend(versions_of_cluster(observed));
+    findings.extend(versions_of_keys(observations));
+    findings.extend(versions_of_cluster(observations));
     findings
 }
 
 fn server_certificate(report: &NodeReport) -> Option<Finding> {
-    let end = report.certificate_expires?;
-    let left = end.saturating_sub(report.time?);
-    let severity = match left / DAY {
+    let expires_at = report.certificate_expires?;
+    let seconds_left = expires_at.saturating_sub(report.time?);
+    let severity = match seconds_left / DAY {
         ..3 => Critical,
         3..14 => Warning,
         _ if report.is_certificate_announced => Note,
         _ => return None,
     };
 
-    let verb = if left < 0 { "expired" } else { "expires" };
+    let verb = if seconds_left < 0 {
+        "expired"
+    } else {
+        "expires"
+    };
     let message = format!(
         "the certificate in 'tls.cert' {verb} at {}",
-        Timestamp::from_seconds(end)
+        Timestamp::from_seconds(expires_at)
     );
     let action = "if it is from 'kes init', run 'kes cert renew'; otherwise see 'What expires' in \
                   operate/certificates.md";
@@ -53,24 +57,25 @@ fn server_certificate(report: &NodeReport) -> Option<Finding> {
     ))
 }
 
-/// Returns one finding for each other certificate that ends soon, however many nodes report it.
-fn certificates(observed: &Observations<'_>) -> Vec<Finding> {
-    let local = observed
+/// Returns one finding for each certificate that expires soon, however many nodes report it.
+/// [`server_certificate`] covers the servers' own certificates.
+fn certificates(observations: &Observations<'_>) -> Vec<Finding> {
+    let local = observations
         .trusted_certificate
         .iter()
-        .map(|facts| (None, observed.now, facts));
-    let reported = observed.nodes.iter().flat_map(|(name, report)| {
+        .map(|facts| (None, observations.now, facts));
+    let reported = observations.nodes.iter().flat_map(|(name, report)| {
         report
             .certificates
             .iter()
-            .map(|facts| (Some(*name), report.time.unwrap_or(observed.now), facts))
+            .map(|facts| (Some(*name), report.time.unwrap_or(observations.now), facts))
     });
 
     let mut findings = BTreeMap::new();
-    let ending = reported
+    let expiring = reported
         .chain(local)
         .filter(|(_, _, facts)| facts.is_due || facts.is_announced);
-    for (node, now, facts) in ending {
+    for (node, now, facts) in expiring {
         let finding = findings
             .entry((facts.expires, &facts.source, &facts.subject))
             .or_insert_with(|| certificate(facts, now));
@@ -127,8 +132,8 @@ fn folder(facts: &FolderFacts) -> Option<Finding> {
 const VERSIONS_ACTION: &str =
     "rotate less often with 'kes key rotate --every'; see 'Keys' in reference/limits.md";
 
-fn versions_of_keys(observed: &Observations<'_>) -> Option<Finding> {
-    let keys = observed
+fn versions_of_keys(observations: &Observations<'_>) -> Option<Finding> {
+    let keys = observations
         .members()
         .flat_map(|(_, facts)| facts.keys_near_version_limit.clone())
         .collect::<BTreeSet<_>>();
@@ -143,8 +148,8 @@ fn versions_of_keys(observed: &Observations<'_>) -> Option<Finding> {
     })
 }
 
-fn versions_of_cluster(observed: &Observations<'_>) -> Option<Finding> {
-    let (used, limit) = observed
+fn versions_of_cluster(observations: &Observations<'_>) -> Option<Finding> {
+    let (used, limit) = observations
         .members()
         .find_map(|(_, facts)| high_usage(&facts.versions))?;
 

@@ -20,11 +20,11 @@ struct Member<'a> {
 }
 
 /// The secrets of one kind on all members that report them.
-struct Lists<'a>(Vec<(&'a str, &'a LoadedSecrets)>);
+struct SecretLists<'a>(Vec<(&'a str, &'a LoadedSecrets)>);
 
-impl<'a> Lists<'a> {
+impl<'a> SecretLists<'a> {
     /// Returns the first secret of each member.
-    fn firsts(&self) -> impl Iterator<Item = &'a String> {
+    fn first_secrets(&self) -> impl Iterator<Item = &'a String> {
         self.0.iter().filter_map(|(_, list)| list.loaded.first())
     }
 
@@ -54,18 +54,19 @@ impl<'a> Lists<'a> {
     }
 }
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let members = observed
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    let members = observations
         .members()
         .filter_map(|(name, facts)| {
             Some(Member {
                 name,
                 facts: facts.secrets.as_ref()?,
-                files: observed.nodes[name].config.secrets.as_ref(),
+                files: observations.nodes[name].config.secrets.as_ref(),
             })
         })
         .collect::<Vec<_>>();
-    let is_complete = members.len() == observed.nodes.len() && observed.silent_members().is_empty();
+    let is_complete =
+        members.len() == observations.nodes.len() && observations.silent_members().is_empty();
 
     let root_key = not_loaded(&members, ROOT_KEY, "root_key", |files, facts| {
         files.root_keys != facts.root_keys.loaded
@@ -78,9 +79,11 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     .or_else(|| join_secret_files(&members, is_complete));
 
     let mut findings = root_key.into_iter().chain(join_secret).collect::<Vec<_>>();
-    for finding in findings.iter_mut().filter(|_| !is_complete) {
-        finding.message +=
-            "; not all members report their secrets, and each step must be done on all of them";
+    if !is_complete {
+        for finding in &mut findings {
+            finding.message +=
+                "; not all members report their secrets, and each step must be done on all of them";
+        }
     }
     findings
 }
@@ -92,7 +95,7 @@ fn not_loaded(
     setting: &str,
     differs: fn(&ConfiguredSecrets, &SecretFacts) -> bool,
 ) -> Option<Finding> {
-    let behind = members.iter().filter(|member| {
+    let outdated_members = members.iter().filter(|member| {
         member
             .files
             .is_some_and(|files| differs(files, member.facts))
@@ -100,8 +103,9 @@ fn not_loaded(
 
     let message = format!("`cluster.{setting}` differs from what the node has loaded");
     let action = "run 'kes reload', which names any obstacle; see operate/root-key.md";
-    Some(Finding::new(Warning, code, message, action).on(behind.map(|member| member.name)))
-        .filter(|finding| !finding.nodes.is_empty())
+    let finding =
+        Finding::new(Warning, code, message, action).on(outdated_members.map(|member| member.name));
+    (!finding.nodes.is_empty()).then_some(finding)
 }
 
 fn unfinished_encryption(members: &[Member<'_>]) -> Option<Finding> {
@@ -117,14 +121,14 @@ fn unfinished_encryption(members: &[Member<'_>]) -> Option<Finding> {
         );
     }
 
-    let new = &members
+    let id = &members
         .iter()
         .find(|member| member.facts.rotation_is_unfinished)?
         .facts
         .active_root_key;
 
     let message = format!(
-        "the rotation to root key {new} was interrupted, so the data and new snapshots need the \
+        "the rotation to root key {id} was interrupted, so the data and new snapshots need the \
          former key too"
     );
     let action = "with that key first in all files, repeat 'kes cluster root-key rotate --save \
@@ -144,18 +148,18 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
         return None;
     }
 
-    let lists = Lists(
+    let lists = SecretLists(
         members
             .iter()
             .map(|member| (member.name, &member.facts.root_keys))
             .collect(),
     );
-    if let Some(first) = lists.firsts().find(|first| *first != active) {
+    if let Some(first) = lists.first_secrets().find(|first| *first != active) {
         return Some(inactive_first_key(&lists, first, active));
     }
 
     let other = lists.other_than(active)?;
-    let authenticates = members.iter().any(|member| {
+    let root_key_authenticates_nodes = members.iter().any(|member| {
         member
             .facts
             .join_secrets
@@ -191,7 +195,11 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
     } else {
         // Without a join secret, a holder of the former key can still pose as a node.
         (
-            if authenticates { Warning } else { Note },
+            if root_key_authenticates_nodes {
+                Warning
+            } else {
+                Note
+            },
             "former",
             "keep a copy of its line for older snapshots, leave only the first key in the files, \
              and reload; see step 6 of 'Rotate the root key' in operate/root-key.md",
@@ -206,12 +214,12 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
     )
 }
 
-/// Reports that members have `first` above the `active` root key. After a restore, no member knows
-/// which key is the newer one.
-fn inactive_first_key(lists: &Lists<'_>, first: &String, active: &str) -> Finding {
+/// Reports that members list the root key `first` before the `active` one. The advice covers both
+/// cases, because after a restore no member knows which key is newer.
+fn inactive_first_key(lists: &SecretLists<'_>, first: &String, active: &str) -> Finding {
     let action = if lists.is_former(first) {
         "a rotation has replaced the first key: put the active key first, and reload"
-    } else if lists.firsts().all(|other| other == first) {
+    } else if lists.first_secrets().all(|other| other == first) {
         "if the first key is the newer one, run 'kes cluster root-key rotate --save FILE'; \
          otherwise put the active key first, and reload"
     } else {
@@ -227,17 +235,18 @@ fn inactive_first_key(lists: &Lists<'_>, first: &String, active: &str) -> Findin
         .on(lists.members(|loaded| loaded.first() == Some(first)))
 }
 
+/// Reports members that disagree on the first join secret, or that accept a second one.
 fn join_secret_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> {
-    let lists = Lists(
+    let lists = SecretLists(
         members
             .iter()
             .map(|member| (member.name, &member.facts.join_secrets))
             .collect(),
     );
     let first = lists
-        .firsts()
+        .first_secrets()
         .find(|first| !lists.is_former(first))
-        .or_else(|| lists.firsts().next())?;
+        .or_else(|| lists.first_secrets().next())?;
 
     let differing = lists.members(|loaded| loaded.first() != Some(first));
     if !differing.is_empty() {

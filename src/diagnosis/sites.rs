@@ -24,16 +24,16 @@ pub(crate) fn must_rejoin(report: &NodeReport) -> bool {
     })
 }
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let mut findings = former_data(observed);
-    findings.extend(lagging_sites(observed));
-    findings.extend(takeover(observed));
-    findings.extend(voters_at_two_sites(observed));
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    let mut findings = former_data(observations);
+    findings.extend(lagging_sites(observations));
+    findings.extend(takeover(observations));
+    findings.extend(voters_at_two_sites(observations));
     findings
 }
 
-fn lagging_sites(observed: &Observations<'_>) -> Vec<Finding> {
-    let mut lags = observed
+fn lagging_sites(observations: &Observations<'_>) -> Vec<Finding> {
+    let mut lags = observations
         .members()
         .flat_map(|(_, facts)| &facts.site_lags)
         .collect::<Vec<_>>();
@@ -58,8 +58,8 @@ fn lagging_sites(observed: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-fn takeover(observed: &Observations<'_>) -> Option<Finding> {
-    let mut excluded = observed
+fn takeover(observations: &Observations<'_>) -> Option<Finding> {
+    let mut excluded = observations
         .members()
         .map(|(_, facts)| &facts.takeover_excluded);
     let message = format!(
@@ -74,10 +74,10 @@ fn takeover(observed: &Observations<'_>) -> Option<Finding> {
 /// Describes the risk of voters at exactly two sites, given the site of each voter. With three
 /// sites, one may fail.
 pub fn risk_of_voter_sites<'a>(sites: impl Iterator<Item = &'a str>) -> Option<String> {
-    let distinct = sites
+    let distinct_sites = sites
         .filter(|site| !site.is_empty())
         .collect::<BTreeSet<_>>();
-    let sites = Vec::from_iter(distinct);
+    let sites = Vec::from_iter(distinct_sites);
     (sites.len() == 2).then(|| {
         format!(
             "the sites {} both have voters, so changes may wait for the link, and stop if it fails",
@@ -86,11 +86,11 @@ pub fn risk_of_voter_sites<'a>(sites: impl Iterator<Item = &'a str>) -> Option<S
     })
 }
 
-fn voters_at_two_sites(observed: &Observations<'_>) -> Option<Finding> {
-    let voters = observed
+fn voters_at_two_sites(observations: &Observations<'_>) -> Option<Finding> {
+    let voters = observations
         .members()
-        .filter(|(name, facts)| facts.voter && observed.nodes[name].not_ready.is_empty());
-    let leaders = observed
+        .filter(|(name, facts)| facts.voter && observations.nodes[name].not_ready.is_empty());
+    let leaders = observations
         .members()
         .filter_map(|(_, facts)| facts.leader.as_ref())
         .collect::<BTreeSet<_>>();
@@ -100,12 +100,12 @@ fn voters_at_two_sites(observed: &Observations<'_>) -> Option<Finding> {
     (leaders.len() == 1).then(|| Finding::new(Warning, "voters_at_two_sites", message, action))
 }
 
-fn former_data(observed: &Observations<'_>) -> Vec<Finding> {
+fn former_data(observations: &Observations<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     // A node that is not ready may lack keys that the cluster has.
-    for (name, facts) in observed
+    for (name, facts) in observations
         .members()
-        .filter(|(name, _)| observed.nodes[name].not_ready.is_empty())
+        .filter(|(name, _)| observations.nodes[name].not_ready.is_empty())
     {
         for snapshot in facts.former_data.iter().flat_map(|data| &data.snapshots) {
             let (severity, problem, action) = match &snapshot.error {

@@ -25,30 +25,32 @@ pub struct KeyBackup {
     /// Number of keys whose newest version is in no scheduled snapshot that a responding member has
     /// verified.
     pub without_verified_backup: u64,
-    /// Why some of those keys may have a backup all the same, or `None` if no such reason is known.
+    /// Why some of those keys may still have a backup, or `None` if no such reason is known.
     uncertainty: Option<&'static str>,
 }
 
 impl KeyBackup {
     /// Combines the counts of all members that respond.
-    pub fn of(observed: &Observations<'_>) -> Self {
-        let members = || observed.members().map(|(_, facts)| facts);
+    pub fn of(observations: &Observations<'_>) -> Self {
+        let members = || observations.members().map(|(_, facts)| facts);
         let keys = members().map(|facts| facts.keys).max().unwrap_or(0);
         let verified = members().filter_map(verified_keys).max().unwrap_or(0);
 
-        let is_any_unknown = !observed.silent_members().is_empty()
-            || observed
+        let is_any_unknown = !observations.silent_members().is_empty()
+            || observations
                 .nodes
                 .values()
                 .any(|report| report.cluster.is_none());
-        let uncertainty = members()
-            .find_map(|facts| uncertainty(facts, verified))
-            .or(is_any_unknown.then_some("a member does not report its snapshots"));
+        let uncertainty = match members().find_map(|facts| uncertainty_of(facts, verified)) {
+            _ if verified >= keys => None,
+            None if is_any_unknown => Some("a member does not report its snapshots"),
+            reason => reason,
+        };
 
         Self {
             keys,
             without_verified_backup: keys.saturating_sub(verified),
-            uncertainty: uncertainty.filter(|_| verified < keys),
+            uncertainty,
         }
     }
 
@@ -63,19 +65,20 @@ impl KeyBackup {
 /// Returns the number of keys in a member's latest scheduled snapshot, or `None` if its release
 /// doesn't report that.
 fn verified_keys(facts: &MemberFacts) -> Option<u64> {
+    // Older releases count downloaded snapshots as backups, and report no separate number.
     let includes_download =
         facts.keys_only_downloaded.is_none() && facts.snapshot_downloaded.is_some();
     facts.keys_with_backup.filter(|_| !includes_download)
 }
 
 /// Returns why a member may have a backup of more than `verified` keys, or `None` if it has none.
-fn uncertainty(facts: &MemberFacts, verified: u64) -> Option<&'static str> {
-    let Some(saved) = facts.keys_with_backup else {
+fn uncertainty_of(facts: &MemberFacts, verified: u64) -> Option<&'static str> {
+    let Some(keys_with_backup) = facts.keys_with_backup else {
         let has_snapshots = facts.snapshots.is_some() || facts.snapshot_downloaded.is_some();
         return has_snapshots.then_some("a member runs an older release");
     };
 
-    if saved.saturating_add(facts.keys_only_downloaded.unwrap_or(0)) > verified {
+    if keys_with_backup.saturating_add(facts.keys_only_downloaded.unwrap_or(0)) > verified {
         return Some("the cluster cannot tell whether a downloaded snapshot was stored");
     }
     facts
@@ -100,9 +103,9 @@ impl fmt::Display for KeyBackup {
     }
 }
 
-pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(latest_snapshot(observed));
-    for (name, facts) in observed.members() {
+pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(latest_snapshot(observations));
+    for (name, facts) in observations.members() {
         let Some(scheduled) = &facts.snapshots else {
             continue;
         };
@@ -122,7 +125,11 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         }
 
         if let Some(encryption) = &scheduled.bucket_encryption {
-            let severity = encryption.key.as_ref().map_or(Note, |_| Warning);
+            let severity = if encryption.key.is_some() {
+                Warning
+            } else {
+                Note
+            };
             let action = "use an object store that does not depend on this cluster; see 'Snapshots \
                           in a bucket' in operate/backup.md";
             let finding = Finding::new(severity, "snapshot_bucket", encryption.to_string(), action);
@@ -130,7 +137,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         }
 
         findings.extend(
-            many_files(scheduled, &observed.nodes[name].folders).map(|finding| finding.on([name])),
+            many_files(scheduled, &observations.nodes[name].folders)
+                .map(|finding| finding.on([name])),
         );
 
         if let Some(path) = &scheduled.predecessor {
@@ -175,7 +183,7 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
         return Some(Finding::new(Warning, "snapshots_kept", message, action));
     }
 
-    let is_short = folders.iter().any(|folder| {
+    let is_space_low = folders.iter().any(|folder| {
         folder.kind == FolderFacts::SNAPSHOTS && folder.free_bytes < folder.low_bytes
     });
     let message = format!(
@@ -186,7 +194,7 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
     );
     (scheduled.unverified_files > 0).then(|| {
         Finding::new(
-            if is_short { Warning } else { Note },
+            if is_space_low { Warning } else { Note },
             "snapshots_kept",
             message,
             action,
@@ -196,35 +204,40 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
 
 /// Reports the number of keys without a backup, and the age of the latest scheduled or downloaded
 /// snapshot. Returns `None` if no reporting node has the data of a cluster.
-fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
-    let members = observed
+fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
+    let members = observations
         .nodes
         .values()
         .filter_map(|report| Some((report.time?, report.cluster.as_ref()?)));
-    members
+    if members
         .clone()
-        .find(|(_, facts)| !facts.cluster_id.is_empty())?;
+        .all(|(_, facts)| facts.cluster_id.is_empty())
+    {
+        return None;
+    }
 
-    let youngest = |time_of: fn(&MemberFacts) -> Option<i64>| {
+    let youngest_age = |time_of: fn(&MemberFacts) -> Option<i64>| {
         let ages = members
             .clone()
             .filter_map(|(now, facts)| Some(now.abs_diff(time_of(facts)?)));
         ages.min().map(display_seconds)
     };
 
-    let backup = KeyBackup::of(observed);
-    let age = match youngest(|facts| facts.snapshots.as_ref()?.latest) {
+    let backup = KeyBackup::of(observations);
+    let age = match youngest_age(|facts| facts.snapshots.as_ref()?.latest) {
         Some(age) => format!("the latest scheduled snapshot was saved {age} ago"),
         None => "no scheduled snapshot is known to the members that respond".to_owned(),
     };
-    let download = youngest(|facts| facts.snapshot_downloaded)
+    let download = youngest_age(|facts| facts.snapshot_downloaded)
         .map(|age| format!("; a snapshot was downloaded {age} ago, and its storage is unknown"));
 
-    let is_overdue = members.filter_map(|(now, facts)| {
+    let overdue_per_member = members.filter_map(|(now, facts)| {
         let scheduled = facts.snapshots.as_ref()?;
         Some(scheduled.age(now).saturating_sub(GRACE_SECONDS) / 2 > scheduled.interval)
     });
-    let (severity, action) = match is_overdue.reduce(|one, other| one && other) {
+    // `None` means that no member has a schedule.
+    let are_all_overdue = overdue_per_member.reduce(|all, is_overdue| all && is_overdue);
+    let (severity, action) = match are_all_overdue {
         Some(true) => (
             Warning,
             "scheduled snapshots are overdue; see 'KesSnapshotTooOld' in repair/alerts.md",

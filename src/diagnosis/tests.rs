@@ -90,7 +90,7 @@ fn add_client(report: &mut NodeReport, kind: ClientProblemKind, count: u64, age:
 /// Asserts the findings of a cluster in which `change` is applied to one member, and that the
 /// manual has them.
 #[track_caller]
-fn check(expected: &[(Severity, &str)], change: impl FnOnce(&mut NodeReport)) {
+fn assert_findings(expected: &[(Severity, &str)], change: impl FnOnce(&mut NodeReport)) {
     let mut changed = healthy("c");
     change(&mut changed);
     let findings = findings_of([survey(
@@ -117,81 +117,81 @@ fn check(expected: &[(Severity, &str)], change: impl FnOnce(&mut NodeReport)) {
 
 #[test]
 fn each_fact_about_a_node_yields_its_finding_and_no_other() {
-    check(&[], |_| ());
-    check(&[(Warning, "memory")], |node| node.memory.used = 80);
-    check(&[(Warning, "open_files")], |node| node.open_files.used = 80);
-    check(&[(Warning, "process_paused")], |node| {
+    assert_findings(&[], |_| ());
+    assert_findings(&[(Warning, "memory")], |node| node.memory.used = 80);
+    assert_findings(&[(Warning, "open_files")], |node| node.open_files.used = 80);
+    assert_findings(&[(Warning, "process_paused")], |node| {
         node.paused_seconds = 5;
     });
-    check(&[(Warning, "slow_disk")], |node| {
+    assert_findings(&[(Warning, "slow_disk")], |node| {
         facts(node).slow_fsyncs = 8;
     });
-    check(&[(Warning, "disk_space")], |node| {
+    assert_findings(&[(Warning, "disk_space")], |node| {
         facts(node).free_bytes = 299;
     });
 
-    check(&[(Note, "server_certificate")], |node| {
+    assert_findings(&[(Note, "server_certificate")], |node| {
         node.is_certificate_announced = true;
     });
-    check(&[(Warning, "server_certificate")], |node| {
+    assert_findings(&[(Warning, "server_certificate")], |node| {
         node.certificate_expires = Some(NOW + 13 * DAY);
     });
-    check(&[(Critical, "server_certificate")], |node| {
+    assert_findings(&[(Critical, "server_certificate")], |node| {
         node.certificate_expires = Some(NOW + DAY);
     });
-    check(&[(Critical, "node_certificate")], |node| {
+    assert_findings(&[(Critical, "node_certificate")], |node| {
         facts(node).certificate_expires = Some(NOW + DAY);
     });
 
-    check(&[(Note, "restarted")], |node| {
+    assert_findings(&[(Note, "restarted")], |node| {
         node.restarts.times = vec![NOW - DAY, NOW, NOW];
     });
-    check(&[(Note, "restarted")], |node| {
+    assert_findings(&[(Note, "restarted")], |node| {
         node.restarts.times = vec![NOW; 5];
         node.restarts.after_shutdown = vec![NOW; 3];
     });
-    check(&[(Critical, "crash_loop")], |node| {
+    assert_findings(&[(Critical, "crash_loop")], |node| {
         node.restarts.times = vec![NOW; 3];
     });
 
-    check(&[(Critical, "cannot_restart")], |node| {
+    assert_findings(&[(Critical, "cannot_restart")], |node| {
         facts(node).restart_problem = Some(String::new());
     });
-    check(&[(Warning, "unseal_service")], |node| {
+    assert_findings(&[(Warning, "unseal_service")], |node| {
         facts(node).unseal_errors.push(String::new());
     });
-    check(&[(Critical, "duplicate_cluster")], |node| {
+    assert_findings(&[(Critical, "duplicate_cluster")], |node| {
         facts(node).duplicate = Some(String::new());
     });
 
-    check(&[(Note, "partial_report")], |node| node.time = None);
+    assert_findings(&[(Note, "partial_report")], |node| node.time = None);
 }
 
 #[test]
 fn a_voter_that_fails_without_a_finding_of_its_own_is_a_warning() {
-    check(&[(Warning, "failure_tolerance")], |node| {
+    assert_findings(&[(Warning, "failure_tolerance")], |node| {
         facts(node).rejects_leader = true;
     });
 }
 
 #[test]
-fn no_reason_for_not_serving_hides_another() {
+fn each_reason_for_not_serving_gets_its_own_finding() {
     for phase in ["sealed", "outdated", "starting", "restoring"] {
-        check(&[(Critical, phase)], |node| set_phase(node, phase));
+        assert_findings(&[(Critical, phase)], |node| set_phase(node, phase));
     }
-    check(&[(Critical, "not_ready")], |node| {
+    assert_findings(&[(Critical, "not_ready")], |node| {
         set_phase(node, "of a newer release");
     });
 
-    check(&[(Critical, "reads_stopped")], |node| {
+    assert_findings(&[(Critical, "reads_stopped")], |node| {
         set_phase(node, "stale");
     });
-    check(&[(Critical, "rejects_leader")], |node| {
+    assert_findings(&[(Critical, "rejects_leader")], |node| {
         set_phase(node, "stale");
         facts(node).rejects_leader = true;
     });
 
-    check(
+    assert_findings(
         &[(Critical, "disk_full"), (Critical, "audit_not_writable")],
         |node| {
             set_phase(node, "disk full");
@@ -206,44 +206,44 @@ fn no_reason_for_not_serving_hides_another() {
 
 #[test]
 fn differences_between_members_are_found() {
-    check(&[], |node| node.time = Some(NOW - 30));
-    check(&[(Warning, "clock")], |node| node.time = Some(NOW - 31));
-    check(&[(Critical, "clock")], |node| node.time = Some(NOW - DAY));
+    assert_findings(&[], |node| node.time = Some(NOW - 30));
+    assert_findings(&[(Warning, "clock")], |node| node.time = Some(NOW - 31));
+    assert_findings(&[(Critical, "clock")], |node| node.time = Some(NOW - DAY));
 
-    check(&[(Warning, "settings_differ")], |node| {
+    assert_findings(&[(Warning, "settings_differ")], |node| {
         node.settings.values_mut().for_each(String::clear);
     });
-    check(&[(Note, "releases_differ")], |node| node.version.clear());
-    check(&[(Warning, "feature_level")], |node| {
+    assert_findings(&[(Note, "releases_differ")], |node| node.version.clear());
+    assert_findings(&[(Warning, "feature_level")], |node| {
         facts(node).supported_level = 3;
     });
 
-    check(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
+    assert_findings(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
     for (severity, needed) in [(Warning, 80), (Critical, 101)] {
-        check(&[(severity, "memory_limit")], |node| {
+        assert_findings(&[(severity, "memory_limit")], |node| {
             facts(node).needed_memory = Some(needed);
             facts(node).memory_limits = [("absent".to_owned(), 100), ("c".to_owned(), 200)].into();
         });
     }
-    check(&[(Warning, "memory_limit")], |node| {
+    assert_findings(&[(Warning, "memory_limit")], |node| {
         facts(node).needed_memory = Some(11);
         node.memory = Usage {
             used: 1,
             limit: Some(10),
         };
     });
-    check(&[(Warning, "kv_limit")], |node| {
+    assert_findings(&[(Warning, "kv_limit")], |node| {
         facts(node).kv_limit = Some("full".to_owned());
     });
 
-    check(&[(Warning, "member_lags")], |node| {
+    assert_findings(&[(Warning, "member_lags")], |node| {
         facts(node).lags = [("a".to_owned(), 1001)].into();
     });
-    check(&[(Warning, "slow_network")], |node| {
+    assert_findings(&[(Warning, "slow_network")], |node| {
         facts(node).round_trips_ms = [("a".to_owned(), 200)].into();
     });
     for (severity, changes) in [(Note, 3), (Warning, 4)] {
-        check(&[(severity, "leader_changes")], |node| {
+        assert_findings(&[(severity, "leader_changes")], |node| {
             facts(node).former_leaders = vec!["a".to_owned(); changes];
         });
     }
@@ -258,7 +258,7 @@ fn a_single_mistake_of_a_client_or_a_past_problem_is_a_note() {
         (Critical, RemovedKey, 1, 0),
         (Note, RemovedKey, 9, 301),
     ] {
-        check(&[(severity, kind.as_str())], |node| {
+        assert_findings(&[(severity, kind.as_str())], |node| {
             add_client(node, kind, count, age);
         });
     }
@@ -279,7 +279,7 @@ fn the_wrong_clock_is_named_even_if_its_node_responds() {
 }
 
 #[test]
-fn clocks_that_all_differ_from_the_local_one_come_before_certificates() {
+fn wrong_clocks_replace_the_advice_to_renew_certificates() {
     for (offset, expected) in [
         (60, &[(Note, "clock")][..]),
         (
@@ -310,15 +310,18 @@ fn clocks_that_all_differ_from_the_local_one_come_before_certificates() {
 
 #[test]
 fn in_a_partition_the_larger_side_decides_about_the_quorum() {
-    let alone = survey(healthy("a"), [("b", None), ("c", None)]);
-    assert_eq!(findings_of([alone.clone()])[0].code, "no_quorum");
-    let mut larger = survey(healthy("b"), [("a", None), ("c", Some(healthy("c")))]);
+    let isolated_survey = survey(healthy("a"), [("b", None), ("c", None)]);
+    assert_eq!(findings_of([isolated_survey.clone()])[0].code, "no_quorum");
+    let mut majority_survey = survey(healthy("b"), [("a", None), ("c", Some(healthy("c")))]);
     assert_eq!(
-        findings_of([larger.clone(), alone.clone()])[0].code,
+        findings_of([majority_survey.clone(), isolated_survey.clone()])[0].code,
         "member_unreachable"
     );
-    facts(&mut larger.server).cluster_id.push('b');
-    assert_eq!(findings_of([larger, alone])[0].code, "different_clusters");
+    facts(&mut majority_survey.server).cluster_id.push('b');
+    assert_eq!(
+        findings_of([majority_survey, isolated_survey])[0].code,
+        "different_clusters"
+    );
 }
 
 #[test]
@@ -361,7 +364,7 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
         (failing, Some((Warning, "snapshot_failing"))),
         (with_lost_keys, Some((Critical, "snapshot_has_lost_keys"))),
     ] {
-        check(expected.as_slice(), |report| {
+        assert_findings(expected.as_slice(), |report| {
             facts(report).snapshots = Some(snapshots);
         });
     }
@@ -370,10 +373,13 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
 #[test]
 fn a_silent_member_is_reported_as_paused_or_as_stopped() {
     let findings = |error: &str| {
-        let mut seen = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
-        facts(&mut seen.server).required_release = Some("0.2.0".to_owned());
-        (seen.members[0].error, seen.members[0].paused_seconds) = (error.to_owned(), 60);
-        findings_of([seen.clone(), seen])
+        let mut first_survey = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
+        facts(&mut first_survey.server).required_release = Some("0.2.0".to_owned());
+        (
+            first_survey.members[0].error,
+            first_survey.members[0].paused_seconds,
+        ) = (error.to_owned(), 60);
+        findings_of([first_survey.clone(), first_survey])
     };
     let paused = findings("no response within 1s");
     assert_eq!(
@@ -388,12 +394,12 @@ fn a_silent_member_is_reported_as_paused_or_as_stopped() {
 #[test]
 fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them() {
     let warnings = |addresses: &[&str]| {
-        let seen = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
+        let first_survey = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
         let failure = SurveyFailure::Unreachable("refused".to_owned().into());
         let responses = addresses
             .iter()
             .map(|address| ((*address).to_owned(), Err(failure.clone())))
-            .chain([("a:1".to_owned(), Ok(seen))])
+            .chain([("a:1".to_owned(), Ok(first_survey))])
             .collect::<Vec<_>>();
         let mut findings = diagnose(&Observations::new(&responses, NOW));
         findings.retain(|finding| finding.severity != Note);
@@ -444,8 +450,11 @@ fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
             ("c", all_respond.then(|| healthy("c"))),
         ];
 
-        let seen = survey(node("a", Some(1), Some(0)), others);
-        let backup = KeyBackup::of(&Observations::new(&[(String::new(), Ok(seen))], NOW));
+        let first_survey = survey(node("a", Some(1), Some(0)), others);
+        let backup = KeyBackup::of(&Observations::new(
+            &[(String::new(), Ok(first_survey))],
+            NOW,
+        ));
         assert_eq!(
             backup.without_backup(),
             expected,
@@ -460,7 +469,7 @@ fn kept_snapshots_are_a_note_until_space_is_short() {
         (2, &[(Note, "snapshots_kept")][..]),
         (1, &[(Warning, "folder_space"), (Warning, "snapshots_kept")]),
     ] {
-        check(expected, |node| {
+        assert_findings(expected, |node| {
             facts(node).snapshots = Some(ScheduledSnapshots {
                 unverified_files: 33,
                 latest: Some(NOW),
@@ -479,10 +488,10 @@ fn kept_snapshots_are_a_note_until_space_is_short() {
 
 #[test]
 fn the_limits_of_versions_are_announced() {
-    check(&[(Warning, "version_limit")], |node| {
+    assert_findings(&[(Warning, "version_limit")], |node| {
         facts(node).keys_near_version_limit.push("k".to_owned());
     });
-    check(&[(Warning, "version_limit")], |node| {
+    assert_findings(&[(Warning, "version_limit")], |node| {
         facts(node).versions = Usage {
             used: 8,
             limit: Some(10),
@@ -493,7 +502,7 @@ fn the_limits_of_versions_are_announced() {
 #[test]
 fn an_interrupted_rotation_is_a_warning() {
     for (runs_rotation, severity) in [(true, Note), (false, Warning)] {
-        check(&[(severity, "root_key_rotation")], |node| {
+        assert_findings(&[(severity, "root_key_rotation")], |node| {
             facts(node).secrets = Some(SecretFacts {
                 rotation_is_unfinished: true,
                 runs_rotation,
@@ -528,10 +537,10 @@ fn the_next_step_follows_from_the_root_keys_of_all_members() {
             node
         });
 
-        let found = findings_of([survey(a, [("b", Some(b)), ("c", Some(c))])]);
+        let findings = findings_of([survey(a, [("b", Some(b)), ("c", Some(c))])]);
         assert!(
-            matches!(&found[..], [finding] if finding.action.contains(step)),
-            "{files:?}: {found:?}"
+            matches!(&findings[..], [finding] if finding.action.contains(step)),
+            "{files:?}: {findings:?}"
         );
     }
 }
@@ -556,13 +565,13 @@ fn a_node_without_a_cluster_gets_no_advice_about_the_network_or_snapshots() {
 
 #[test]
 fn a_hung_disk_folder_or_name_server_is_named() {
-    check(&[(Critical, "disk_not_responding")], |node| {
+    assert_findings(&[(Critical, "disk_not_responding")], |node| {
         set_phase(node, "disk not responding");
     });
-    check(&[(Warning, "name_lookup")], |node| {
+    assert_findings(&[(Warning, "name_lookup")], |node| {
         node.lookup_problems.push("slow".to_owned());
     });
-    check(&[(Warning, "folder_not_responding")], |node| {
+    assert_findings(&[(Warning, "folder_not_responding")], |node| {
         node.folders.push(FolderFacts {
             unresponsive: true,
             ..FolderFacts::default()
@@ -571,14 +580,17 @@ fn a_hung_disk_folder_or_name_server_is_named() {
 }
 
 #[test]
-fn failed_lookups_are_no_lost_majority() {
-    let mut alone = survey(healthy("a"), [("b", None), ("c", None)]);
-    for member in &mut alone.members {
+fn failed_lookups_get_advice_about_name_servers() {
+    let mut isolated_survey = survey(healthy("a"), [("b", None), ("c", None)]);
+    for member in &mut isolated_survey.members {
         member.error = format!("the lookup of the name '{}' has failed", member.name);
-        alone.server.lookup_problems.push(member.error.clone());
+        isolated_survey
+            .server
+            .lookup_problems
+            .push(member.error.clone());
     }
 
-    let findings = findings_of([alone]);
+    let findings = findings_of([isolated_survey]);
     assert_eq!(findings.len(), 3);
     assert!(
         findings
@@ -588,32 +600,32 @@ fn failed_lookups_are_no_lost_majority() {
 }
 
 #[test]
-fn a_follower_that_misses_only_the_leader_is_not_named_alone() {
+fn the_leader_is_named_too_if_a_follower_reaches_another_follower() {
     let mut follower = healthy("c");
     set_phase(&mut follower, "no quorum");
     facts(&mut follower).leader = Some("a".to_owned());
 
-    for (other, named) in [(Some(healthy("b")), &["a", "c"][..]), (None, &["c"])] {
+    for (other, expected_nodes) in [(Some(healthy("b")), &["a", "c"][..]), (None, &["c"])] {
         let findings = findings_of([survey(
             follower.clone(),
             [("a", Some(healthy("a"))), ("b", other)],
         )]);
         assert_eq!(findings[0].code, "node_without_quorum");
-        assert!(findings[0].nodes.iter().eq(named));
+        assert!(findings[0].nodes.iter().eq(expected_nodes));
     }
 }
 
 #[test]
-fn a_voter_that_has_lost_the_quorum_to_its_slow_disk_is_no_reserve() {
+fn a_voter_without_a_quorum_because_of_its_slow_disk_counts_as_failed() {
     let expected = [
         (Critical, "node_without_quorum"),
         (Warning, "failure_tolerance"),
         (Warning, "slow_disk"),
     ];
-    check(&expected[2..], |node| {
+    assert_findings(&expected[2..], |node| {
         facts(node).slow_write_seconds = Some(4);
     });
-    check(&expected, |node| {
+    assert_findings(&expected, |node| {
         facts(node).slow_write_seconds = Some(4);
         set_phase(node, "no quorum");
     });
