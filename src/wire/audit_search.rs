@@ -27,10 +27,12 @@ pub fn admin_of_policy(policy: &str) -> Option<&str> {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct AuditQuery {
-    /// Name of the key or of the other key. A final `*` matches any rest.
+    /// Name of a key, which is compared with `key` and `other_key` of each activity. A final `*` is
+    /// a wildcard.
     pub key: Option<String>,
-    /// Name of the client's policy, its identity, at least eight leading digits of that, or
-    /// `login:MOUNT:ROLE`. After a final `:`, any rest of a login identity matches.
+    /// The client: the name of its policy, its identity, at least eight leading digits of its
+    /// identity, or `login:MOUNT:ROLE`. A value that ends with `:` matches all login identities
+    /// that start with it.
     pub client: Option<String>,
     /// Operation on a key, such as `decrypt`, or the leading segments of another path below `/v1/`.
     pub operation: Option<String>,
@@ -53,7 +55,7 @@ pub struct AuditQuery {
     pub since: Option<i64>,
     /// Last second of the period, in Unix time.
     pub until: Option<i64>,
-    /// Whether to return the records instead of their numbers.
+    /// Whether to return the matching records instead of counting them.
     pub records: bool,
 }
 
@@ -62,30 +64,32 @@ pub struct AuditQuery {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SearchPart {
-    /// The server. Only the first part has it.
+    /// The server that has searched its log. Only the first part has it.
     pub server: Option<SearchedServer>,
     /// Matching lines of the log.
     pub records: Vec<String>,
-    /// Numbers of matching uses. The same activity can occur several times.
+    /// Counts of the matching requests, by activity. The same activity can occur several times.
     pub counts: Vec<ActivityCount>,
     /// Reasons why matching requests may be missing from the result.
     pub gaps: Vec<String>,
-    /// Whether the first gap is the time before the oldest file. Only the last part has it, and
-    /// older releases omit it.
+    /// Whether the first entry of `gaps` reports that the period begins before the oldest file of
+    /// the audit log. Only the last part has this field, and older releases omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_gap_is_retention: Option<bool>,
     /// Other facts about the period.
     pub notes: Vec<String>,
     /// Names of the members that were removed through this server after the period began.
     pub removed_members: Vec<String>,
-    /// ID of the log's chain, which a copy of the log has too. Only the last part has it.
+    /// ID of the audit log's hash chain. A copy of the log has the same ID. Only the last part has
+    /// it.
     pub chain: String,
-    /// The period of the whole log. Only the last part has it.
+    /// The period that the whole audit log covers. Only the last part has it.
     pub covered: Option<RecordPeriod>,
 }
 
 impl SearchPart {
-    /// Returns the index of the gap before the oldest file, or `None` if there is no such gap.
+    /// Returns the index in `gaps` of the time before the oldest file of the audit log, or `None`
+    /// if there is no such gap.
     pub fn retention_gap(&self) -> Option<usize> {
         match self.first_gap_is_retention {
             Some(is_first) => (is_first && !self.gaps.is_empty()).then_some(0),
@@ -165,11 +169,11 @@ pub struct Activity {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ActivityCount {
-    /// What has occurred.
+    /// The activity that was counted.
     pub activity: Activity,
     /// Number of uses. Each item of a batch is one use.
     pub count: u64,
-    /// Period of these records.
+    /// Period in which the activity has occurred.
     pub period: RecordPeriod,
 }
 
@@ -184,7 +188,7 @@ pub struct RecordPeriod {
 }
 
 impl RecordPeriod {
-    /// Extends the period to `time`.
+    /// Extends the period so that it includes `time`.
     pub fn include(&mut self, time: &str) {
         if self.first.is_empty() || time < &*self.first {
             time.clone_into(&mut self.first);

@@ -16,7 +16,7 @@ pub struct AwsRequest {
     /// ID, ARN or alias of the key.
     pub key_id: Option<String>,
     /// Data to encrypt.
-    #[serde(deserialize_with = "secret")]
+    #[serde(deserialize_with = "deserialize_secret")]
     pub plaintext: SecretBytes,
     /// Data to decrypt.
     #[serde(deserialize_with = "object::base64")]
@@ -145,7 +145,7 @@ impl AwsRequest {
     }
 }
 
-fn secret<'de, D: Deserializer<'de>>(value: D) -> Result<SecretBytes, D::Error> {
+fn deserialize_secret<'de, D: Deserializer<'de>>(value: D) -> Result<SecretBytes, D::Error> {
     object::base64(value).map(SecretBytes::new)
 }
 
@@ -166,10 +166,13 @@ impl AwsCryptoResponse<'_> {
     /// Encodes the response into a preallocated buffer, so that no reallocation leaves a copy of
     /// the plaintext behind.
     pub fn to_json(&self) -> Vec<u8> {
-        let encoded = |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| bytes.len().div_ceil(3) * 4);
-        let names = self.key.len() + self.source_key.map_or(0, str::len);
-        let room = 320 + names + encoded(self.plaintext) + encoded(self.ciphertext);
-        let mut text = String::with_capacity(room);
+        let base64_length =
+            |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| bytes.len().div_ceil(3) * 4);
+        let arn_bytes = self.key.len() + self.source_key.map_or(0, str::len);
+        // 320 bytes suffice for the field names and the fixed values.
+        let capacity =
+            320 + arn_bytes + base64_length(self.plaintext) + base64_length(self.ciphertext);
+        let mut text = String::with_capacity(capacity);
 
         text.push_str(r#"{"EncryptionAlgorithm":"SYMMETRIC_DEFAULT","KeyId":""#);
         text.push_str(self.key);
@@ -269,16 +272,19 @@ mod tests {
 
     #[test]
     fn responses_are_json_and_fit_into_their_buffer() {
-        let answer = AwsCryptoResponse {
+        let response = AwsCryptoResponse {
             plaintext: Some(b"hi"),
             ciphertext: Some(&[0; 1000]),
             key: "arn:x",
             source_key: Some("arn:y"),
         };
-        let body = answer.to_json();
-        assert!(body.capacity() - body.len() < 320, "it has grown");
-        let answer: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
-        assert_eq!(answer["Plaintext"], "aGk=");
-        assert_eq!(answer["SourceKeyId"], "arn:y");
+        let body = response.to_json();
+        assert!(
+            body.capacity() - body.len() < 320,
+            "the buffer was reallocated"
+        );
+        let response: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
+        assert_eq!(response["Plaintext"], "aGk=");
+        assert_eq!(response["SourceKeyId"], "arn:y");
     }
 }

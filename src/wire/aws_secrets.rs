@@ -8,13 +8,13 @@ use crate::status::reader;
 /// know the query ignore it.
 pub const CLIENTS_KEY_QUERY: &str = "clients_key=";
 
-/// Request body. Unknown fields are rejected, because a misspelled field could end the secrets of
-/// all clients.
+/// Request body. Unknown fields are rejected, because a misspelled field could invalidate the
+/// secrets of all clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AwsSecretsRequest {
-    /// Whether all clients get new secrets. Otherwise only the end of the old secrets changes.
+    /// Whether all clients get new secrets. Otherwise only the expiry of the old secrets changes.
     #[serde(default)]
     pub replace: bool,
     /// Number of seconds from now for which the old secrets still work.

@@ -18,13 +18,13 @@ pub struct BackupListing {
     pub is_unused: bool,
     /// Whether keys are in an external keystore, which snapshots don't include.
     pub keys_elsewhere: bool,
-    /// What a restore doesn't bring back, or `None` if there is a `problem`.
+    /// Names of the things that snapshots don't include, or `None` if there is a `problem`.
     pub names: Option<UnsavedNames>,
     /// The files of each member. The node that responds comes first.
     pub members: Vec<MemberSnapshots>,
 }
 
-/// The names of what snapshots leave out.
+/// Names of the things that snapshots don't include, so that a restore doesn't bring them back.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -48,7 +48,7 @@ pub struct MemberSnapshots {
     pub has_no_schedule: bool,
     /// Why the member's files are unknown, or why it fails to write new ones. Otherwise empty.
     pub error: String,
-    /// The files that were read back, newest first.
+    /// The files that were verified by reading them back, newest first.
     pub files: Vec<SnapshotFile>,
     /// How complete the member's newest file is. `None` if that is unknown, or without a quorum.
     pub confirmation: Option<SnapshotConfirmation>,
@@ -63,7 +63,7 @@ pub struct SnapshotConfirmation {
     pub file: String,
     /// Size of the file.
     pub bytes: u64,
-    /// Seconds since that time, rounded up. 0 if the file lacks nothing.
+    /// Seconds since the file was last known to be complete, rounded up. 0 if it lacks nothing.
     pub lag: u64,
     /// Highest `lag` while snapshots are written as usual: 180, or more in a large cluster.
     pub lag_max: u64,

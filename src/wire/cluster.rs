@@ -47,7 +47,7 @@ const CLUSTER_ONLY_PATHS: [&str; 5] = [
 pub fn is_cluster_only_path(path: &str) -> bool {
     CLUSTER_ONLY_PATHS
         .iter()
-        .any(|start| path.starts_with(start))
+        .any(|prefix| path.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -62,10 +62,13 @@ mod tests {
     }
 
     #[test]
-    fn the_other_responses_are_written_as_documented() {
-        let begun = RestoreBeginResponse { id: "7".to_owned() };
-        assert_eq!(text(&begun), "{\"id\":\"7\"}\n");
-        assert_eq!(parse_restore_begun(b"{\"id\":\"7\"}").ok(), Some(begun));
+    fn restore_merge_and_rotation_responses_are_written_as_documented() {
+        let begin_response = RestoreBeginResponse { id: "7".to_owned() };
+        assert_eq!(text(&begin_response), "{\"id\":\"7\"}\n");
+        assert_eq!(
+            parse_restore_begun(b"{\"id\":\"7\"}").ok(),
+            Some(begin_response)
+        );
 
         let summary = RestoreSummary {
             keys: 3,
@@ -74,18 +77,18 @@ mod tests {
         };
         let expected = "{\"keys\":3,\"policies\":2,\"identities\":1}\n";
         assert_eq!(text(&summary), expected);
-        let read = parse_restore_summary(expected.as_bytes());
-        assert_eq!(read.ok(), Some(summary));
+        let parsed = parse_restore_summary(expected.as_bytes());
+        assert_eq!(parsed.ok(), Some(summary));
 
-        let merged = MergeSummary {
+        let merge_summary = MergeSummary {
             missing: TruncatedKeyList::of(&["a".to_owned()].into()),
             same: 7,
             ..MergeSummary::default()
         };
         let expected = "{\"missing\":{\"count\":1,\"names\":[\"a\"]},\"deleted\":{\"count\":0,\"names\":[]},\"conflicts\":{\"count\":0,\"names\":[]},\"same\":7,\"removed\":{\"count\":0,\"names\":[]},\"reasons\":[]}\n";
-        assert_eq!(text(&merged), expected);
-        let read = parse_merge_summary(expected.as_bytes());
-        assert_eq!(read.ok(), Some(merged));
+        assert_eq!(text(&merge_summary), expected);
+        let parsed = parse_merge_summary(expected.as_bytes());
+        assert_eq!(parsed.ok(), Some(merge_summary));
 
         let rotation = RotationSummary {
             epoch: 2,
@@ -94,7 +97,7 @@ mod tests {
         };
         let expected = "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n";
         assert_eq!(text(&rotation), expected);
-        let read = parse_rotation_summary(expected.as_bytes());
-        assert_eq!(read.ok(), Some(rotation));
+        let parsed = parse_rotation_summary(expected.as_bytes());
+        assert_eq!(parsed.ok(), Some(rotation));
     }
 }

@@ -74,7 +74,8 @@ pub struct SurveyedMember {
 }
 
 impl SurveyedMember {
-    /// Returns why the member doesn't respond, also for older releases.
+    /// Returns why the member doesn't respond. For older releases, the cause is derived from the
+    /// text of `error`.
     pub fn absence_cause(&self) -> AbsenceCause {
         released_texts::absence_cause(&self.cause, &self.error)
     }
@@ -95,7 +96,8 @@ pub struct NodeReport {
     pub time: Option<i64>,
     /// Seconds since the server started.
     pub uptime: u64,
-    /// All reasons why the server is not ready: the name of a phase, and details that may be empty.
+    /// All reasons why the server is not ready. Maps the name of each phase to its details, which
+    /// may be empty.
     pub not_ready: BTreeMap<String, String>,
     /// Number of entered key shares for each root key that still lacks some; omitted unless the
     /// node's startup is blocked, and by older releases.
@@ -103,12 +105,12 @@ pub struct NodeReport {
     pub entered_key_shares: Option<Vec<usize>>,
     /// Unix time at which the server certificate expires, if known.
     pub certificate_expires: Option<i64>,
-    /// Whether the server certificate lasts for years, and has at most 90 days left; omitted if
-    /// not.
+    /// Whether an early notice of expiry is due for the server certificate: its lifetime is at
+    /// least two years, and at most 90 days are left. Omitted if not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_certificate_announced: bool,
-    /// The other certificates that the server depends on. Of clients, only the first that end soon
-    /// are listed.
+    /// The other certificates that the server depends on. A client certificate is listed only if it
+    /// expires soon, and a long list of them is truncated.
     pub certificates: Vec<CertificateFacts>,
     /// The folders that the server writes to, other than its data directory.
     pub folders: Vec<FolderFacts>,
@@ -137,7 +139,8 @@ pub struct NodeReport {
     pub config: ConfigFacts,
     /// Reasons why logins fail: unavailable issuers, and missing policies of roles.
     pub login_problems: Vec<String>,
-    /// Slow or failed lookups of host names whose last addresses serve; omitted if there are none.
+    /// Descriptions of slow or failed DNS lookups, during which the server uses the last known
+    /// addresses of the host; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lookup_problems: Vec<String>,
     /// Failed checks of the central servers of an edge server; omitted if there are none.
@@ -164,11 +167,12 @@ impl NodeReport {
         self.time.is_none()
     }
 
-    /// Returns whether the node holds no share for any of its `split_keys` root keys, also for
-    /// older releases.
+    /// Returns whether no key share has been entered for any of the node's root keys. `split_keys`
+    /// is the number of root keys that were split into shares. For older releases, the result is
+    /// derived from the text in `not_ready`.
     pub fn has_no_key_shares(&self, split_keys: usize) -> bool {
         match &self.entered_key_shares {
-            Some(entered) => entered.len() >= split_keys && entered.iter().all(|count| *count == 0),
+            Some(counts) => counts.len() >= split_keys && counts.iter().all(|count| *count == 0),
             None => {
                 let details = self.not_ready.get(Phase::Sealed.as_str());
                 released_texts::has_no_key_shares(details.map_or("", String::as_str), split_keys)
@@ -251,8 +255,10 @@ impl RestartHistory {
 }
 
 fn count_recent(times: &[i64], now: i64) -> usize {
-    let is_recent = |at: &&i64| now.abs_diff(**at) <= RECENT_PERIOD.as_secs();
-    times.iter().filter(is_recent).count()
+    times
+        .iter()
+        .filter(|time| now.abs_diff(**time) <= RECENT_PERIOD.as_secs())
+        .count()
 }
 
 /// Facts that only a cluster node has.
@@ -298,7 +304,7 @@ pub struct MemberFacts {
     pub needed_bytes: u64,
     /// Number of slow fsyncs among the last 64.
     pub slow_fsyncs: u32,
-    /// Seconds that the current or last write of the log has taken; omitted below 2.
+    /// Seconds that the current or last write of the Raft log has taken; omitted if less than 2.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_write_seconds: Option<u64>,
     /// Unix time at which the node's certificate for the cluster port expires, if known.
@@ -312,7 +318,8 @@ pub struct MemberFacts {
     pub secrets: Option<SecretFacts>,
     /// Number of key versions besides the first of each key.
     pub versions: Usage,
-    /// Names of keys whose schedule reaches the limit of versions soon. A long list is truncated.
+    /// Names of the keys whose scheduled rotations will soon reach the limit of versions. A long
+    /// list is truncated.
     pub keys_near_version_limit: Vec<String>,
     /// Description of a limit that the KV secrets are close to, if there is one.
     pub kv_limit: Option<String>,
@@ -345,8 +352,8 @@ pub struct MemberFacts {
     /// Unix time up to which the node has all changes. `None` unless the node has a site and has
     /// lost the quorum.
     pub complete_as_of: Option<i64>,
-    /// Names of the members that a takeover has excluded. Empty unless the takeover has yet to be
-    /// ended.
+    /// Names of the members that were excluded when this site took over from another one. Empty
+    /// unless the operator has yet to end the takeover.
     pub takeover_excluded: Vec<String>,
     /// Value of `cluster.site`. Empty if the node has none, or runs a release that doesn't report
     /// it.
@@ -384,14 +391,14 @@ pub enum ClientProblemKind {
     UnservedRequest,
     /// The client has too many listings, or requests for metrics or a status, in progress.
     BusyClient,
-    /// The cause lies with the server, or is known only to a newer release.
+    /// The server causes the problem, or only a newer release knows this kind.
     #[default]
     #[serde(other)]
     Other,
 }
 
 impl ClientProblemKind {
-    /// All kinds that lie with the client, in the order of their declaration.
+    /// All kinds except [`Self::Other`], in the order of their declaration.
     pub const ALL: [Self; 11] = [
         Self::RemovedKey,
         Self::DisabledKey,
@@ -441,10 +448,11 @@ pub struct ClientProblemSummary {
     /// Key version that was missing or disabled in the latest problem; omitted for other problems.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
-    /// Key that the latest problem is certainly about as a whole. Only its own node knows it.
+    /// Name of the key, if the latest problem is known to concern the whole key and not just one
+    /// version. Not sent to other nodes.
     #[serde(skip)]
     pub whole_key: Option<String>,
-    /// Time of the latest problem. Only its own node knows it.
+    /// Time of the latest problem. Not sent to other nodes.
     #[serde(skip)]
     pub occurred_at: Option<Timestamp>,
     /// Number of affected requests or connections.

@@ -1,7 +1,7 @@
 //! Body of an error response, and the error messages that are part of the protocol.
 //!
-//! Clients compare these messages, so they must not change. [`crate::released_texts`] has the parts
-//! of other messages on which they decide.
+//! Clients compare these messages, so they must not change. [`crate::released_texts`] has the
+//! fragments of other messages that clients search for.
 
 use keswick_base::text::redaction::redact_name;
 use serde::Deserialize;
@@ -105,28 +105,29 @@ pub fn error_body(message: &str) -> Vec<u8> {
 /// this module's constants.
 pub fn error_message(status: u16, content_type: &str, body: &[u8]) -> String {
     #[derive(Deserialize)]
-    struct Refusal {
+    struct ErrorBody {
         #[serde(default, deserialize_with = "lenient::or_default")]
         message: String,
         #[serde(default, deserialize_with = "lenient::or_default")]
         error: String,
     }
 
-    let raw = || String::from_utf8_lossy(body).into_owned();
+    let body_as_text = || String::from_utf8_lossy(body).into_owned();
     if !content_type.starts_with("application/json") {
-        return raw();
+        return body_as_text();
     }
     if body.trim_ascii().is_empty() {
+        // This is the message of Go's JSON decoder for empty input.
         return "EOF".to_owned();
     }
 
-    let Ok(refusal) = lenient::read::<Refusal>(body) else {
-        return raw();
+    let Ok(fields) = lenient::read::<ErrorBody>(body) else {
+        return body_as_text();
     };
-    let message = if refusal.error.is_empty() {
-        refusal.message
+    let message = if fields.error.is_empty() {
+        fields.message
     } else {
-        refusal.error
+        fields.error
     };
 
     match (status, message.as_str()) {

@@ -84,7 +84,7 @@ struct SelfDescriptionFormats {
     created_by: String,
     #[serde(default)]
     policy_name: String,
-    #[serde(default, deserialize_with = "policy")]
+    #[serde(default, deserialize_with = "deserialize_policy")]
     policy: Option<PolicyNameOrBody>,
     #[serde(default)]
     allow: Patterns,
@@ -96,29 +96,31 @@ struct SelfDescriptionFormats {
 #[serde(untagged)]
 enum PolicyNameOrBody {
     Name(String),
-    Whole(Box<PolicyResponse>),
+    Body(Box<PolicyResponse>),
 }
 
-fn policy<'de, D: Deserializer<'de>>(value: D) -> Result<Option<PolicyNameOrBody>, D::Error> {
+fn deserialize_policy<'de, D: Deserializer<'de>>(
+    value: D,
+) -> Result<Option<PolicyNameOrBody>, D::Error> {
     Option::deserialize(value)
 }
 
 impl From<SelfDescriptionFormats> for SelfDescription {
-    fn from(shape: SelfDescriptionFormats) -> Self {
-        let (name, allow, deny) = match shape.policy {
-            None => (shape.policy_name, shape.allow, shape.deny),
-            Some(PolicyNameOrBody::Name(name)) => (name, shape.allow, shape.deny),
-            Some(PolicyNameOrBody::Whole(policy)) if policy.name.is_empty() => {
-                (shape.policy_name, policy.allow, policy.deny)
+    fn from(fields: SelfDescriptionFormats) -> Self {
+        let (name, allow, deny) = match fields.policy {
+            None => (fields.policy_name, fields.allow, fields.deny),
+            Some(PolicyNameOrBody::Name(name)) => (name, fields.allow, fields.deny),
+            Some(PolicyNameOrBody::Body(policy)) if policy.name.is_empty() => {
+                (fields.policy_name, policy.allow, policy.deny)
             }
-            Some(PolicyNameOrBody::Whole(policy)) => (policy.name, policy.allow, policy.deny),
+            Some(PolicyNameOrBody::Body(policy)) => (policy.name, policy.allow, policy.deny),
         };
 
         Self {
-            identity: shape.identity,
-            admin: shape.admin,
-            created_at: shape.created_at,
-            created_by: shape.created_by,
+            identity: fields.identity,
+            admin: fields.admin,
+            created_at: fields.created_at,
+            created_by: fields.created_by,
             policy: name,
             allow,
             deny,

@@ -22,7 +22,10 @@ pub struct KeyDescription {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
     /// `AES256` or `ChaCha20`, or the type of a signing key, such as `ecdsa-p256`.
-    #[serde(default = "default_algorithm", deserialize_with = "algorithm")]
+    #[serde(
+        default = "default_algorithm",
+        deserialize_with = "deserialize_algorithm"
+    )]
     pub algorithm: String,
     /// Creation time in RFC 3339 format; `0001-01-01T00:00:00Z` if unknown.
     #[serde(default = "zero_time")]
@@ -358,7 +361,7 @@ fn default_algorithm() -> String {
 }
 
 /// Reads the name of a cipher, and converts older spellings to the current ones.
-fn algorithm<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
+fn deserialize_algorithm<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
     let name: String = or_default(value)?;
     match name.as_str() {
         "" => Err(D::Error::custom("kes: invalid key algorithm ''")),
@@ -410,10 +413,10 @@ mod tests {
             purge_in_hours: None,
             last_use: None,
         });
-        let written = to_go_json(&key);
+        let json = to_go_json(&key);
         let expected = b",\"versions\":[{\"version\":2,\"algorithm\":\"ChaCha20\",\"created_at\":\"2026-11-23T01:07:05Z\"}]}\n";
-        assert!(written.ends_with(expected));
-        assert_eq!(parse_key_description(&written).expect("JSON"), key);
+        assert!(json.ends_with(expected));
+        assert_eq!(parse_key_description(&json).expect("JSON"), key);
     }
 
     #[test]

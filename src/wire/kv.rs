@@ -7,7 +7,7 @@ use keswick_base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// Query with which an import only compares.
+/// Query that makes an import only compare the secret with the stored one, and change nothing.
 pub const DRY_RUN: &str = "dry_run";
 
 /// Start of the policy path of each [`SecretRight`].
@@ -151,18 +151,20 @@ impl<'a> SecretImportRequest<'a> {
             .map(|version| {
                 let time = Timestamp::parse_rfc3339(&version.created_at)?;
                 let json = version.data.map(RawValue::get);
-                json.is_none_or(|json| json.starts_with('{'))
-                    .then_some((time, json))
+                let is_valid = json.is_none_or(|json| json.starts_with('{'));
+                is_valid.then_some((time, json))
             })
             .collect()
     }
 
     /// Encodes a request. The buffer never grows, so no copy of a value is left behind.
     pub fn encode(versions: &[ImportedVersion<'_>]) -> Vec<u8> {
-        let sizes = versions
+        // The constants leave space for the field names, the punctuation and the time.
+        let version_bytes: usize = versions
             .iter()
-            .map(|(_, json)| 80 + json.map_or(0, str::len));
-        let mut text = String::with_capacity(16 + sizes.sum::<usize>());
+            .map(|(_, json)| 80 + json.map_or(0, str::len))
+            .sum();
+        let mut text = String::with_capacity(16 + version_bytes);
 
         text.push_str(r#"{"versions":["#);
         for (index, (time, json)) in versions.iter().enumerate() {

@@ -27,6 +27,7 @@ pub(crate) fn truncated_integer<'de, D: Deserializer<'de>>(value: D) -> Result<u
     match Option::deserialize(value)? {
         None => Ok(0),
         Some(Number::Whole(number)) => Ok(number),
+        // `Duration` serves as a checked conversion: it rejects negative and oversized numbers.
         Some(Number::Other(number)) => std::time::Duration::try_from_secs_f64(number)
             .map(|seconds| seconds.as_secs())
             .map_err(serde::de::Error::custom),

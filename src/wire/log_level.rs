@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_read_as_it_is_written() {
+    fn a_level_change_round_trips() {
         let raft = ModuleLevelOverride {
             module: "raft".to_owned(),
             level: "debug".to_owned(),

@@ -1,4 +1,5 @@
-//! What a key migration has left out, and what its roll-back has done.
+//! Reports of a key migration: the entries that it has skipped, and the keys that a roll-back has
+//! written back or may have lost.
 
 use std::fmt;
 
@@ -53,7 +54,7 @@ impl SkippedEntries {
         self.deleted.is_empty() && self.foreign.is_empty()
     }
 
-    /// Records the entry `name`, unless it is already named.
+    /// Records the entry `name`, unless it is already listed.
     pub fn add(&mut self, name: &str, reason: SkipReason) {
         let list = match reason {
             SkipReason::Deleted => &mut self.deleted,
@@ -130,14 +131,15 @@ impl fmt::Display for MigrationReport {
 fn write_lists(f: &mut fmt::Formatter<'_>, lists: [(&str, &TruncatedKeyList); 2]) -> fmt::Result {
     let mut separator = "";
     for (label, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
-        let shown = f
+        let listed_names = f
             .precision()
             .and_then(|limit| list.names.get(..limit))
             .unwrap_or(&list.names);
-        write!(f, "{separator}{label}: {}", shown.join(", "))?;
+        write!(f, "{separator}{label}: {}", listed_names.join(", "))?;
 
-        if let more @ 1.. = list.count.saturating_sub(shown.len() as u64) {
-            write!(f, " and {more} more")?;
+        let unlisted_count = list.count.saturating_sub(listed_names.len() as u64);
+        if unlisted_count > 0 {
+            write!(f, " and {unlisted_count} more")?;
         }
         separator = "; ";
     }

@@ -18,7 +18,7 @@ use serde::Deserializer as _;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use zeroize::{Zeroize, Zeroizing};
 
-/// An object that [`parse`] can read.
+/// A type that [`parse`] can read from the members (fields) of a JSON object.
 pub(crate) trait Members<'de>: Default {
     /// Reads the value of the field `name` from `map`. Returns `false` without reading if the field
     /// is unknown.
@@ -63,12 +63,12 @@ pub(crate) fn nullable_text<'de, A: MapAccess<'de>>(
 }
 
 /// Reads the next value of `map` as an array of objects, or `None` for `null`. Skips the objects
-/// after the first `keep`.
+/// after the first `limit`.
 pub(crate) fn objects<'de, T: Members<'de>, A: MapAccess<'de>>(
     map: &mut A,
-    keep: usize,
+    limit: usize,
 ) -> Result<Option<Vec<T>>, A::Error> {
-    map.next_value_seed(Objects(keep, PhantomData))
+    map.next_value_seed(Objects(limit, PhantomData))
 }
 
 /// Deserializes bytes, for use with `deserialize_with`.
@@ -168,7 +168,7 @@ impl<'de> Visitor<'de> for RawText {
     }
 }
 
-/// Deserializes a string like [`RawText`], and `null` as the empty string.
+/// Deserializes a string like [`RawText`], and `null` as `None`.
 struct NullableText;
 
 impl<'de> DeserializeSeed<'de> for NullableText {

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_without_patterns_are_left_out() {
+    fn empty_allow_and_deny_are_omitted() {
         let empty = PolicyResponse {
             allow: Patterns::default(),
             deny: Patterns::default(),
@@ -169,9 +169,9 @@ mod tests {
     #[test]
     fn the_arrays_of_older_servers_are_read() {
         let body = br#"{"allow":["/v1/a","/v1/b"],"deny":null}"#;
-        let read = parse_policy(body).expect("JSON");
-        assert_eq!(read.allow, ["/v1/a", "/v1/b"].into_iter().collect());
-        assert!(read.deny.is_empty());
+        let parsed = parse_policy(body).expect("JSON");
+        assert_eq!(parsed.allow, ["/v1/a", "/v1/b"].into_iter().collect());
+        assert!(parsed.deny.is_empty());
     }
 
     #[test]

@@ -88,11 +88,11 @@ impl<'de> Members<'de> for WritePolicyRequest {
 
 impl<'de> Members<'de> for AssignRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let known = is_field(name, "identity");
-        if known {
+        let is_known = is_field(name, "identity");
+        if is_known {
             self.identity = object::text(map)?;
         }
-        Ok(known)
+        Ok(is_known)
     }
 }
 
@@ -116,12 +116,12 @@ mod tests {
             r#"{"Allow":["/v1/a","/v1/b"],"Deny":null,"Info":{"name":"","created_at":"0001-01-01T00:00:00Z"}}"#,
             r#"{"ALLOW":["/v1/c"],"allow":["/v1/a","/v1/b","/v1/a"]} trailing"#,
         ] {
-            let read = parse_policy_request(body.as_bytes()).expect(body);
-            assert_eq!(read, expected, "{body}");
+            let parsed = parse_policy_request(body.as_bytes()).expect(body);
+            assert_eq!(parsed, expected, "{body}");
         }
         for body in ["null", "{}", r#"{"allow":null}"#] {
-            let read = parse_policy_request(body.as_bytes()).expect(body);
-            assert_eq!(read, WritePolicyRequest::default(), "{body}");
+            let parsed = parse_policy_request(body.as_bytes()).expect(body);
+            assert_eq!(parsed, WritePolicyRequest::default(), "{body}");
         }
     }
 
@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn an_assignment_names_an_identity() {
-        let parse = |body: &str| parse_assign_request(body.as_bytes()).map(|read| read.identity);
+        let parse =
+            |body: &str| parse_assign_request(body.as_bytes()).map(|request| request.identity);
         assert_eq!(parse(r#"{"Identity":"ab"}"#).as_deref(), Ok("ab"));
         assert_eq!(parse("{}").as_deref(), Ok(""));
         assert_eq!(parse(r#"{"identity":null}"#).as_deref(), Ok(""));
@@ -155,12 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn what_the_client_writes_is_read_back() {
-        let written = policy_request(&request(&["/v1/<a>"], &["/v1/b"]));
+    fn the_requests_of_the_client_round_trip() {
+        let json = policy_request(&request(&["/v1/<a>"], &["/v1/b"]));
         let expected = "{\"allow\":[\"/v1/\\u003ca\\u003e\"],\"deny\":[\"/v1/b\"]}\n";
-        assert_eq!(written, expected.as_bytes());
+        assert_eq!(json, expected.as_bytes());
         assert_eq!(
-            parse_policy_request(&written),
+            parse_policy_request(&json),
             Ok(request(&["/v1/<a>"], &["/v1/b"]))
         );
         assert_eq!(assign_request("ab"), b"{\"identity\":\"ab\"}\n");

@@ -1,4 +1,5 @@
-//! The only place that reads the wording of Keswick's own messages and paths.
+//! Recognizes facts in the wording of Keswick's own messages and paths. No other code may depend on
+//! that wording.
 //!
 //! Released servers report these facts only as text, so the texts must not change. Error bodies
 //! and messages between nodes have no other form today either. Give a new fact a field instead.
@@ -6,7 +7,8 @@
 use keswick_base::absence::{Absence, AbsenceCause};
 use keswick_base::cluster_error::DISK_IS_HUNG;
 
-/// Start of the reason for a handshake that a client has ended. The name of the TLS alert follows.
+/// Start of the reason for a handshake that a client has aborted. The name of the TLS alert
+/// follows.
 pub const TLS_ALERT_PREFIX: &str = "remote error: tls: ";
 
 /// Start of the report of a KV request that fails until the operator acts, as at a limit.
@@ -21,7 +23,7 @@ pub const UNKNOWN_RESULT: &str = "; the result is unknown: ";
 /// Response of a node that waits for key shares to another node.
 pub const NODE_IS_SEALED: &str = "the node is sealed";
 
-/// End of the reason why a member is absent although a node responds at its address.
+/// End of the reason why a member counts as unreachable although a node responds at its address.
 pub const OTHER_DATA_DIRECTORY: &str = "has another data directory than this member";
 
 /// Start of the text about a slow or failed lookup. The host name follows.
@@ -35,7 +37,8 @@ pub const DIRECTORY_LOST: &str = "the data directory was deleted or moved; do no
 /// Error message (503) of a node that doesn't know the cluster's policies.
 pub const POLICIES_UNAVAILABLE: &str = "cluster policies are temporarily unavailable on this node";
 
-/// End of an audit search's gap before the oldest file.
+/// End of the message with which an audit search reports that the period begins before the oldest
+/// file.
 pub const DELETED_FILES: &str = "older files were deleted or moved; '--since' limits the period";
 
 /// Returns why a member doesn't respond, given the fields `cause` and `error` of its report.
@@ -45,8 +48,8 @@ pub(crate) fn absence_cause(cause: &str, error: &str) -> AbsenceCause {
         return AbsenceCause::named(cause);
     }
 
-    // Each part has a space, so that no host name contains it.
-    let parts = [
+    // Each phrase has a space, so that no host name contains it.
+    let phrases = [
         (DISK_IS_HUNG, AbsenceCause::HungDisk),
         ("the clock of", AbsenceCause::Clock),
         ("clocks of both", AbsenceCause::Clock),
@@ -56,9 +59,9 @@ pub(crate) fn absence_cause(cause: &str, error: &str) -> AbsenceCause {
         (NAME_LOOKUP, AbsenceCause::Lookup),
     ];
     let error = error.to_ascii_lowercase();
-    parts
+    phrases
         .into_iter()
-        .find(|(part, _)| error.contains(part))
+        .find(|(phrase, _)| error.contains(phrase))
         .map_or(AbsenceCause::Other, |(_, cause)| cause)
 }
 
@@ -100,12 +103,13 @@ pub fn is_certificate_alert(message: &str) -> bool {
     })
 }
 
-/// Returns whether a node holds no share for any of its `split_keys` root keys. Its `details` of
-/// the phase `sealed` say for each incomplete key: "root key ID has 0 of 3 key shares".
+/// Returns whether no key share has been entered for any of the `split_keys` root keys of a node.
+/// `details` is its text for the phase `sealed`, which has "root key ID has 0 of 3 key shares" or
+/// similar for each key that lacks shares.
 pub(crate) fn has_no_key_shares(details: &str, split_keys: usize) -> bool {
-    let incomplete = details.matches(" has ").count();
-    let untouched = details.matches(" has 0 of ").count();
-    untouched >= split_keys.max(incomplete)
+    let incomplete_keys = details.matches(" has ").count();
+    let keys_without_shares = details.matches(" has 0 of ").count();
+    keys_without_shares >= split_keys.max(incomplete_keys)
 }
 
 /// Returns whether the `problem` in a node's status is the loss of its data directory.

@@ -9,7 +9,7 @@ use crate::status::reader;
 /// HTTP status of a [`ReloadReport`] whose result is not [`ReloadResult::Applied`].
 pub const NOT_APPLIED_STATUS: u16 = 409;
 
-/// How much of its files a server uses after a reload.
+/// How much of its configuration a server has applied in a reload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -30,7 +30,7 @@ pub enum ReloadResult {
 #[serde(default)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ReloadReport {
-    /// How much of the files is in effect.
+    /// How much of the configuration is in effect.
     pub result: ReloadResult,
     /// Why the files were not applied completely. Empty if they were.
     pub message: String,

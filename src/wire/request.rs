@@ -26,7 +26,9 @@ pub struct ImportRequest {
     /// Whether the client used the legacy `bytes` field (2023 and earlier). If so, the cipher
     /// defaults to AES-256.
     pub is_legacy: bool,
+    /// Whether the field `key` was read, which overrides `bytes`.
     has_key: bool,
+    /// Whether the field `cipher` was read, which overrides `algorithm`.
     has_cipher: bool,
 }
 
@@ -102,6 +104,7 @@ pub fn import(key: &[u8], cipher: &str) -> Vec<u8> {
     let cipher = crate::go_json::string(cipher);
     let mut body = response::encode_base64_fields(&[("key", key)], cipher.len() + 10);
 
+    // Remove the closing brace and the line break, in order to append another field.
     body.truncate(body.len() - 2);
     body.extend_from_slice(b",\"cipher\":");
     body.extend_from_slice(cipher.as_bytes());
@@ -111,7 +114,7 @@ pub fn import(key: &[u8], cipher: &str) -> Vec<u8> {
 
 /// Encodes the request body of `/v1/key/encrypt/`.
 pub fn encrypt(plaintext: &[u8], context: &[u8]) -> Vec<u8> {
-    with_context(("plaintext", plaintext), context)
+    encode_with_context(("plaintext", plaintext), context)
 }
 
 /// Encodes the request body of `/v1/key/generate/`.
@@ -124,7 +127,7 @@ pub fn generate(context: &[u8]) -> Vec<u8> {
 
 /// Encodes the request body of `/v1/key/decrypt/`.
 pub fn decrypt(ciphertext: &[u8], context: &[u8]) -> Vec<u8> {
-    with_context(("ciphertext", ciphertext), context)
+    encode_with_context(("ciphertext", ciphertext), context)
 }
 
 /// Encodes the request body of `/v1/key/hmac/`.
@@ -132,7 +135,7 @@ pub fn hmac(message: &[u8]) -> Vec<u8> {
     response::encode_base64_fields(&[("message", message)], 0)
 }
 
-fn with_context(member: (&str, &[u8]), context: &[u8]) -> Vec<u8> {
+fn encode_with_context(member: (&str, &[u8]), context: &[u8]) -> Vec<u8> {
     match context {
         [] => response::encode_base64_fields(&[member], 0),
         _ => response::encode_base64_fields(&[member, ("context", context)], 0),
@@ -176,11 +179,11 @@ impl<'de> Members<'de> for EncryptRequest {
 
 impl<'de> Members<'de> for GenerateRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let known = is_field(name, "context");
-        if known {
+        let is_known = is_field(name, "context");
+        if is_known {
             self.context = object::bytes(map)?;
         }
-        Ok(known)
+        Ok(is_known)
     }
 }
 
@@ -199,11 +202,11 @@ impl<'de> Members<'de> for DecryptRequest {
 
 impl<'de> Members<'de> for HmacRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let known = is_field(name, "message");
-        if known {
+        let is_known = is_field(name, "message");
+        if is_known {
             self.message = object::bytes(map)?;
         }
-        Ok(known)
+        Ok(is_known)
     }
 }
 

@@ -32,9 +32,12 @@ pub fn hmac(hmac: &[u8]) -> Vec<u8> {
 /// Encodes an object of base64 fields, followed by a line break. Reserves `spare` extra bytes of
 /// capacity.
 pub(crate) fn encode_base64_fields(members: &[(&str, &[u8])], spare: usize) -> Vec<u8> {
-    let size = |&(name, bytes): &(&str, &[u8])| name.len() + bytes.len().div_ceil(3) * 4 + 6;
-    let total = members.iter().map(size).sum::<usize>() + 2 + spare;
-    let mut text = String::with_capacity(total);
+    // Each field has 6 bytes of punctuation. The closing brace and the line break add 2.
+    let field_bytes: usize = members
+        .iter()
+        .map(|(name, bytes)| name.len() + bytes.len().div_ceil(3) * 4 + 6)
+        .sum();
+    let mut text = String::with_capacity(field_bytes + 2 + spare);
 
     let mut separator = "{\"";
     for (name, bytes) in members {
@@ -74,7 +77,7 @@ pub fn parse_data_key(body: &[u8]) -> Result<DataKey, serde_json::Error> {
 ///
 /// If `body` does not begin with a JSON object, or a field is not base64.
 pub fn parse_ciphertext(body: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
-    parse_data_key(body).map(|answer| answer.ciphertext)
+    parse_data_key(body).map(|response| response.ciphertext)
 }
 
 /// Parses the response body of `/v1/key/decrypt/`.
@@ -83,7 +86,7 @@ pub fn parse_ciphertext(body: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
 ///
 /// If `body` does not begin with a JSON object, or a field is not base64.
 pub fn parse_plaintext(body: &[u8]) -> Result<SecretBytes, serde_json::Error> {
-    parse_data_key(body).map(|answer| answer.plaintext)
+    parse_data_key(body).map(|response| response.plaintext)
 }
 
 /// Parses the response body of `/v1/key/hmac/`.
@@ -92,7 +95,7 @@ pub fn parse_plaintext(body: &[u8]) -> Result<SecretBytes, serde_json::Error> {
 ///
 /// If `body` does not begin with a JSON object, or a field is not base64.
 pub fn parse_hmac(body: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
-    object::parse::<HmacResponse>(body).map(|answer| answer.hmac)
+    object::parse::<HmacResponse>(body).map(|response| response.hmac)
 }
 
 #[derive(Default)]
@@ -115,11 +118,11 @@ impl<'de> Members<'de> for DataKey {
 
 impl<'de> Members<'de> for HmacResponse {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let known = is_field(name, "hmac");
-        if known {
+        let is_known = is_field(name, "hmac");
+        if is_known {
             self.hmac = object::bytes(map)?;
         }
-        Ok(known)
+        Ok(is_known)
     }
 }
 
@@ -156,20 +159,28 @@ mod tests {
 
     #[test]
     fn the_client_reads_what_the_server_writes() {
-        let read = parse_data_key(&data_key(b"secret", b"sealed")).expect("an answer");
-        assert_eq!(read.plaintext.expose(), b"secret");
-        assert_eq!(read.ciphertext, b"sealed");
-        assert_eq!(parse_ciphertext(&ciphertext(b"x")).expect("one"), b"x");
-        assert_eq!(parse_plaintext(&plaintext(b"")).expect("one").expose(), b"");
-        assert_eq!(parse_hmac(&hmac(&[7; 32])).expect("one"), [7; 32]);
+        let parsed = parse_data_key(&data_key(b"secret", b"sealed")).expect("a response");
+        assert_eq!(parsed.plaintext.expose(), b"secret");
+        assert_eq!(parsed.ciphertext, b"sealed");
+        assert_eq!(
+            parse_ciphertext(&ciphertext(b"x")).expect("a response"),
+            b"x"
+        );
+        assert_eq!(
+            parse_plaintext(&plaintext(b""))
+                .expect("a response")
+                .expose(),
+            b""
+        );
+        assert_eq!(parse_hmac(&hmac(&[7; 32])).expect("a response"), [7; 32]);
     }
 
     #[test]
     fn the_client_ignores_unknown_members() {
         let body = br#"{"version":"v1","Plaintext":"aGk=","ciphertext":null,"x":[{}]}"#;
-        let read = parse_data_key(body).expect("an answer");
-        assert_eq!(read.plaintext.expose(), b"hi");
-        assert_eq!(read.ciphertext, b"");
+        let parsed = parse_data_key(body).expect("a response");
+        assert_eq!(parsed.plaintext.expose(), b"hi");
+        assert_eq!(parsed.ciphertext, b"");
         assert!(parse_data_key(b"").is_err());
         assert!(parse_hmac(br#"{"hmac":"?"}"#).is_err());
     }

@@ -112,7 +112,8 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// Returns whether the responding node has lost its data directory, also for older releases.
+    /// Returns whether the responding node has lost its data directory. Older releases report that
+    /// only in the text of `problem`.
     pub fn is_directory_lost(&self) -> bool {
         self.directory_lost || released_texts::is_directory_lost(&self.problem)
     }
@@ -209,14 +210,15 @@ pub struct ApiRoute {
     pub timeout: u64,
 }
 
+/// Defines the function `$name`, which parses the response body of `$route` for a client.
 macro_rules! reader {
-    ($name:ident -> $answer:ty, $route:literal) => {
+    ($name:ident -> $response:ty, $route:literal) => {
         #[doc = concat!("Parses the answer of `", $route, "`.")]
         ///
         /// # Errors
         ///
         /// If `body` does not begin with JSON of that shape.
-        pub fn $name(body: &[u8]) -> Result<$answer, serde_json::Error> {
+        pub fn $name(body: &[u8]) -> Result<$response, serde_json::Error> {
             crate::lenient::read_without_nulls(body)
         }
     };
@@ -283,10 +285,10 @@ mod tests {
             keystore_unreachable: true,
             ..status()
         };
-        let written = text(&unreachable);
+        let json = text(&unreachable);
         let expected = "\"mem_stack_used\":360448,\"keystore_unavailable\":true,\"keystore_unreachable\":true}\n";
-        assert!(written.ends_with(expected), "{written}");
-        assert_eq!(parse_status(written.as_bytes()).expect("JSON"), unreachable);
+        assert!(json.ends_with(expected), "{json}");
+        assert_eq!(parse_status(json.as_bytes()).expect("JSON"), unreachable);
     }
 
     #[test]
@@ -304,10 +306,10 @@ mod tests {
             }),
             ..status()
         };
-        let written = text(&detailed);
+        let json = text(&detailed);
         let expected = "\"keystore_latency\":1,\"keystore\":{\"kind\":\"Filesystem\",\"location\":\"/keys\",\"state\":\"ok\"},\"cache\":{\"keys\":3}}\n";
-        assert!(written.ends_with(expected), "{written}");
-        assert_eq!(parse_status(written.as_bytes()).expect("JSON"), detailed);
+        assert!(json.ends_with(expected), "{json}");
+        assert_eq!(parse_status(json.as_bytes()).expect("JSON"), detailed);
         let null = parse_status(br#"{"keystore":null,"cache":{"keys":null}}"#).expect("JSON");
         assert_eq!(
             (null.keystore, null.cache),
@@ -318,9 +320,12 @@ mod tests {
     #[test]
     fn a_status_of_another_server_is_tolerated() {
         let body = br#"{"version":"v","uptime":12.9,"os":null,"keystore_unreachable":true,"x":{}}"#;
-        let read = parse_status(body).expect("JSON");
-        assert_eq!((&*read.version, read.uptime, &*read.os), ("v", 12, ""));
-        assert!(read.keystore_unreachable && !read.keystore_unavailable);
+        let parsed = parse_status(body).expect("JSON");
+        assert_eq!(
+            (&*parsed.version, parsed.uptime, &*parsed.os),
+            ("v", 12, "")
+        );
+        assert!(parsed.keystore_unreachable && !parsed.keystore_unavailable);
         assert!(parse_status(b"").is_err());
         assert!(parse_status(br#"{"uptime":-1.5}"#).is_err());
     }

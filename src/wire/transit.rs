@@ -85,7 +85,8 @@ pub fn parse_crypto_request(body: &[u8]) -> Result<TransitRequest, InvalidBody> 
         return Ok(TransitRequest::default());
     }
     let request: TransitRequest = object::parse(body).map_err(|_| InvalidBody)?;
-    request.check_references(body).map(|()| request)
+    request.check_references(body)?;
+    Ok(request)
 }
 
 impl TransitRequest {
@@ -110,14 +111,17 @@ impl TransitRequest {
         self.plaintext = Some(SecretBytes::new(self.decode_base64_field(text, fault)));
     }
 
-    /// Stores the result of parsing a ciphertext or an HMAC.
+    /// Parses and stores a ciphertext or an HMAC. If it is malformed, records one of `faults`.
     fn set_ciphertext(&mut self, text: &[u8], faults: [&'static str; 4]) {
         match parse_versioned(text, faults, |text| base64::decode(text).ok()) {
             Ok(ciphertext) => self.ciphertext = ciphertext,
-            Err(fault) => self.fault = self.fault.or(Some(fault)),
+            Err(fault) => {
+                self.fault.get_or_insert(fault);
+            }
         }
     }
 
+    /// Decodes `text`. If it is not base64, records `fault` and returns no bytes.
     fn decode_base64_field(&mut self, text: &[u8], fault: &'static str) -> Vec<u8> {
         base64::decode(text).unwrap_or_else(|_| {
             self.fault.get_or_insert(fault);
@@ -169,7 +173,8 @@ impl<'de> Members<'de> for TransitRequest {
 }
 
 /// Parses `vault:v<version>:<base64>` into the key version and the bytes. Returns `None` if `text`
-/// is empty.
+/// is empty. The second argument has the error message for each way in which `text` can be
+/// malformed.
 fn parse_versioned(
     text: &[u8],
     [no_prefix, too_few_fields, no_number, no_base64]: [&'static str; 4],
@@ -241,30 +246,30 @@ impl JwtLogin {
     }
 }
 
-/// Encodes a response envelope. The closure `data` writes the `data` field, in at most `bytes`
-/// bytes.
+/// Encodes the envelope that Vault puts around every response. `request` is the request ID.
+/// `write_data` writes the value of the field `data`, in at most `data_bytes` bytes.
 fn encode_envelope(
     request: &impl Display,
-    bytes: usize,
-    data: impl FnOnce(&mut String),
+    data_bytes: usize,
+    write_data: impl FnOnce(&mut String),
 ) -> Vec<u8> {
-    encode_envelope_with_warnings(request, bytes, data, "null")
+    encode_envelope_with_warnings(request, data_bytes, write_data, "null")
 }
 
 /// Encodes a response envelope like [`encode_envelope`]. `warnings` is the JSON text of the field
 /// of that name.
 fn encode_envelope_with_warnings(
     request: &impl Display,
-    bytes: usize,
-    data: impl FnOnce(&mut String),
+    data_bytes: usize,
+    write_data: impl FnOnce(&mut String),
     warnings: &str,
 ) -> Vec<u8> {
-    let mut text = String::with_capacity(ENVELOPE_BYTES + bytes);
+    let mut text = String::with_capacity(ENVELOPE_BYTES + data_bytes);
 
     // Writing to a String cannot fail.
     let _ = write!(text, r#"{{"request_id":"{request}","lease_id":"","#);
     text.push_str(r#""renewable":false,"lease_duration":0,"data":"#);
-    data(&mut text);
+    write_data(&mut text);
     text.push_str(r#","wrap_info":null,"warnings":"#);
     text.push_str(warnings);
     text.push_str(r#","auth":null}"#);
@@ -285,8 +290,9 @@ pub fn ciphertext_response(
     ciphertext: &[u8],
     plaintext: Option<&[u8]>,
 ) -> Vec<u8> {
-    let bytes = encoded_length(ciphertext) + encoded_length(plaintext.unwrap_or_default()) + 80;
-    encode_envelope(request, bytes, |text| {
+    let data_bytes =
+        encoded_length(ciphertext) + encoded_length(plaintext.unwrap_or_default()) + 80;
+    encode_envelope(request, data_bytes, |text| {
         let _ = write!(text, r#"{{"ciphertext":"{PREFIX}{version}:"#);
         base64::encode_into(ciphertext, text);
         let _ = write!(text, r#"","key_version":{version}"#);
@@ -311,7 +317,10 @@ pub fn plaintext_response(request: &impl Display, plaintext: &[u8]) -> Vec<u8> {
 /// Encodes a response with arbitrary `data` and `warnings`. `request` is the request ID.
 pub fn data_response(request: &impl Display, data: &Value, warnings: &[String]) -> Vec<u8> {
     let data = data.to_string();
-    let warnings = Value::from((!warnings.is_empty()).then_some(warnings)).to_string();
+    let warnings = match warnings {
+        [] => "null".to_owned(),
+        warnings => Value::from(warnings).to_string(),
+    };
     encode_envelope_with_warnings(request, data.len(), |text| text.push_str(&data), &warnings)
 }
 
@@ -401,9 +410,9 @@ mod tests {
             ("vault:v1:%%%", "could not decode base64"),
             ("vault:v1:aGk=:x", "could not decode base64"),
         ] {
-            let told = parse_ciphertext(text.as_bytes());
+            let result = parse_ciphertext(text.as_bytes());
             assert_eq!(
-                told.map_err(str::to_owned),
+                result.map_err(str::to_owned),
                 Err(format!("invalid ciphertext: {error}"))
             );
         }
@@ -448,20 +457,20 @@ mod tests {
             // A reallocation would have left a copy of the plaintext behind.
             assert!(
                 body.capacity() < 2 * ENVELOPE_BYTES + body.len(),
-                "it has grown"
+                "the buffer was reallocated"
             );
-            let answer: Value = serde_json::from_slice(&body).expect("JSON");
-            assert_eq!(answer["request_id"], "0123456789abcdef");
+            let response: Value = serde_json::from_slice(&body).expect("JSON");
+            assert_eq!(response["request_id"], "0123456789abcdef");
         }
 
         let body = ciphertext_response(&7, 3, b"hi", Some(&b"ab"[..]));
-        let answer: Value = serde_json::from_slice(&body).expect("JSON");
+        let response: Value = serde_json::from_slice(&body).expect("JSON");
         let data = serde_json::json!({
             "ciphertext": "vault:v3:aGk=",
             "key_version": 3,
             "plaintext": "YWI=",
         });
-        assert_eq!(answer["data"], data);
+        assert_eq!(response["data"], data);
 
         assert_eq!(error_response(""), b"{\"errors\":[]}\n");
         assert_eq!(error_response("a\"b"), b"{\"errors\":[\"a\\\"b\"]}\n");

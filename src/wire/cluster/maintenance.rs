@@ -29,7 +29,8 @@ pub struct KeyShareStatus {
 pub struct ErasureSummary {
     /// Names of the members that have not finished yet.
     pub pending: Vec<String>,
-    /// Number of names with a removed key or version that can still be restored, and is not erased.
+    /// Number of key names that have a removed key or version which can still be restored, and
+    /// which is therefore not erased.
     pub kept_count: usize,
     /// The first 20 of those names.
     pub kept: Vec<String>,

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_join_is_read_as_it_is_written() {
+    fn a_join_request_round_trips() {
         let request = JoinRequest {
             name: "node4".to_owned(),
             address: "h:7374".to_owned(),

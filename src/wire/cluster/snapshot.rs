@@ -42,7 +42,7 @@ pub struct RestoreSummary {
 pub struct MergeSummary {
     /// Keys in the snapshot file that were missing from the cluster.
     pub missing: TruncatedKeyList,
-    /// Keys that were deleted in the cluster, or of which a version was, and stay deleted.
+    /// Keys that stay deleted, because the key or one of its versions was deleted in the cluster.
     pub deleted: TruncatedKeyList,
     /// Keys that can't be fully merged, for example because the cluster has a different key with
     /// the same name.

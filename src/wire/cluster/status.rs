@@ -65,8 +65,8 @@ pub struct ClusterStatus {
     /// Names of the essential keys; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub essential_keys: Vec<String>,
-    /// Names of the keys whose mark as essential has ended, but not all members have confirmed
-    /// that; omitted if there are none.
+    /// Names of the keys that are no longer marked as essential, while some members have yet to
+    /// confirm that change; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ending_essential_keys: Vec<String>,
     /// How far each other site is behind the node; omitted if there is no other site, or the node
@@ -77,8 +77,8 @@ pub struct ClusterStatus {
     /// and only after it has lost the quorum.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub complete_as_of: String,
-    /// Names of the members that a takeover has excluded; omitted unless the takeover has yet to be
-    /// ended.
+    /// Names of the members that were excluded when this site took over from another one. Omitted
+    /// unless the operator has yet to end the takeover.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub takeover_excluded: Vec<String>,
     /// Hours within which the members begin to erase deleted and expired keys from their disks.
@@ -105,7 +105,8 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
-    /// Returns whether the responding node has lost its data directory, also for older releases.
+    /// Returns whether the responding node has lost its data directory. Older releases report that
+    /// only in the text of `problem`.
     pub fn is_directory_lost(&self) -> bool {
         self.directory_lost || released_texts::is_directory_lost(&self.problem)
     }
@@ -321,8 +322,8 @@ pub struct MemberStatus {
     /// Paths at which the node has copies of keys that an erasure doesn't delete.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_copies: Vec<String>,
-    /// Those of `other_copies` that are inside the data directory. Omitted without `other_copies`,
-    /// and if the member or the responding node runs an older release.
+    /// The paths in `other_copies` that are inside the data directory. Omitted without
+    /// `other_copies`, and if the member or the responding node runs an older release.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
@@ -351,12 +352,13 @@ impl MemberStatus {
         self.other_copies
             .iter()
             .filter(|path| match &self.copies_in_data_directory {
-                Some(inside) => inside.contains(path),
+                Some(copies) => copies.contains(path),
                 None => released_texts::is_in_data_directory(path),
             })
     }
 
-    /// Returns why the member doesn't respond, also for older releases.
+    /// Returns why the member doesn't respond. For older releases, the cause is derived from the
+    /// text of `error`.
     pub fn absence_cause(&self) -> AbsenceCause {
         released_texts::absence_cause(&self.cause, &self.error)
     }
@@ -448,22 +450,22 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_only_without_the_fields() {
-        let released = MemberStatus {
+    fn the_texts_of_older_releases_are_parsed_only_if_the_new_fields_are_missing() {
+        let older_release = MemberStatus {
             error: "failed to connect to clock.test:7374: Connection refused".to_owned(),
             other_copies: vec!["/quarantine/backups".to_owned()],
             ..MemberStatus::default()
         };
-        assert_eq!(released.absence_cause(), AbsenceCause::Stopped);
-        assert_eq!(released.blocking_copies().count(), 1);
+        assert_eq!(older_release.absence_cause(), AbsenceCause::Stopped);
+        assert_eq!(older_release.blocking_copies().count(), 1);
 
-        let current = MemberStatus {
+        let current_release = MemberStatus {
             cause: "lookup".to_owned(),
             copies_in_data_directory: Some(Vec::new()),
-            ..released
+            ..older_release
         };
-        assert_eq!(current.absence_cause(), AbsenceCause::Lookup);
-        assert_eq!(current.blocking_copies().count(), 0);
+        assert_eq!(current_release.absence_cause(), AbsenceCause::Lookup);
+        assert_eq!(current_release.blocking_copies().count(), 0);
     }
 
     #[test]
@@ -471,8 +473,8 @@ mod tests {
         let expected = "{\"cluster_id\":\"c1\",\"node\":\"node1\",\"leader\":\"node2\",\"term\":7,\"health\":\"no \
                         quorum\",\"applied\":41,\"committed\":42,\"keys\":3,\"policies\":2,\"identities\":1,\"keys_elsewhere\":true,\"pending\":5,\"root_key\":{\"epoch\":1,\"key_id\":\"ab\",\"rotating\":false},\"members\":[{\"name\":\"node1\",\"id\":\"1f\",\"address\":\"h:7374\",\"api\":\"\",\"role\":\"follower\",\"voter\":true,\"applied\":41,\"lag\":1,\"reachable\":true,\"disk_full\":false,\"version\":\"v\",\"level\":3,\"phase\":\"ready\"}],\"level\":2}\n";
         assert_eq!(text(&status()), expected);
-        let read = parse_cluster_status(expected.as_bytes()).expect("JSON");
-        assert_eq!(read, status());
+        let parsed = parse_cluster_status(expected.as_bytes()).expect("JSON");
+        assert_eq!(parsed, status());
 
         let migrating = ClusterStatus {
             migration: MigrationStatus {
@@ -492,8 +494,8 @@ mod tests {
             \"conflicts\":[\"k\"],\"problem\":\"p\"},\"pending\"",
         );
         assert_eq!(text(&migrating), expected);
-        let read = parse_cluster_status(expected.as_bytes()).expect("JSON");
-        assert_eq!(read, migrating);
+        let parsed = parse_cluster_status(expected.as_bytes()).expect("JSON");
+        assert_eq!(parsed, migrating);
 
         let rotated = ClusterStatus {
             root_key: RootKeyStatus {
@@ -504,8 +506,8 @@ mod tests {
         };
         let part = "\"rotating\":false,\"old_records\":[\"node1\"]}";
         assert!(text(&rotated).contains(part), "{}", text(&rotated));
-        let read = parse_cluster_status(text(&rotated).as_bytes()).expect("JSON");
-        assert_eq!(read, rotated);
+        let parsed = parse_cluster_status(text(&rotated).as_bytes()).expect("JSON");
+        assert_eq!(parsed, rotated);
 
         let waiting = ClusterStatus {
             next_level: PendingFeatureLevel {
@@ -518,8 +520,8 @@ mod tests {
         };
         let expected = "\"level\":2,\"next_level\":{\"level\":3,\"release\":\"1.2.3\",\"members\":[\"node2\"],\"seconds\":0,\"held\":false}}\n";
         assert!(text(&waiting).ends_with(expected));
-        let read = parse_cluster_status(text(&waiting).as_bytes()).expect("JSON");
-        assert_eq!(read, waiting);
+        let parsed = parse_cluster_status(text(&waiting).as_bytes()).expect("JSON");
+        assert_eq!(parsed, waiting);
     }
 
     #[test]
@@ -554,8 +556,8 @@ mod tests {
         }
 
         let newer = br#"{"health":"sleepy","members":[{"role":"witness","zone":"z"},{"role":null}],"root_key":null}"#;
-        let read = parse_cluster_status(newer).expect("JSON");
-        assert_eq!(read.health, ClusterHealth::Unknown);
-        assert_eq!(read.members, vec![MemberStatus::default(); 2]);
+        let parsed = parse_cluster_status(newer).expect("JSON");
+        assert_eq!(parsed.health, ClusterHealth::Unknown);
+        assert_eq!(parsed.members, vec![MemberStatus::default(); 2]);
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The former data beside a node's data directory.
+/// The data that a node had before it rejoined, and how it compares with the cluster's data.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]

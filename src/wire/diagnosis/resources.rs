@@ -18,7 +18,8 @@ pub struct CertificateFacts {
     pub expires: i64,
     /// Whether it is time to replace the certificate.
     pub is_due: bool,
-    /// Whether the certificate lasts for years, and has at most 90 days left; omitted if not.
+    /// Whether an early notice of expiry is due: the certificate's lifetime is at least two years,
+    /// and at most 90 days are left. Omitted if not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_announced: bool,
 }
@@ -33,7 +34,7 @@ impl CertificateFacts {
     /// Kind of a certificate that a client has presented.
     pub const CLIENT: &str = "client";
 
-    /// Says which certificate expires when. `now` is the Unix time.
+    /// Returns a message that names the certificate and its expiry. `now` is the current Unix time.
     pub fn describe(&self, now: i64) -> String {
         let Self {
             source, subject, ..
@@ -72,7 +73,7 @@ pub struct FolderFacts {
     pub free_bytes: u64,
     /// Free space below which an operator should act.
     pub low_bytes: u64,
-    /// Whether a check of the folder does not end, so that both sizes are 0; omitted if it ends.
+    /// Whether the check of the folder hangs, in which case both sizes are 0; omitted if not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unresponsive: bool,
 }
@@ -92,10 +93,12 @@ impl FolderFacts {
             return Some(format!("the {kind} folder '{path}' is not responding"));
         }
 
-        let free = self.free_bytes >> 20;
-        let low = self.low_bytes >> 20;
+        let free_mib = self.free_bytes >> 20;
+        let low_mib = self.low_bytes >> 20;
         (self.free_bytes < self.low_bytes).then(|| {
-            format!("the {kind} folder '{path}' has {free} MiB free, and should have {low} MiB")
+            format!(
+                "the {kind} folder '{path}' has {free_mib} MiB free, and should have {low_mib} MiB"
+            )
         })
     }
 }

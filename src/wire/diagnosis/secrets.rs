@@ -57,9 +57,10 @@ pub struct ConfiguredSecrets {
     /// Message that names the services which have wrapped that key and are not configured, if there
     /// are any.
     pub unconfigured_services: Option<String>,
-    /// Message about a root key with several lines, if there is one.
+    /// Message about a root key that is listed on several lines, if there is one.
     pub repetition: Option<String>,
-    /// What opens each root key, in the configured order. Empty if the release doesn't report it.
+    /// How each root key is protected, in the configured order. Empty if the release doesn't report
+    /// it.
     pub protections: Vec<String>,
     /// Message about a file with the plain text of a protected root key, if there is one.
     pub plain_copy: Option<String>,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct ScheduledSnapshots {
     /// Value of `cluster.snapshots.interval`, in seconds.
     pub interval: u64,
-    /// Time of the latest file of all members that respond, or `None` if they have no file.
+    /// Time of the newest snapshot file that any responding member has, or `None` if there is none.
     pub latest: Option<i64>,
     /// Time at which the node began to follow the schedule.
     pub since: i64,
@@ -123,6 +123,7 @@ impl ScheduledSnapshots {
     /// Returns the seconds since the latest file was written, or since the schedule began if there
     /// is no file.
     pub fn age(&self, now: i64) -> u64 {
-        u64::try_from(now.saturating_sub(self.latest.unwrap_or(self.since))).unwrap_or(0)
+        let start = self.latest.unwrap_or(self.since);
+        u64::try_from(now.saturating_sub(start)).unwrap_or(0)
     }
 }

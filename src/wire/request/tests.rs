@@ -59,8 +59,8 @@ fn bodies_are_read_as_go_reads_them() {
 
 #[test]
 fn invalid_utf8_matters_only_where_it_is_used() {
-    let skipped = b"{\"\xff\":\"\xfe\",\"plaintext\":\"aGk=\"}";
-    let parsed = parse_encrypt(skipped).expect("skipped members may hold anything");
+    let body = b"{\"\xff\":\"\xfe\",\"plaintext\":\"aGk=\"}";
+    let parsed = parse_encrypt(body).expect("skipped members may hold anything");
     assert_eq!(parsed.plaintext.expose(), b"hi");
     assert!(parse_encrypt(b"{\"plaintext\":\"\xff\"}").is_err());
     let import = parse_import(b"{\"cipher\":\"\xff\"}").expect("a cipher is any text");
@@ -83,15 +83,15 @@ fn long_arrays_of_integers_are_read_whole() {
 
 #[test]
 fn every_route_parses_its_fields() {
-    let both = br#"{"ciphertext":"YQ==","context":"Yg==","message":"Yw=="}"#;
-    let decrypt = parse_decrypt(both).expect("a body");
+    let body = br#"{"ciphertext":"YQ==","context":"Yg==","message":"Yw=="}"#;
+    let decrypt = parse_decrypt(body).expect("a body");
     assert_eq!(
         (&*decrypt.ciphertext, &*decrypt.context),
         (&b"a"[..], &b"b"[..])
     );
-    assert_eq!(parse_generate(both).expect("a body").context, b"b");
-    assert_eq!(parse_hmac(both).expect("a body").message, b"c");
-    assert_eq!(parse_encrypt(both).expect("a body").context, b"b");
+    assert_eq!(parse_generate(body).expect("a body").context, b"b");
+    assert_eq!(parse_hmac(body).expect("a body").message, b"c");
+    assert_eq!(parse_encrypt(body).expect("a body").context, b"b");
 }
 
 #[test]
@@ -115,7 +115,8 @@ fn import_accepts_current_and_legacy_field_names() {
         (old.key.expose(), &*old.cipher, old.is_legacy),
         (&b"a"[..], "", true)
     );
-    let old = parse_import(br#"{"bytes":"YQ==","algorithm":"XCHACHA20-POLY1305"}"#).expect("one");
+    let old =
+        parse_import(br#"{"bytes":"YQ==","algorithm":"XCHACHA20-POLY1305"}"#).expect("a body");
     assert_eq!(old.cipher, "XCHACHA20-POLY1305");
     let null = parse_import(br#"{"key":null,"cipher":null}"#).expect("a body");
     assert_eq!(
@@ -173,21 +174,21 @@ proptest! {
 
     #[test]
     fn request_bodies_round_trip(
-        first in proptest::collection::vec(any::<u8>(), 0..300),
+        data in proptest::collection::vec(any::<u8>(), 0..300),
         context in proptest::collection::vec(any::<u8>(), 0..300),
         cipher in ".{0,20}",
     ) {
-        let read = parse_encrypt(&encrypt(&first, &context)).expect("written by us");
-        prop_assert_eq!(read.plaintext.expose(), &first[..]);
-        prop_assert_eq!(&read.context, &context);
-        let read = parse_decrypt(&decrypt(&first, &context)).expect("written by us");
-        prop_assert_eq!((&read.ciphertext, &read.context), (&first, &context));
-        let read = parse_generate(&generate(&context)).expect("written by us");
-        prop_assert_eq!(&read.context, &context);
-        let read = parse_hmac(&hmac(&first)).expect("written by us");
-        prop_assert_eq!(&read.message, &first);
-        let read = parse_import(&import(&first, &cipher)).expect("written by us");
-        prop_assert_eq!(read.key.expose(), &first[..]);
-        prop_assert_eq!(read.cipher, cipher);
+        let parsed = parse_encrypt(&encrypt(&data, &context)).expect("a valid body");
+        prop_assert_eq!(parsed.plaintext.expose(), &data[..]);
+        prop_assert_eq!(&parsed.context, &context);
+        let parsed = parse_decrypt(&decrypt(&data, &context)).expect("a valid body");
+        prop_assert_eq!((&parsed.ciphertext, &parsed.context), (&data, &context));
+        let parsed = parse_generate(&generate(&context)).expect("a valid body");
+        prop_assert_eq!(&parsed.context, &context);
+        let parsed = parse_hmac(&hmac(&data)).expect("a valid body");
+        prop_assert_eq!(&parsed.message, &data);
+        let parsed = parse_import(&import(&data, &cipher)).expect("a valid body");
+        prop_assert_eq!(parsed.key.expose(), &data[..]);
+        prop_assert_eq!(parsed.cipher, cipher);
     }
 }

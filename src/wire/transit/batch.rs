@@ -104,8 +104,8 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
         text => Value::from(text).to_string().into(),
     };
 
-    let bytes = results.iter().map(|(result, reference)| {
-        let value = match result {
+    let result_sizes = results.iter().map(|(result, reference)| {
+        let value_bytes = match result {
             BatchResult::Ciphertext(_, ciphertext) => encoded_length(ciphertext),
             BatchResult::Plaintext(plaintext) => encoded_length(plaintext.expose()),
             BatchResult::Hmac(_) | BatchResult::Signature(..) | BatchResult::Valid(_) => {
@@ -115,10 +115,11 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
             | BatchResult::DecryptionError(error)
             | BatchResult::VerificationError(error) => quote(error).len(),
         };
-        RESULT_BYTES + value + quote(reference).len()
+        RESULT_BYTES + value_bytes + quote(reference).len()
     });
+    let data_bytes = RESULT_BYTES + result_sizes.sum::<usize>();
 
-    encode_envelope(request, RESULT_BYTES + bytes.sum::<usize>(), |text| {
+    encode_envelope(request, data_bytes, |text| {
         text.push_str(r#"{"batch_results":["#);
         for (index, (result, reference)) in results.iter().enumerate() {
             text.push_str(if index == 0 { "{" } else { ",{" });

@@ -52,7 +52,8 @@ pub fn parse_digest_request(body: &[u8]) -> Result<DigestRequest, InvalidBody> {
         return Ok(DigestRequest::default());
     }
     let request: DigestRequest = object::parse(body).map_err(|_| InvalidBody)?;
-    request.data.check_references(body).map(|()| request)
+    request.data.check_references(body)?;
+    Ok(request)
 }
 
 impl<'de> Members<'de> for DigestRequest {
@@ -62,7 +63,7 @@ impl<'de> Members<'de> for DigestRequest {
             self.data.batch =
                 items.map(|items| items.into_iter().map(|DigestItem(item)| item).collect());
         } else if is_field(name, "algorithm") || is_field(name, "hash_algorithm") {
-            let algorithm = short_text(map)?;
+            let algorithm = read_short_text(map)?;
             if algorithm.is_some() && self.algorithm.is_some() && algorithm != self.algorithm {
                 self.data
                     .fault
@@ -70,7 +71,7 @@ impl<'de> Members<'de> for DigestRequest {
             }
             self.algorithm = self.algorithm.take().or(algorithm);
         } else if is_field(name, "format") {
-            self.format = short_text(map)?;
+            self.format = read_short_text(map)?;
         } else {
             return read_item_field(&mut self.data, name, map);
         }
@@ -120,7 +121,9 @@ fn read_item_field<'de, A: MapAccess<'de>>(
 
 /// Reads the name of an algorithm or format, and shortens it, because an error message repeats it.
 /// `None` stands for `null`.
-pub(super) fn short_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
+pub(super) fn read_short_text<'de, A: MapAccess<'de>>(
+    map: &mut A,
+) -> Result<Option<String>, A::Error> {
     const BYTES_MAX: usize = 64;
     let text = object::nullable_text(map)?;
     Ok(text

@@ -1,5 +1,5 @@
-//! Requests about keys from Vault: their import, and their use through the KES API by edge servers
-//! and the command line.
+//! Bodies and queries for keys from Vault or OpenBao. They list the transit mounts of the source,
+//! import a key, and let edge servers and the command line use it through the KES API.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use super::weak;
 use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 
-/// Returns the mounts in a response of `sys/mounts`, without their final slashes.
+/// Returns the transit mounts in a response of `sys/mounts`, without their final slashes.
 ///
 /// # Errors
 ///

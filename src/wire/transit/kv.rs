@@ -63,10 +63,10 @@ pub struct VersionMetadata {
 impl VersionMetadata {
     /// Appends the members that all responses have for a version.
     fn write_members(&self, text: &mut String) {
-        let created = self.created_at.to_rfc3339();
-        // The time of a deletion is not stored.
-        let deleted = match self.status {
-            VersionStatus::Deleted => &created,
+        let created_time = self.created_at.to_rfc3339();
+        // The time of a deletion is not stored, so report the creation time instead.
+        let deletion_time = match self.status {
+            VersionStatus::Deleted => &created_time,
             _ => "",
         };
         let is_destroyed = self.status == VersionStatus::Destroyed;
@@ -74,8 +74,9 @@ impl VersionMetadata {
         // Writing to a String cannot fail.
         let _ = write!(
             text,
-            r#""created_time":"{created}","deletion_time":"{deleted}","destroyed":{is_destroyed}"#
+            r#""created_time":"{created_time}","deletion_time":"{deletion_time}","#
         );
+        let _ = write!(text, r#""destroyed":{is_destroyed}"#);
     }
 
     fn write_object(&self, text: &mut String) {
@@ -113,17 +114,21 @@ pub fn parse_write(body: &[u8]) -> Result<SecretWrite<'_>, &'static str> {
         return Err("'data' must be a JSON object");
     }
 
-    let cas = fields.options.unwrap_or_default().remove("cas").map(|cas| {
-        let number = match &cas {
-            Value::String(text) if !text.is_empty() => text.parse().ok(),
-            Value::Null | Value::String(_) => Some(0),
-            number => number.as_i64(),
-        };
-        number.ok_or("error parsing check-and-set parameter")
-    });
-
-    let cas = cas.transpose()?;
+    let cas = match fields.options.unwrap_or_default().get("cas") {
+        Some(value) => Some(parse_cas(value).ok_or("error parsing check-and-set parameter")?),
+        None => None,
+    };
     Ok(SecretWrite { json, cas })
+}
+
+/// Converts the check-and-set option, a number or a decimal text. `null` and the empty text are 0.
+/// Returns `None` for other values.
+fn parse_cas(value: &Value) -> Option<i64> {
+    match value {
+        Value::String(text) if !text.is_empty() => text.parse().ok(),
+        Value::Null | Value::String(_) => Some(0),
+        number => number.as_i64(),
+    }
 }
 
 /// Parses the body of a request that deletes, undeletes or destroys versions.
@@ -158,8 +163,8 @@ pub fn parse_versions(body: &[u8]) -> Result<BTreeSet<u32>, &'static str> {
 ///
 /// The message for the client.
 pub fn parse_version(value: &Value) -> Result<u32, &'static str> {
-    let number = weak::unsigned(value).and_then(|number| u32::try_from(number).ok());
-    number
+    weak::unsigned(value)
+        .and_then(|number| u32::try_from(number).ok())
         .filter(|number| *number <= KEY_VERSIONS_MAX)
         .ok_or("a version must be a number up to 5000")
 }
@@ -196,7 +201,7 @@ pub fn write_response(request: &impl Display, version: &VersionMetadata) -> Vec<
 
 /// Encodes the metadata of a secret with these `versions`, which are in ascending order.
 pub fn metadata_response(request: &impl Display, versions: &[VersionMetadata]) -> Vec<u8> {
-    let [created, updated] = [versions.first(), versions.last()].map(|version| {
+    let [created_time, updated_time] = [versions.first(), versions.last()].map(|version| {
         let time = version.map_or(Timestamp::ZERO, |version| version.created_at);
         time.to_rfc3339()
     });
@@ -204,8 +209,8 @@ pub fn metadata_response(request: &impl Display, versions: &[VersionMetadata]) -
 
     encode_envelope(request, METADATA_BYTES, |text| {
         let _ = write!(text, r#"{{"current_version":{highest},"oldest_version":0,"#);
-        let _ = write!(text, r#""created_time":"{created}","#);
-        let _ = write!(text, r#""updated_time":"{updated}","#);
+        let _ = write!(text, r#""created_time":"{created_time}","#);
+        let _ = write!(text, r#""updated_time":"{updated_time}","#);
         let _ = write!(text, r#""max_versions":{KEY_VERSIONS_MAX},"#);
         text.push_str(r#""cas_required":false,"delete_version_after":"0s","#);
         text.push_str(r#""custom_metadata":null,"versions":{"#);

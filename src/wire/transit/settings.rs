@@ -23,8 +23,9 @@ pub fn parse_settings<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, S
 
     // Check each field on its own, because the errors of serde don't name the field.
     for (name, value) in &fields {
-        let only = Map::from_iter([(name.clone(), value.clone())]);
-        T::deserialize(only).map_err(|error| format!("invalid value of '{name}': {error}"))?;
+        let single_field = Map::from_iter([(name.clone(), value.clone())]);
+        T::deserialize(single_field)
+            .map_err(|error| format!("invalid value of '{name}': {error}"))?;
     }
 
     T::deserialize(fields).map_err(|error| error.to_string())

@@ -7,7 +7,7 @@ use keswick_base::text::base64;
 use serde::de::MapAccess;
 use serde_json::value::RawValue;
 
-use super::digest::short_text;
+use super::digest::read_short_text;
 use super::{BatchItem, PREFIX, TransitRequest, encode_envelope, parse_versioned, weak};
 use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
@@ -45,35 +45,37 @@ pub fn parse_signing_request(body: &[u8]) -> Result<SigningRequest, InvalidBody>
         return Ok(SigningRequest::default());
     }
     let request: SigningRequest = object::parse(body).map_err(|_| InvalidBody)?;
-    request.data.check_references(body).map(|()| request)
+    request.data.check_references(body)?;
+    Ok(request)
 }
 
 impl<'de> Members<'de> for SigningRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let text =
-            |map: &mut A| Ok::<_, A::Error>(short_text(map)?.filter(|text| !text.is_empty()));
+        let read_option =
+            |map: &mut A| Ok::<_, A::Error>(read_short_text(map)?.filter(|text| !text.is_empty()));
 
         if is_field(name, "batch_input") {
-            let items: Option<Vec<Item>> = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
+            let items: Option<Vec<SigningItem>> =
+                object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
             self.has_hmac |= items.iter().flatten().any(|item| item.has_hmac);
             self.data.batch = items.map(|items| items.into_iter().map(|item| item.item).collect());
         } else if is_field(name, "hash_algorithm") {
-            self.options.hash_algorithm = text(map)?;
+            self.options.hash_algorithm = read_option(map)?;
         } else if is_field(name, "algorithm") {
-            self.algorithm = text(map)?;
+            self.algorithm = read_option(map)?;
         } else if is_field(name, "signature_algorithm") {
-            self.options.signature_algorithm = text(map)?;
+            self.options.signature_algorithm = read_option(map)?;
         } else if is_field(name, "marshaling_algorithm") {
-            self.options.marshaling_algorithm = text(map)?;
+            self.options.marshaling_algorithm = read_option(map)?;
         } else if is_field(name, "salt_length") {
-            self.options.salt_length = scalar_text(map)?;
+            self.options.salt_length = read_scalar_text(map)?;
         } else if is_field(name, "prehashed") {
-            match weak::boolean(&scalar_text(map)?.unwrap_or_default().into()) {
+            match weak::boolean(&read_scalar_text(map)?.unwrap_or_default().into()) {
                 Some(is_prehashed) => self.options.prehashed = is_prehashed,
                 None => self.data.fault = Some("prehashed must be true or false"),
             }
         } else if is_field(name, "signature_context") {
-            if text(map)?.is_some() {
+            if read_option(map)?.is_some() {
                 self.data.fault = Some("signature_context is not supported");
             }
         } else {
@@ -86,7 +88,7 @@ impl<'de> Members<'de> for SigningRequest {
 
 /// Reads a number, a boolean or a string as shortened text. `None` stands for `null` and the empty
 /// string.
-fn scalar_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
+fn read_scalar_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
     Ok(match map.next_value::<&RawValue>()?.get() {
         "null" | "\"\"" => None,
         json => Some(json.trim_matches('"').chars().take(64).collect()),
@@ -95,12 +97,12 @@ fn scalar_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A:
 
 /// One item of `batch_input`.
 #[derive(Default)]
-struct Item {
+struct SigningItem {
     item: BatchItem,
     has_hmac: bool,
 }
 
-impl<'de> Members<'de> for Item {
+impl<'de> Members<'de> for SigningItem {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "reference") {
             self.item.read(name, map)
@@ -123,7 +125,9 @@ fn read_item_field<'de, A: MapAccess<'de>>(
     } else if is_field(name, "signature") {
         match parse_signature(&object::raw_text(map)?) {
             Ok(signature) => item.ciphertext = signature,
-            Err(fault) => item.fault = item.fault.or(Some(fault)),
+            Err(fault) => {
+                item.fault.get_or_insert(fault);
+            }
         }
     } else if is_field(name, "hmac") {
         *has_hmac |= !object::raw_text(map)?.is_empty();

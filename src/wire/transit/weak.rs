@@ -107,31 +107,32 @@ pub fn boolean(value: &Value) -> Option<bool> {
 }
 
 /// Deserializes a field with `convert`, and `null` as `None`. `expected` describes valid values.
-fn field<'de, D: Deserializer<'de>, T>(
+fn deserialize_field<'de, D: Deserializer<'de>, T>(
     value: D,
     convert: fn(&Value) -> Option<T>,
     expected: &str,
 ) -> Result<Option<T>, D::Error> {
-    let convert =
-        |value| convert(&value).ok_or_else(|| D::Error::custom(format!("expected {expected}")));
-    Option::<Value>::deserialize(value)?
-        .map(convert)
-        .transpose()
+    let Some(value) = Option::<Value>::deserialize(value)? else {
+        return Ok(None);
+    };
+    convert(&value)
+        .map(Some)
+        .ok_or_else(|| D::Error::custom(format!("expected {expected}")))
 }
 
 /// Deserializes a boolean field, for use with `deserialize_with`.
 pub(super) fn boolean_field<'de, D: Deserializer<'de>>(value: D) -> Result<Option<bool>, D::Error> {
-    field(value, boolean, "true or false")
+    deserialize_field(value, boolean, "true or false")
 }
 
 /// Deserializes a field with a number that is not negative, for use with `deserialize_with`.
 pub(super) fn unsigned_field<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
-    field(value, unsigned, "a number that is not negative")
+    deserialize_field(value, unsigned, "a number that is not negative")
 }
 
 /// Deserializes a duration field as seconds, for use with `deserialize_with`.
 pub(super) fn seconds_field<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
-    field(
+    deserialize_field(
         value,
         seconds,
         "a duration of at least a second, such as 3600, 90m or 30d",
@@ -145,7 +146,7 @@ pub(super) fn list_field<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<Stri
         Value::String(text) => Some(text.split_terminator(',').map(str::to_owned).collect()),
         value => Vec::deserialize(value).ok(),
     };
-    field(value, list, "a list of names").map(Option::unwrap_or_default)
+    deserialize_field(value, list, "a list of names").map(Option::unwrap_or_default)
 }
 
 #[cfg(test)]
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_read_in_the_same_way_with_and_without_a_buffer() {
+    fn the_type_unsigned_and_the_function_unsigned_agree() {
         for text in [
             "7",
             "\"7\"",
