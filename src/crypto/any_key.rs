@@ -120,10 +120,13 @@ impl AnyVersion {
     /// were imported separately.
     pub fn has_same_origin(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Encryption(one), Self::Encryption(other)) => {
-                one.has_same_hmac_key(other) && one.key.vault_format() == other.key.vault_format()
+            (Self::Encryption(version), Self::Encryption(other)) => {
+                version.has_same_hmac_key(other)
+                    && version.key.vault_format() == other.key.vault_format()
             }
-            (Self::Signing(one), Self::Signing(other)) => one.public_key == other.public_key,
+            (Self::Signing(version), Self::Signing(other)) => {
+                version.public_key == other.public_key
+            }
             _ => false,
         }
     }

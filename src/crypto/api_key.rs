@@ -216,10 +216,10 @@ mod tests {
     fn generated_keys_are_unique_and_round_trip() {
         let key = ApiKey::generate().unwrap();
         assert!(*key.seed() != *ApiKey::generate().unwrap().seed());
-        let read = ApiKey::parse(key.to_text().expose()).ok().unwrap();
-        assert!(read.seed() == key.seed());
-        let read = ApiKey::from_pkcs8_der(key.to_pkcs8_der().expose()).unwrap();
-        assert!(read.seed() == key.seed());
+        let parsed = ApiKey::parse(key.to_text().expose()).ok().unwrap();
+        assert!(parsed.seed() == key.seed());
+        let parsed = ApiKey::from_pkcs8_der(key.to_pkcs8_der().expose()).unwrap();
+        assert!(parsed.seed() == key.seed());
     }
 
     #[test]
@@ -227,17 +227,17 @@ mod tests {
         let key = ApiKey::from_seed(Key256::new([7; 32]));
         let version_2 = key.key_pair().to_pkcs8().unwrap();
         assert_eq!(version_2.as_ref()[4], 1);
-        let read = ApiKey::from_pkcs8_der(version_2.as_ref()).unwrap();
-        assert!(read.seed() == key.seed());
+        let parsed = ApiKey::from_pkcs8_der(version_2.as_ref()).unwrap();
+        assert!(parsed.seed() == key.seed());
     }
 
     #[test]
     fn pkcs8_of_other_keys_is_refused() {
         let der = ApiKey::from_seed(Key256::new([7; 32])).to_pkcs8_der();
-        for at in 0..PKCS8_HEAD.len() {
+        for index in 0..PKCS8_HEAD.len() {
             let mut changed = der.expose().to_vec();
-            changed[at] ^= 0x40;
-            assert!(ApiKey::from_pkcs8_der(&changed).is_none(), "{at}");
+            changed[index] ^= 0x40;
+            assert!(ApiKey::from_pkcs8_der(&changed).is_none(), "{index}");
         }
         assert!(ApiKey::from_pkcs8_der(&der.expose()[..47]).is_none());
     }
@@ -247,8 +247,8 @@ mod tests {
         fn parsing_arbitrary_text_never_panics(text in "(kes:v1:)?[A-Za-z0-9+/=\r\n\
                                                         ]{0,60}|.{0,60}") {
             if let Ok(key) = ApiKey::parse(&text) {
-                let read = ApiKey::parse(key.to_text().expose()).ok().unwrap();
-                prop_assert!(read.seed() == key.seed());
+                let parsed = ApiKey::parse(key.to_text().expose()).ok().unwrap();
+                prop_assert!(parsed.seed() == key.seed());
             }
         }
 
@@ -259,8 +259,8 @@ mod tests {
             let mut wrapped = PKCS8_HEAD.to_vec();
             wrapped.extend_from_slice(&bytes);
             ApiKey::from_pkcs8_der(&bytes);
-            let read = ApiKey::from_pkcs8_der(&wrapped);
-            prop_assert_eq!(read.is_some(), bytes.len() == 32);
+            let parsed = ApiKey::from_pkcs8_der(&wrapped);
+            prop_assert_eq!(parsed.is_some(), bytes.len() == 32);
         }
     }
 }

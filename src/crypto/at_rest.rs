@@ -58,6 +58,7 @@ pub fn epoch_of(sealed: &[u8]) -> Option<Epoch> {
     if sealed.len() < OVERHEAD {
         return None;
     }
+    // The record starts with the format version 1 and the epoch.
     match sealed.split_first_chunk::<5>()?.0 {
         [1, epoch @ ..] => Some(u32::from_be_bytes(*epoch)),
         _ => None,

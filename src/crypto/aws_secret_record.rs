@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! name      clients key ‖ "--aws-secrets-" ‖ number, starting at 1
-//! creator   "aws-secrets " ‖ current salt ‖ " " ‖ old salt ‖ " " ‖ time at which the old secrets end
+//! creator   "aws-secrets " ‖ current salt ‖ " " ‖ old salt ‖ " " ‖ time when the old secrets expire
 //! ```
 //!
-//! A record is an ordinary key, so that every keystore can store it, and snapshots and migrations
-//! include it. Only its creator field has a meaning. Clients can't choose that field. The salts are
-//! not secret.
+//! The clients key is the key from which the secrets are derived. A record is an ordinary key, so
+//! that every keystore can store it, and snapshots and migrations include it. Only its creator
+//! field has a meaning. Clients can't choose that field. The salts are not secret.
 
 use keswick_base::clock::Timestamp;
 
@@ -65,13 +65,13 @@ pub fn name_of(clients_key: &str, number: u32) -> String {
     format!("{clients_key}{NAME_INFIX}{number}")
 }
 
-/// Returns the clients key and the number in a record's name, in any case. Returns `None` for a
-/// name of another form.
+/// Returns the clients key and the number in a record's name, ignoring ASCII case. Returns `None`
+/// for a name of another form.
 pub fn parse_name(name: &str) -> Option<(&str, u32)> {
     let start = name.trim_end_matches(|char: char| char.is_ascii_digit());
     let number = name.get(start.len()..)?.parse().ok()?;
-    let (clients_key, infix) =
-        start.split_at_checked(start.len().checked_sub(NAME_INFIX.len())?)?;
+    let infix_start = start.len().checked_sub(NAME_INFIX.len())?;
+    let (clients_key, infix) = start.split_at_checked(infix_start)?;
     let is_record = infix.eq_ignore_ascii_case(NAME_INFIX) && (1..=RECORDS_MAX).contains(&number);
     is_record.then_some((clients_key, number))
 }

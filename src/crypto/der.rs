@@ -10,16 +10,17 @@ pub(crate) const SEQUENCE: u8 = 0x30;
 /// Parses the first element of `der` and returns its content and the remaining bytes. Returns
 /// `None` if the element is malformed or doesn't have `tag`.
 pub(crate) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (&found, rest) = der.split_first()?;
-    if found != tag {
+    let (&actual_tag, rest) = der.split_first()?;
+    if actual_tag != tag {
         return None;
     }
 
-    let (&first, rest) = rest.split_first()?;
-    let (length, rest) = match first {
-        0..=0x7f => (usize::from(first), rest),
+    let (&length_byte, rest) = rest.split_first()?;
+    let (length, rest) = match length_byte {
+        0..=0x7f => (usize::from(length_byte), rest),
+        // In the long form, the low bits give the number of bytes that hold the length.
         0x81..=0x84 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
+            let (digits, rest) = rest.split_at_checked(usize::from(length_byte & 0x7f))?;
             let length = digits
                 .iter()
                 .fold(0, |length, digit| length << 8 | usize::from(*digit));

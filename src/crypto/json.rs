@@ -105,11 +105,11 @@ impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
         let mut members = [const { None }; N];
         while let Some(name) = object.next_key::<Text<'de>>()? {
-            let known = self
+            let position = self
                 .0
                 .iter()
-                .position(|known| known.eq_ignore_ascii_case(name.as_str()));
-            match known {
+                .position(|expected| expected.eq_ignore_ascii_case(name.as_str()));
+            match position {
                 Some(index) => members[index] = object.next_value()?,
                 None => drop(object.next_value::<IgnoredAny>()?),
             }

@@ -37,6 +37,12 @@ impl Drop for stored::HmacKey {
 /// Identifier of HMAC-SHA-256 in the stored form.
 const HASH_SHA256: u32 = 1;
 
+/// Identifier of [`Cipher::Aes256`] in the stored form.
+const AES256_CIPHER: u32 = 1;
+
+/// Identifier of [`Cipher::ChaCha20`] in the stored form.
+const CHACHA20_CIPHER: u32 = 2;
+
 /// Identifier of the cipher of a key from Vault. Older releases reject it, instead of using the key
 /// with another cipher.
 const VAULT_CIPHER: u32 = 3;
@@ -320,20 +326,18 @@ impl KeyVersion {
 fn cipher_number(key: &SecretKey) -> u32 {
     match key.cipher() {
         _ if key.vault_format().is_some() => VAULT_CIPHER,
-        Cipher::Aes256 => 1,
-        Cipher::ChaCha20 => 2,
+        Cipher::Aes256 => AES256_CIPHER,
+        Cipher::ChaCha20 => CHACHA20_CIPHER,
     }
 }
 
 fn decode_secret_key(message: &stored::SecretKey) -> Result<SecretKey, DecodeError> {
     let key =
         Key256::from_slice(&message.key).ok_or(DecodeError::SecretKeyLength(message.key.len()));
-    match (
-        message.r#type,
-        message.vault.as_ref().and_then(decode_vault_format),
-    ) {
-        (1, _) => Ok(SecretKey::new(Cipher::Aes256, key?)),
-        (2, _) => Ok(SecretKey::new(Cipher::ChaCha20, key?)),
+    let vault_format = message.vault.as_ref().and_then(decode_vault_format);
+    match (message.r#type, vault_format) {
+        (AES256_CIPHER, _) => Ok(SecretKey::new(Cipher::Aes256, key?)),
+        (CHACHA20_CIPHER, _) => Ok(SecretKey::new(Cipher::ChaCha20, key?)),
         (VAULT_CIPHER, Some(format)) => Ok(SecretKey::from_vault(format, key?)),
         (SIGNING_KEY, _) if message.signing.is_some() => Err(DecodeError::SigningKey),
         (other, _) => Err(DecodeError::SecretKeyType(other)),
@@ -344,10 +348,10 @@ fn decode_vault_format(message: &stored::VaultFormat) -> Option<VaultFormat> {
     Some(VaultFormat {
         cipher: VaultCipher::ALL
             .into_iter()
-            .find(|known| *known as u32 == message.cipher)?,
+            .find(|variant| *variant as u32 == message.cipher)?,
         derivation: Derivation::ALL
             .into_iter()
-            .find(|known| *known as u32 == message.derivation)?,
+            .find(|variant| *variant as u32 == message.derivation)?,
         last_version: message.last_version,
     })
 }
@@ -390,7 +394,8 @@ pub fn resembles_stored_key(stored: &[u8]) -> bool {
     const HMAC_HEADER: &[u8] = &[0x12, 0x24, 0x0a, 0x20];
     const LEGACY_MEMBER: &[u8] = b"\"bytes\"";
 
-    let contains = |all: &[u8], part: &[u8]| all.windows(part.len()).any(|window| window == part);
+    let contains =
+        |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
     let text = stored.trim_ascii();
     STARTS
         .iter()

@@ -52,11 +52,11 @@ pub(crate) fn parse(ciphertext: &[u8]) -> Option<LegacyCiphertext<'_>> {
 /// Parses the algorithm, key ID, IV, nonce and encrypted bytes. The key ID is not checked.
 fn parse_message_pack(elements: &[u8]) -> Option<LegacyCiphertext<'_>> {
     let mut elements = MessagePackReader(elements);
-    let cipher = Cipher::parse(std::str::from_utf8(elements.text()?).ok()?)?;
-    elements.text()?;
-    let iv = elements.binary()?;
-    let nonce = elements.binary()?;
-    let sealed = elements.binary()?;
+    let cipher = Cipher::parse(std::str::from_utf8(elements.read_text()?).ok()?)?;
+    let _key_id = elements.read_text()?;
+    let iv = elements.read_binary()?;
+    let nonce = elements.read_binary()?;
+    let sealed = elements.read_binary()?;
     if !elements.0.is_empty() {
         return None;
     }
@@ -84,34 +84,35 @@ struct MessagePackReader<'a>(&'a [u8]);
 
 impl<'a> MessagePackReader<'a> {
     /// Reads a string: fixstr, str 8, str 16 or str 32.
-    fn text(&mut self) -> Option<&'a [u8]> {
-        let length = match self.byte()? {
+    fn read_text(&mut self) -> Option<&'a [u8]> {
+        let length = match self.read_byte()? {
             marker @ 0xa0..=0xbf => u32::from(marker & 0x1f),
-            0xd9 => self.length::<1>()?,
-            0xda => self.length::<2>()?,
-            0xdb => self.length::<4>()?,
+            0xd9 => self.read_integer::<1>()?,
+            0xda => self.read_integer::<2>()?,
+            0xdb => self.read_integer::<4>()?,
             _ => return None,
         };
         self.take(length)
     }
 
     /// Reads a byte array: bin 8, bin 16 or bin 32.
-    fn binary(&mut self) -> Option<&'a [u8]> {
-        let length = match self.byte()? {
-            0xc4 => self.length::<1>()?,
-            0xc5 => self.length::<2>()?,
-            0xc6 => self.length::<4>()?,
+    fn read_binary(&mut self) -> Option<&'a [u8]> {
+        let length = match self.read_byte()? {
+            0xc4 => self.read_integer::<1>()?,
+            0xc5 => self.read_integer::<2>()?,
+            0xc6 => self.read_integer::<4>()?,
             _ => return None,
         };
         self.take(length)
     }
 
-    fn byte(&mut self) -> Option<u8> {
-        self.length::<1>().and_then(|byte| byte.try_into().ok())
+    fn read_byte(&mut self) -> Option<u8> {
+        self.read_integer::<1>()
+            .and_then(|byte| byte.try_into().ok())
     }
 
     /// Reads a big-endian integer of `N` bytes. `N` is at most four.
-    fn length<const N: usize>(&mut self) -> Option<u32> {
+    fn read_integer<const N: usize>(&mut self) -> Option<u32> {
         let (digits, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
         Some(

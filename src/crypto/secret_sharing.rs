@@ -14,7 +14,7 @@ use crate::random::{self, RandomError};
 #[derive(Clone)]
 pub(crate) struct Point {
     /// The x-coordinate. Never 0, because the value at 0 is the secret.
-    pub(crate) at: u8,
+    pub(crate) x: u8,
     /// One value for each byte of the secret.
     pub(crate) values: Key256,
 }
@@ -32,15 +32,16 @@ pub(crate) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Poi
         coefficients.push(Key256::new(random::array()?));
     }
 
-    let points = (1..=count).map(|at| {
+    let points = (1..=count).map(|x| {
         let mut values = Zeroizing::new([0; 32]);
+        // Evaluate the polynomials with Horner's method. Addition in GF(256) is XOR.
         for coefficient in coefficients.iter().rev() {
             for (value, coefficient) in values.iter_mut().zip(coefficient.iter()) {
-                *value = product(*value, at) ^ coefficient;
+                *value = product(*value, x) ^ coefficient;
             }
         }
         Point {
-            at,
+            x,
             values: Key256::new(*values),
         }
     });
@@ -51,7 +52,7 @@ pub(crate) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Poi
 pub(crate) fn combine(points: &[Point]) -> Key256 {
     let mut secret = Zeroizing::new([0; 32]);
     for point in points {
-        let weight = lagrange_coefficient(point.at, points.iter().map(|other| other.at));
+        let weight = lagrange_coefficient(point.x, points.iter().map(|other| other.x));
         for (byte, value) in secret.iter_mut().zip(point.values.iter()) {
             *byte ^= product(weight, *value);
         }
@@ -59,12 +60,14 @@ pub(crate) fn combine(points: &[Point]) -> Key256 {
     Key256::new(*secret)
 }
 
-/// Evaluates the Lagrange basis polynomial for the x-coordinate `at` at x = 0. `all` yields every
-/// point's x-coordinate.
-fn lagrange_coefficient(at: u8, all: impl Iterator<Item = u8>) -> u8 {
-    all.filter(|other| *other != at).fold(1, |weight, other| {
-        product(weight, product(other, inverse(other ^ at)))
-    })
+/// Evaluates at 0 the Lagrange basis polynomial of the point with the coordinate `x`. `coordinates`
+/// yields the x-coordinates of all points.
+fn lagrange_coefficient(x: u8, coordinates: impl Iterator<Item = u8>) -> u8 {
+    coordinates
+        .filter(|other| *other != x)
+        .fold(1, |weight, other| {
+            product(weight, product(other, inverse(other ^ x)))
+        })
 }
 
 /// Multiplication in GF(256) modulo x⁸ + x⁴ + x³ + x + 1.
@@ -89,17 +92,19 @@ fn inverse(a: u8) -> u8 {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::{Just, Strategy as _};
+
     use super::*;
 
     #[test]
     fn combining_matches_the_test_vector_of_the_draft() {
         // draft-mcgrew-tss-03, section 9.
         let shares = [(1, *b"\xb9\xfa\x07\xe1\x85"), (2, *b"\xf5\x40\x9b\x45\x11")];
-        let points = shares.map(|(at, share)| {
+        let points = shares.map(|(x, share)| {
             let mut values = [0; 32];
             values[..5].copy_from_slice(&share);
             Point {
-                at,
+                x,
                 values: Key256::new(values),
             }
         });
@@ -125,13 +130,11 @@ mod tests {
         ) {
             let secret = Key256::new(secret);
             let points = split(&secret, threshold, count).expect("random bytes");
-            let mut chosen = order.iter().filter_map(|place| points.get(*place)).cloned();
+            let mut chosen = order.iter().filter_map(|index| points.get(*index)).cloned();
             let enough: Vec<_> = chosen.by_ref().take(threshold.into()).collect();
             proptest::prop_assert!(combine(&enough) == secret);
             proptest::prop_assert!(combine(&enough[1..]) != secret);
             proptest::prop_assert!(combine(&points) == secret);
         }
     }
-
-    use proptest::prelude::{Just, Strategy as _};
 }

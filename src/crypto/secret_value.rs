@@ -46,7 +46,7 @@ mod tests {
     use crate::key_version::KeyVersion;
 
     #[test]
-    fn a_key_is_no_secret_and_a_secret_is_no_key() {
+    fn stored_keys_and_stored_secrets_are_never_confused() {
         let key = KeyVersion::generate_encoded("").unwrap();
         assert!(SecretValue::decode(key.expose()).is_none());
 

@@ -77,16 +77,16 @@ mod tests {
     #[test]
     fn a_signature_only_verifies_for_its_message_and_key() {
         let (key, pem) = SigningKey::generate().unwrap();
-        let read = SigningKey::from_pem(pem.expose().as_bytes()).unwrap();
-        assert_eq!(read.public_key(), key.public_key());
-        let signature = read.sign(b"message");
+        let parsed = SigningKey::from_pem(pem.expose().as_bytes()).unwrap();
+        assert_eq!(parsed.public_key(), key.public_key());
+        let signature = parsed.sign(b"message");
         assert!(is_signed_by(&key.public_key(), b"message", &signature));
         assert!(!is_signed_by(&key.public_key(), b"massage", &signature));
         let (other, _) = SigningKey::generate().unwrap();
         assert!(!is_signed_by(&other.public_key(), b"message", &signature));
-        for at in 0..SIGNATURE_BYTES {
+        for index in 0..SIGNATURE_BYTES {
             let mut changed = signature;
-            changed[at] ^= 1;
+            changed[index] ^= 1;
             assert!(!is_signed_by(&key.public_key(), b"message", &changed));
         }
     }

@@ -30,13 +30,13 @@ pub struct VersionedKey {
     later: Vec<LaterVersion>,
     /// Selects the version used for encryption: 0 for the first version, otherwise a one-based
     /// index into [`Self::later`].
-    used: usize,
+    active_position: usize,
     /// Removed keys with the same name that were merged into this key, so that their ciphertexts
     /// can still be decrypted.
     added: Vec<Self>,
     /// Index into [`Self::added`] of the key that computes HMACs, or `None` to use this key's own
     /// HMAC key.
-    hmac_of: Option<usize>,
+    hmac_source_index: Option<usize>,
     is_disabled: bool,
     /// Whether AWS KMS client secrets are derived from this key, or from a removed key that was
     /// merged into it.
@@ -65,9 +65,9 @@ impl From<KeyVersion> for VersionedKey {
             first_is_disabled: false,
             first_is_erased: false,
             later: Vec::new(),
-            used: 0,
+            active_position: 0,
             added: Vec::new(),
-            hmac_of: None,
+            hmac_source_index: None,
             is_disabled: false,
         }
     }
@@ -86,7 +86,7 @@ impl VersionedKey {
         });
 
         if is_used {
-            self.used = self.later.len();
+            self.active_position = self.later.len();
         }
     }
 
@@ -111,7 +111,7 @@ impl VersionedKey {
     /// `gives_hmac` is set, HMACs are computed with `other` from now on.
     pub fn add_removed(&mut self, other: Self, gives_hmac: bool) {
         if gives_hmac {
-            self.hmac_of = Some(self.added.len());
+            self.hmac_source_index = Some(self.added.len());
         }
         self.is_clients_key |= other.is_clients_key;
         self.has_imported_versions |= other.has_imported_versions;
@@ -145,8 +145,8 @@ impl VersionedKey {
 
     /// Returns the key that gives HMACs: this key, or a removed key that was added to it.
     fn hmac_source(&self) -> &Self {
-        self.hmac_of
-            .and_then(|place| self.added.get(place))
+        self.hmac_source_index
+            .and_then(|index| self.added.get(index))
             .map_or(self, Self::hmac_source)
     }
 
@@ -202,9 +202,12 @@ impl VersionedKey {
             None => false,
         };
 
-        let mut added = self.added.iter();
-        let of_added = || added.find_map(|added| added.disabled_version_of(ciphertext, context));
-        is_disabled.then_some(number).or_else(of_added)
+        if is_disabled {
+            return Some(number);
+        }
+        self.added
+            .iter()
+            .find_map(|added| added.disabled_version_of(ciphertext, context))
     }
 
     /// Encrypts `plaintext` with the version in use. See [`SecretKey::seal_into`] for the
@@ -261,7 +264,7 @@ impl VersionedKey {
     }
 
     fn active_later_version(&self) -> Option<&LaterVersion> {
-        self.later.get(self.used.checked_sub(1)?)
+        self.later.get(self.active_position.checked_sub(1)?)
     }
 
     fn version(&self, number: u32) -> Option<&LaterVersion> {

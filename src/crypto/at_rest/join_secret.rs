@@ -73,14 +73,14 @@ mod tests {
         let text = secret.to_text();
         let text = text.expose();
         assert!(text.starts_with("kes:join:v1:"), "{text}");
-        let read = JoinSecret::parse(&format!(" {text}\n")).expect("a join secret");
-        assert_eq!(*read.0, [7; 32]);
+        let parsed = JoinSecret::parse(&format!(" {text}\n")).expect("a join secret");
+        assert_eq!(*parsed.0, [7; 32]);
         // Changing the prefix doesn't turn a join secret into a root key.
         let renamed = text.replace("join", "root");
         assert!(RootKey::parse(&renamed).is_err());
         let root_key = RootKey::from_bytes(Key256::new([7; 32]));
-        let of_root_key = root_key.derive(b"kes cluster tls", b"kes/tls/1");
-        assert!(secret.authority_seed() != of_root_key);
+        let seed_from_root_key = root_key.derive(b"kes cluster tls", b"kes/tls/1");
+        assert!(secret.authority_seed() != seed_from_root_key);
         let error = JoinSecret::parse("kes:root:v1:x")
             .err()
             .expect("no join secret")

@@ -16,7 +16,8 @@ use crate::secret_sharing::{self, Point};
 
 /// Length in bytes of the root key ID at the start of an encoded share.
 const ID_BYTES: usize = 8;
-const BYTES: usize = ID_BYTES + 1 + 32;
+/// Length of an encoded share: the root key ID, the share number and the share value.
+const SHARE_BYTES: usize = ID_BYTES + 1 + 32;
 
 /// Length of the tag that identifies a share.
 const TAG_BYTES: usize = 8;
@@ -49,7 +50,7 @@ impl KeyShare {
     ///
     /// [`KeyShareError`] if `text` is not a valid key share.
     pub fn parse(text: &str) -> Result<Self, KeyShareError> {
-        let bytes = TEXT.read::<BYTES>(text)?;
+        let bytes = TEXT.read::<SHARE_BYTES>(text)?;
         let mut id = [0; ID_BYTES];
         id.copy_from_slice(&bytes[..ID_BYTES]);
 
@@ -58,9 +59,9 @@ impl KeyShare {
             // Reject share number 0, because evaluating the polynomial at 0 yields the root key
             // itself.
             (0, _) | (_, None) => Err(KeyTextError::Length.into()),
-            (at, Some(values)) => Ok(Self {
+            (x, Some(values)) => Ok(Self {
                 root_key: RootKeyId(id),
-                point: Point { at, values },
+                point: Point { x, values },
             }),
         }
     }
@@ -77,13 +78,13 @@ impl KeyShare {
 
     /// Returns the share number, starting at 1.
     pub fn number(&self) -> u8 {
-        self.point.at
+        self.point.x
     }
 
-    fn to_bytes(&self) -> Zeroizing<[u8; BYTES]> {
-        let mut bytes = Zeroizing::new([0; BYTES]);
+    fn to_bytes(&self) -> Zeroizing<[u8; SHARE_BYTES]> {
+        let mut bytes = Zeroizing::new([0; SHARE_BYTES]);
         bytes[..ID_BYTES].copy_from_slice(&self.root_key.0);
-        bytes[ID_BYTES] = self.point.at;
+        bytes[ID_BYTES] = self.point.x;
         bytes[ID_BYTES + 1..].copy_from_slice(self.point.values.as_slice());
         bytes
     }
@@ -126,7 +127,7 @@ impl ShareSetMetadata {
     pub fn has(&self, share: &KeyShare) -> bool {
         let tag = usize::from(share.number())
             .checked_sub(1)
-            .and_then(|place| self.tags.get(place));
+            .and_then(|index| self.tags.get(index));
         tag.is_some_and(|tag| bool::from(tag.ct_eq(&share.tag())))
     }
 
@@ -145,8 +146,8 @@ impl ShareSetMetadata {
 
         let tags = URL_SAFE_NO_PAD.decode(tags).ok()?;
         let (tags, rest) = tags.as_chunks();
-        let fits = rest.is_empty() && tags.len() == usize::from(count);
-        (fits && is_valid_split(threshold, count)).then(|| Self {
+        let has_all_tags = rest.is_empty() && tags.len() == usize::from(count);
+        (has_all_tags && is_valid_split(threshold, count)).then(|| Self {
             threshold,
             tags: tags.to_vec(),
         })
@@ -203,13 +204,13 @@ mod tests {
         let (set, shares) = split(&key(), 3, 5).expect("shares");
         assert_eq!((set.threshold(), set.count()), (3, 5));
         for [a, b, c] in [[0, 1, 2], [4, 0, 2], [3, 2, 4]] {
-            let three = [a, b, c].map(|place: usize| {
-                let text = shares[place].to_text();
+            let three = [a, b, c].map(|index: usize| {
+                let text = shares[index].to_text();
                 KeyShare::parse(&format!(" {}\r\n", text.expose())).expect("a share")
             });
             assert!(three.iter().all(|share| set.has(share)));
-            let opened = combine(&three).expect("the root key");
-            assert_eq!(opened.expose(), key().expose());
+            let combined_key = combine(&three).expect("the root key");
+            assert_eq!(combined_key.expose(), key().expose());
             assert!(combine(&three[1..]).is_none(), "two are too few");
         }
     }
@@ -226,7 +227,7 @@ mod tests {
         let share = KeyShare {
             root_key: RootKeyId([1; 8]),
             point: Point {
-                at: 3,
+                x: 3,
                 values: Key256::new([9; 32]),
             },
         };
@@ -238,17 +239,17 @@ mod tests {
             "kes:share:v1:AQEBAQEBAQEDCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQn4Dyrn"
         );
 
-        let read = |text: &str| KeyShare::parse(text).map(|share| share.number());
-        assert_eq!(read(text), Ok(3));
+        let parse_number = |text: &str| KeyShare::parse(text).map(|share| share.number());
+        assert_eq!(parse_number(text), Ok(3));
 
         let prefix = KeyTextError::Prefix("kes:share:v1:");
-        assert_eq!(read("kes:root:v1:AQEB"), Err(prefix.into()));
+        assert_eq!(parse_number("kes:root:v1:AQEB"), Err(prefix.into()));
         assert_eq!(
-            read(&format!("{text}AAAA")),
+            parse_number(&format!("{text}AAAA")),
             Err(KeyTextError::Length.into())
         );
         assert_eq!(
-            read(&text.replace("AQEDC", "AQEEC")),
+            parse_number(&text.replace("AQEDC", "AQEEC")),
             Err(KeyTextError::Checksum.into())
         );
     }

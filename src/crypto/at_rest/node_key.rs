@@ -87,19 +87,19 @@ impl NodeKey {
 
     /// Decrypts the root key that another node has sent, or returns `None` if the response is
     /// invalid. `id` is the expected root key ID, and `node` is this node's ID.
-    pub fn open(&self, node: u64, id: RootKeyId, answer: &[u8]) -> Option<RootKey> {
-        let (encapsulated, sealed) = answer.split_at_checked(PART_BYTES)?;
+    pub fn open(&self, node: u64, id: RootKeyId, response: &[u8]) -> Option<RootKey> {
+        let (encapsulated, sealed) = response.split_at_checked(PART_BYTES)?;
         let private = HpkePrivateKey::from(self.private.to_vec());
-        let opened = HPKE.open(
+        let plaintext = HPKE.open(
             &EncapsulatedSecret(encapsulated.to_vec()),
             PURPOSE,
             &context(node, id),
             sealed,
             &private,
         );
-        let opened = Zeroizing::new(opened.ok()?);
+        let plaintext = Zeroizing::new(plaintext.ok()?);
 
-        let key = RootKey::from_bytes(Key256::from_slice(&opened)?);
+        let key = RootKey::from_bytes(Key256::from_slice(&plaintext)?);
         (key.id() == id).then_some(key)
     }
 }
@@ -107,11 +107,11 @@ impl NodeKey {
 /// Computes a proof that a node has held the root key. The proof is bound to the node's ID and
 /// public key, and any holder of the root key can verify it.
 pub fn possession_proof(key: &RootKey, node: u64, public: &[u8]) -> Key256 {
-    let marked = [b"kes/node/1".as_slice(), &node.to_be_bytes(), public].concat();
-    key.derive(b"kes node key", &marked)
+    let purpose = [b"kes/node/1".as_slice(), &node.to_be_bytes(), public].concat();
+    key.derive(b"kes node key", &purpose)
 }
 
-/// Encrypts the root key to another node's public key. Returns `None` if `shown` is not a valid
+/// Encrypts the root key to another node's public key. Returns `None` if `proof` is not a valid
 /// proof that the node once held this root key.
 ///
 /// # Errors
@@ -121,9 +121,9 @@ pub fn encrypt_for(
     key: &RootKey,
     node: u64,
     public: &[u8],
-    shown: &[u8],
+    proof: &[u8],
 ) -> Result<Option<Vec<u8>>, NodeKeyError> {
-    if !bool::from(possession_proof(key, node, public).ct_eq(shown)) {
+    if !bool::from(possession_proof(key, node, public).ct_eq(proof)) {
         return Ok(None);
     }
 
@@ -152,24 +152,24 @@ mod tests {
         let (key, other) = (key.expect("a root key"), other.expect("a root key"));
         let node = NodeKey::generate().expect("a node key");
         let node = NodeKey::parse(node.to_text().expose()).expect("a node key");
-        let shown = possession_proof(&key, 7, node.public());
-        let answer = |key: &RootKey, id, public: &[u8], shown: &Key256| {
-            encrypt_for(key, id, public, shown.as_slice()).expect("an answer")
+        let proof = possession_proof(&key, 7, node.public());
+        let respond = |key: &RootKey, id, public: &[u8], proof: &Key256| {
+            encrypt_for(key, id, public, proof.as_slice()).expect("a valid public key")
         };
-        let answered = answer(&key, 7, node.public(), &shown).expect("its mark");
-        let opened = node.open(7, key.id(), &answered).expect("the root key");
-        assert_eq!(opened.expose(), key.expose());
+        let response = respond(&key, 7, node.public(), &proof).expect("a valid proof");
+        let root_key = node.open(7, key.id(), &response).expect("the root key");
+        assert_eq!(root_key.expose(), key.expose());
 
         // The exchange must fail with a different node ID, node key or root key.
         let thief = NodeKey::generate().expect("a node key");
-        assert!(answer(&key, 8, node.public(), &shown).is_none());
-        assert!(answer(&key, 7, thief.public(), &shown).is_none());
-        assert!(answer(&other, 7, node.public(), &shown).is_none());
-        assert!(thief.open(7, key.id(), &answered).is_none());
-        assert!(node.open(8, key.id(), &answered).is_none());
-        assert!(node.open(7, other.id(), &answered).is_none());
-        for length in 0..answered.len() {
-            assert!(node.open(7, key.id(), &answered[..length]).is_none());
+        assert!(respond(&key, 8, node.public(), &proof).is_none());
+        assert!(respond(&key, 7, thief.public(), &proof).is_none());
+        assert!(respond(&other, 7, node.public(), &proof).is_none());
+        assert!(thief.open(7, key.id(), &response).is_none());
+        assert!(node.open(8, key.id(), &response).is_none());
+        assert!(node.open(7, other.id(), &response).is_none());
+        for length in 0..response.len() {
+            assert!(node.open(7, key.id(), &response[..length]).is_none());
         }
     }
 
@@ -177,7 +177,7 @@ mod tests {
     fn invalid_node_keys_are_rejected() {
         let key = RootKey::generate().expect("a root key");
         let public = [1; 5];
-        let shown = possession_proof(&key, 7, &public);
-        assert!(encrypt_for(&key, 7, &public, shown.as_slice()).is_err());
+        let proof = possession_proof(&key, 7, &public);
+        assert!(encrypt_for(&key, 7, &public, proof.as_slice()).is_err());
     }
 }

@@ -198,16 +198,26 @@ pub(super) fn open_in_place(
     buffer: &mut [u8],
     tag: &[u8],
 ) -> bool {
-    let opened = (|| {
-        let cipher = Aes256Gcm::new_from_slice(key.as_slice()).ok()?;
-        let nonce = nonce.try_into().ok()?;
-        let tag = tag.try_into().ok()?;
-        let buffer = (&mut *buffer).into();
-        cipher.decrypt_inout_detached(nonce, aad, buffer, tag).ok()
-    })();
-
-    if opened.is_none() {
+    let is_authentic = try_decrypt(key, nonce, aad, buffer, tag).is_some();
+    if !is_authentic {
         buffer.zeroize();
     }
-    opened.is_some()
+    is_authentic
+}
+
+/// Decrypts `buffer` in place. Returns `None` if it is not authentic, or if `nonce` or `tag` has
+/// the wrong length.
+fn try_decrypt(
+    key: &Key256,
+    nonce: &[u8],
+    aad: &[u8],
+    buffer: &mut [u8],
+    tag: &[u8],
+) -> Option<()> {
+    let cipher = Aes256Gcm::new_from_slice(key.as_slice()).ok()?;
+    let nonce = nonce.try_into().ok()?;
+    let tag = tag.try_into().ok()?;
+    cipher
+        .decrypt_inout_detached(nonce, aad, buffer.into(), tag)
+        .ok()
 }

@@ -18,18 +18,18 @@ const PURPOSE: &[u8] = b"kes key shares for members/1";
 pub struct ShareTransportKey(Key256);
 
 impl ShareTransportKey {
-    /// Derives the relay key from the root key.
+    /// Derives the transport key from the root key.
     pub fn from_root_key(key: &RootKey) -> Self {
         Self(key.derive(b"kes share relay", b"kes/relay/1"))
     }
 
-    /// Restores a relay key from the output of [`Self::expose`]. Returns `None` if the length is
-    /// wrong.
+    /// Restores a transport key from the output of [`Self::expose`]. Returns `None` if the length
+    /// is wrong.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         Key256::from_slice(bytes).map(Self)
     }
 
-    /// Returns the raw relay key.
+    /// Returns the raw transport key.
     pub fn expose(&self) -> &[u8] {
         self.0.as_slice()
     }
@@ -40,14 +40,17 @@ impl ShareTransportKey {
         let texts: Vec<_> = shares.iter().map(KeyShare::to_text).collect();
         let length = texts.iter().map(|text| text.expose().len() + 1).sum();
         // Allocate only once, because a growing string would leave unwiped copies in memory.
-        let mut all = Zeroizing::new(String::with_capacity(length));
+        let mut plaintext = Zeroizing::new(String::with_capacity(length));
         for text in &texts {
-            all.push_str(text.expose());
-            all.push('\n');
+            plaintext.push_str(text.expose());
+            plaintext.push('\n');
         }
 
         let random = random::array().ok()?;
-        let sealed = self.key().seal(&random, all.as_bytes(), PURPOSE).ok()?;
+        let sealed = self
+            .key()
+            .seal(&random, plaintext.as_bytes(), PURPOSE)
+            .ok()?;
         (!shares.is_empty()).then_some(sealed)
     }
 
@@ -82,12 +85,12 @@ mod tests {
         let (_, shares) = split(&key, 3, 5).expect("shares");
         let relay = ShareTransportKey::from_root_key(&key);
         let sealed = relay.seal(&shares[1..3]).expect("sealed");
-        let again = ShareTransportKey::from_slice(relay.expose()).expect("a secret");
+        let restored_relay = ShareTransportKey::from_slice(relay.expose()).expect("a secret");
         let numbers = |relay: &ShareTransportKey, sealed: &[u8]| {
             let opened = relay.open(sealed);
             opened.iter().map(KeyShare::number).collect::<Vec<_>>()
         };
-        assert_eq!(numbers(&again, &sealed), [2, 3]);
+        assert_eq!(numbers(&restored_relay, &sealed), [2, 3]);
         assert!(numbers(&ShareTransportKey::from_root_key(&other), &sealed).is_empty());
         for length in 0..sealed.len() {
             assert!(numbers(&relay, &sealed[..length]).is_empty());

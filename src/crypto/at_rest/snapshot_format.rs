@@ -88,6 +88,7 @@ impl SnapshotHeader {
     pub fn read<R: Read>(reader: &mut R) -> Result<Self, SnapshotFormatError> {
         match read_array(reader)? {
             MAGIC => {}
+            // A byte-order mark, and the start of the magic bytes in UTF-16.
             [0xff, 0xfe, b'k', 0, b'e', 0, b's', 0] => {
                 return Err(SnapshotFormatError::SavedAsText);
             }
@@ -173,17 +174,17 @@ impl Sealer {
         header: &SnapshotHeader,
         input: R,
     ) -> Result<SnapshotReader<R>, SnapshotFormatError> {
-        let ours = (self.root_key_id(), self.epoch(), self.cluster_id());
-        if (header.root_key_id, header.epoch, header.cluster_id) != ours {
+        let expected = (self.root_key_id(), self.epoch(), self.cluster_id());
+        if (header.root_key_id, header.epoch, header.cluster_id) != expected {
             return Err(SnapshotFormatError::OtherRootKey);
         }
 
         Ok(SnapshotReader {
             input,
             chunks: self.chunk_cipher(header),
-            ahead: None,
-            opened: Vec::new(),
-            given: 0,
+            lookahead: None,
+            plaintext: Vec::new(),
+            read_position: 0,
             state: ReaderState::Reading,
         })
     }
@@ -210,7 +211,7 @@ struct ChunkCipher {
 
 impl ChunkCipher {
     /// Returns the nonce of the next chunk. No nonce is returned twice.
-    fn nonce(&mut self, is_last: bool) -> Option<Vec<u8>> {
+    fn next_nonce(&mut self, is_last: bool) -> Option<Vec<u8>> {
         let number = self.next.take()?;
         if !is_last {
             self.next = number.checked_add(1);
@@ -229,7 +230,7 @@ impl ChunkCipher {
     /// Encrypts the next chunk in place and appends its tag. Returns `None` if no further chunk is
     /// allowed.
     fn seal(&mut self, buffer: &mut Vec<u8>, is_last: bool) -> Option<()> {
-        let nonce = self.nonce(is_last)?;
+        let nonce = self.next_nonce(is_last)?;
         let tag = sealer::seal_in_place(&self.key, &nonce, &self.header, buffer)?;
         buffer.extend_from_slice(&tag);
         Some(())
@@ -238,12 +239,12 @@ impl ChunkCipher {
     /// Decrypts the next chunk in place and removes its tag. Returns `None` if the chunk is not
     /// authentic.
     fn open(&mut self, buffer: &mut Vec<u8>, is_last: bool) -> Option<()> {
-        let nonce = self.nonce(is_last)?;
+        let nonce = self.next_nonce(is_last)?;
         let length = buffer.len().checked_sub(TAG_BYTES)?;
         let (ciphertext, tag) = buffer.split_at_mut(length);
-        let opened = sealer::open_in_place(&self.key, &nonce, &self.header, ciphertext, tag);
+        let is_authentic = sealer::open_in_place(&self.key, &nonce, &self.header, ciphertext, tag);
         buffer.truncate(length);
-        opened.then_some(())
+        is_authentic.then_some(())
     }
 }
 
@@ -271,17 +272,17 @@ impl<W: Write> SnapshotWriter<W> {
     fn write_chunk(&mut self, is_last: bool) -> io::Result<()> {
         // After a write error the content of the output is unknown, so no further chunk may be
         // written.
-        let failed = || io::Error::other("the snapshot is too large, or an earlier write failed");
+        let error = || io::Error::other("the snapshot is too large, or an earlier write failed");
         self.chunks
             .seal(&mut self.buffer, is_last)
-            .ok_or_else(failed)?;
+            .ok_or_else(error)?;
 
-        let written = self.output.write_all(&self.buffer);
+        let result = self.output.write_all(&self.buffer);
         self.buffer.clear();
-        if written.is_err() {
+        if result.is_err() {
             self.chunks.next = None;
         }
-        written
+        result
     }
 }
 
@@ -292,9 +293,9 @@ impl<W: Write> Write for SnapshotWriter<W> {
             self.write_chunk(false)?;
         }
 
-        let taken = bytes.len().min(CHUNK_BYTES - self.buffer.len());
-        self.buffer.extend_from_slice(&bytes[..taken]);
-        Ok(taken)
+        let length = bytes.len().min(CHUNK_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..length]);
+        Ok(length)
     }
 
     /// Flushes the output. A partial chunk stays buffered until [`Self::finish`].
@@ -315,29 +316,29 @@ pub struct SnapshotReader<R> {
     input: R,
     chunks: ChunkCipher,
     /// First byte of the next chunk, read ahead to detect whether the current chunk is the last.
-    ahead: Option<u8>,
+    lookahead: Option<u8>,
     /// Plaintext of the current chunk.
-    opened: Vec<u8>,
-    /// Number of bytes in `opened` that the caller has already read.
-    given: usize,
+    plaintext: Vec<u8>,
+    /// Number of bytes in `plaintext` that the caller has already read.
+    read_position: usize,
     state: ReaderState,
 }
 
 impl<R: Read> SnapshotReader<R> {
     fn open_chunk(&mut self) -> io::Result<()> {
-        self.opened.clear();
-        self.given = 0;
+        self.plaintext.clear();
+        self.read_position = 0;
 
-        self.opened.extend(self.ahead.take());
-        let wanted = CHUNK_BYTES + TAG_BYTES + 1 - self.opened.len();
-        let mut input = (&mut self.input).take(wanted as u64);
-        input.read_to_end(&mut self.opened)?;
-        let is_last = self.opened.len() <= CHUNK_BYTES + TAG_BYTES;
+        self.plaintext.extend(self.lookahead.take());
+        let bytes_to_read = CHUNK_BYTES + TAG_BYTES + 1 - self.plaintext.len();
+        let mut input = (&mut self.input).take(bytes_to_read as u64);
+        input.read_to_end(&mut self.plaintext)?;
+        let is_last = self.plaintext.len() <= CHUNK_BYTES + TAG_BYTES;
         if !is_last {
-            self.ahead = self.opened.pop();
+            self.lookahead = self.plaintext.pop();
         }
 
-        match self.chunks.open(&mut self.opened, is_last) {
+        match self.chunks.open(&mut self.plaintext, is_last) {
             Some(()) if is_last => self.state = ReaderState::Ended,
             Some(()) => self.state = ReaderState::Reading,
             None => return Err(not_authentic()),
@@ -348,7 +349,7 @@ impl<R: Read> SnapshotReader<R> {
 
 impl<R: Read> Read for SnapshotReader<R> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        while self.given == self.opened.len() {
+        while self.read_position == self.plaintext.len() {
             match self.state {
                 ReaderState::Ended => return Ok(0),
                 ReaderState::Failed => return Err(not_authentic()),
@@ -359,15 +360,15 @@ impl<R: Read> Read for SnapshotReader<R> {
             // error.
             self.state = ReaderState::Failed;
             if let Err(error) = self.open_chunk() {
-                self.opened.clear();
+                self.plaintext.clear();
                 return Err(error);
             }
         }
 
-        let rest = &self.opened[self.given..];
+        let rest = &self.plaintext[self.read_position..];
         let length = rest.len().min(bytes.len());
         bytes[..length].copy_from_slice(&rest[..length]);
-        self.given += length;
+        self.read_position += length;
         Ok(length)
     }
 }

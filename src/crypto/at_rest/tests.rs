@@ -42,9 +42,9 @@ fn formats_do_not_change() {
 fn root_keys_round_trip_through_text() {
     let key = RootKey::generate().expect("random bytes");
     let text = key.to_text();
-    let again = RootKey::parse(&format!("  {}\n", text.expose())).expect("a root key");
-    assert_eq!(again.id(), key.id());
-    assert!(again.to_text().expose() == text.expose());
+    let parsed = RootKey::parse(&format!("  {}\n", text.expose())).expect("a root key");
+    assert_eq!(parsed.id(), key.id());
+    assert!(parsed.to_text().expose() == text.expose());
     assert_ne!(root(1).id(), root(2).id());
 }
 
@@ -93,37 +93,56 @@ fn a_record_only_decrypts_with_its_own_name_kind_and_cluster() {
     let sealer = Sealer::new(&root(1), CLUSTER, 1);
     let opened = sealer.open("key", "my-key", &sealed).expect("opened");
     assert_eq!(opened.expose(), b"secret");
-    let fails = |sealer: &Sealer, kind, name, sealed: &[u8]| sealer.open(kind, name, sealed).err();
-    let refused = Some(OpenError::NotAuthentic);
-    assert_eq!(fails(&sealer, "policy", "my-key", &sealed), refused);
-    assert_eq!(fails(&sealer, "keym", "y-key", &sealed), refused);
-    assert_eq!(fails(&sealer, "key", "my-key2", &sealed), refused);
+    let open_error =
+        |sealer: &Sealer, kind, name, sealed: &[u8]| sealer.open(kind, name, sealed).err();
+    let not_authentic = Some(OpenError::NotAuthentic);
+    assert_eq!(
+        open_error(&sealer, "policy", "my-key", &sealed),
+        not_authentic
+    );
+    assert_eq!(open_error(&sealer, "keym", "y-key", &sealed), not_authentic);
+    assert_eq!(
+        open_error(&sealer, "key", "my-key2", &sealed),
+        not_authentic
+    );
     let other_root = Sealer::new(&root(2), CLUSTER, 1);
-    assert_eq!(fails(&other_root, "key", "my-key", &sealed), refused);
+    assert_eq!(
+        open_error(&other_root, "key", "my-key", &sealed),
+        not_authentic
+    );
     let other_cluster = Sealer::new(&root(1), ClusterId([8; 16]), 1);
-    assert_eq!(fails(&other_cluster, "key", "my-key", &sealed), refused);
+    assert_eq!(
+        open_error(&other_cluster, "key", "my-key", &sealed),
+        not_authentic
+    );
     let other_epoch = Sealer::new(&root(1), CLUSTER, 2);
     assert_eq!(
-        fails(&other_epoch, "key", "my-key", &sealed),
+        open_error(&other_epoch, "key", "my-key", &sealed),
         Some(OpenError::WrongEpoch)
     );
     // The epoch in the record is authenticated, too.
-    let mut moved = sealed;
-    moved[4] = 2;
-    assert_eq!(fails(&other_epoch, "key", "my-key", &moved), refused);
+    let mut changed_epoch = sealed;
+    changed_epoch[4] = 2;
+    assert_eq!(
+        open_error(&other_epoch, "key", "my-key", &changed_epoch),
+        not_authentic
+    );
 }
 
 #[test]
 fn any_modification_or_truncation_is_detected() {
     let sealed = sealed();
     let sealer = Sealer::new(&root(1), CLUSTER, 1);
-    for at in 0..sealed.len() {
+    for index in 0..sealed.len() {
         let mut changed = sealed.clone();
-        changed[at] ^= 1;
-        assert!(sealer.open("key", "my-key", &changed).is_err(), "byte {at}");
+        changed[index] ^= 1;
         assert!(
-            sealer.open("key", "my-key", &sealed[..at]).is_err(),
-            "cut at {at}"
+            sealer.open("key", "my-key", &changed).is_err(),
+            "byte {index}"
+        );
+        assert!(
+            sealer.open("key", "my-key", &sealed[..index]).is_err(),
+            "cut at {index}"
         );
     }
 }

@@ -116,7 +116,7 @@ impl WrappedRootKey {
     pub fn ciphertext_for(&self, name: &str) -> Option<&[u8]> {
         self.copies
             .iter()
-            .find(|(known, _)| known == name)
+            .find(|(service, _)| service == name)
             .map(|(_, wrapped)| wrapped.as_slice())
     }
 

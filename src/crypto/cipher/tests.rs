@@ -44,7 +44,7 @@ fn ciphertexts_match_the_vectors() {
 #[test]
 fn sealing_matches_the_vectors() {
     let vectors = test_vectors::load(include_str!("../testdata/ciphertexts.json"));
-    let mut sealed = 0;
+    let mut compared_count = 0;
     for vector in vectors {
         if vector.text("format") != "raw" || !vector.is("ok") || vector.text("iv").is_empty() {
             continue;
@@ -58,9 +58,9 @@ fn sealing_matches_the_vectors() {
             )
             .unwrap();
         assert_eq!(ciphertext, vector.base64("ciphertext"));
-        sealed += 1;
+        compared_count += 1;
     }
-    assert_eq!(sealed, 30);
+    assert_eq!(compared_count, 30);
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn legacy_ciphertexts_open_with_the_algorithm_they_name() {
 
 #[test]
 fn malformed_legacy_ciphertexts_do_not_open() {
-    for (was, becomes) in [
+    for (from, to) in [
         ("AES-256-GCM-HMAC-SHA-256", "AES-256-GCM"),
         ("xLxIN3tSCkg2xMafuvwUwg==", "EjOY4JKqjIrPmQ5z1KSR8zlhggY="),
         ("gu0mGwUkwcvMEoi5", "SXAbms731/c="),
@@ -183,7 +183,7 @@ fn malformed_legacy_ciphertexts_do_not_open() {
         (",", ""),
         ("\"iv\":\"xLxIN3tSCkg2xMafuvwUwg==\"", "\"iv\":5"),
     ] {
-        let changed = LEGACY_JSON_AES.replacen(was, becomes, 1);
+        let changed = LEGACY_JSON_AES.replacen(from, to, 1);
         assert_ne!(changed, LEGACY_JSON_AES);
         assert!(
             zero_key(Cipher::Aes256)
@@ -203,12 +203,12 @@ fn malformed_legacy_ciphertexts_do_not_open() {
 
 #[test]
 fn legacy_members_are_found_in_any_case() {
-    let shouted = LEGACY_JSON_AES
+    let upper_case = LEGACY_JSON_AES
         .replace("\"iv\"", "\"IV\"")
         .replace("\"bytes\"", "\"Bytes\"");
     assert!(
         zero_key(Cipher::Aes256)
-            .open(shouted.as_bytes(), b"")
+            .open(upper_case.as_bytes(), b"")
             .is_ok()
     );
 }
@@ -244,10 +244,10 @@ fn any_flipped_bit_is_detected() {
         let key = counting_key(cipher, 0);
         let random = random::array().unwrap();
         let sealed = key.seal(&random, b"plaintext", b"context").unwrap();
-        for at in 0..sealed.len() * 8 {
+        for index in 0..sealed.len() * 8 {
             let mut changed = sealed.clone();
-            changed[at / 8] ^= 1 << (at % 8);
-            assert!(key.open(&changed, b"context").is_err(), "bit {at}");
+            changed[index / 8] ^= 1 << (index % 8);
+            assert!(key.open(&changed, b"context").is_err(), "bit {index}");
         }
         for length in 0..sealed.len() {
             assert!(key.open(&sealed[..length], b"context").is_err());
@@ -318,12 +318,12 @@ proptest! {
 
     #[test]
     fn modified_message_pack_is_rejected_or_yields_the_same_plaintext(
-        at in 0..115usize,
+        index in 0..115usize,
         byte: u8,
     ) {
         let mut pack = decode(LEGACY_PACK_AES);
-        let at = at % pack.len();
-        pack[at] = byte;
+        let index = index % pack.len();
+        pack[index] = byte;
         if let Ok(opened) = zero_key(Cipher::Aes256).open(&pack, b"") {
             prop_assert_eq!(opened.expose(), [0; 16]);
         }

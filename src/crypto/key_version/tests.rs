@@ -57,10 +57,10 @@ fn stored_keys_match_the_vectors() {
         match &version.hmac {
             Some(hmac) => {
                 assert!(*hmac.bytes() == vector.key("hmac_key"), "{note}");
-                let same = version
+                let is_same = version
                     .encode()
                     .is_ok_and(|encoded| encoded.expose() == stored);
-                assert_eq!(same, vector.is("reencodes_to_same_bytes"), "{note}");
+                assert_eq!(is_same, vector.is("reencodes_to_same_bytes"), "{note}");
             }
             None => assert_eq!(version.encode().err(), Some(EncodeError::NoHmacKey)),
         }
@@ -72,7 +72,7 @@ fn stored_keys_match_the_vectors() {
 #[test]
 fn errors_say_what_is_wrong() {
     let vectors = test_vectors::load(include_str!("../testdata/stored_keys.json"));
-    let mut compared = 0;
+    let mut compared_count = 0;
 
     for vector in vectors {
         let expected = vector.text("error");
@@ -82,19 +82,19 @@ fn errors_say_what_is_wrong() {
                 .err()
                 .unwrap();
             assert_eq!(error.to_string(), expected);
-            compared += 1;
+            compared_count += 1;
         }
     }
-    assert!(compared >= 8, "{compared} texts");
+    assert!(compared_count >= 8, "{compared_count} texts");
 
-    let typed = |number| stored::SecretKey {
+    let key_of_type = |number| stored::SecretKey {
         signing: None,
         vault: None,
         key: vec![0; 32],
         r#type: number,
     };
     assert_eq!(
-        decode_secret_key(&typed(3)).err(),
+        decode_secret_key(&key_of_type(3)).err(),
         Some(DecodeError::SecretKeyType(3))
     );
 }
@@ -292,11 +292,11 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_key_never_panics(at in 0..160usize, byte: u8) {
+    fn a_changed_key_never_panics(index in 0..160usize, byte: u8) {
         let encoded = counting_version(Cipher::Aes256, 5, "me").encode().ok().unwrap();
         let mut changed = encoded.expose().to_vec();
-        let at = at % changed.len();
-        changed[at] = byte;
+        let index = index % changed.len();
+        changed[index] = byte;
         let _ = KeyVersion::decode(&changed);
     }
 }

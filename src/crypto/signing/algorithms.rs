@@ -97,14 +97,15 @@ impl Curve {
         options: SignatureOptions,
     ) -> Result<Digest, SignatureError> {
         let digest = digest_of(input, options);
+        // These are the digest lengths of the supported hash functions.
         if ![28, 32, 48, 64].contains(&digest.len()) {
             return Err(WRONG_DIGEST_LENGTH);
         }
 
         let length = self.hash.output_len();
         let mut padded = [0; digest::MAX_OUTPUT_LEN];
-        let kept = digest.len().min(length);
-        padded[length - kept..length].copy_from_slice(&digest[..kept]);
+        let copied_bytes = digest.len().min(length);
+        padded[length - copied_bytes..length].copy_from_slice(&digest[..copied_bytes]);
         Digest::import_less_safe(&padded[..length], self.hash).map_err(|_| SignatureError::Failed)
     }
 }
@@ -170,7 +171,9 @@ pub(super) fn rsa_parameters(
         }
     };
 
-    let allowed = match options.salt_length {
+    // The indexes refer to `rsa_schemes!`: 0 is PKCS #1 v1.5, 1 is PSS with the longest salt, and 2
+    // is PSS with a salt as long as a digest.
+    let scheme_range = match options.salt_length {
         _ if options.padding == RsaPadding::Pkcs1 => 0..1,
         _ if options.padding == RsaPadding::Unknown => {
             return Err(SignatureError::InvalidInput(
@@ -187,8 +190,9 @@ pub(super) fn rsa_parameters(
         SaltLength::Hash | SaltLength::Bytes(_) => 2..3,
     };
 
-    let digest = Digest::import_less_safe(&digest_of(input, options), hash);
-    Ok((digest.map_err(|_| WRONG_DIGEST_LENGTH)?, &schemes[allowed]))
+    let digest = Digest::import_less_safe(&digest_of(input, options), hash)
+        .map_err(|_| WRONG_DIGEST_LENGTH)?;
+    Ok((digest, &schemes[scheme_range]))
 }
 
 fn digest_of(input: &[u8], options: SignatureOptions) -> Cow<'_, [u8]> {

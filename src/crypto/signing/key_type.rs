@@ -37,7 +37,9 @@ impl SigningKeyType {
 
     /// Returns the type called `name`, or `None` for any other name, such as that of a cipher.
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|known| known.as_str() == name)
+        Self::ALL
+            .into_iter()
+            .find(|key_type| key_type.as_str() == name)
     }
 
     /// Returns the names of all types, for an error message.

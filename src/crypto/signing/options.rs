@@ -48,7 +48,7 @@ pub enum SaltLength {
     Bytes(usize),
 }
 
-/// Why a key has made no signature, or has not accepted one.
+/// Error from making or verifying a signature.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SignatureError {
     /// The signature is not that of the message.
@@ -115,15 +115,17 @@ impl AwsAlgorithm {
 
     /// Returns the algorithm called `name`, or `None` if it is not supported.
     pub fn parse(name: &str) -> Option<&'static Self> {
-        AWS_ALGORITHMS.iter().find(|known| known.name == name)
+        AWS_ALGORITHMS
+            .iter()
+            .find(|algorithm| algorithm.name == name)
     }
 
     /// Returns the names of the algorithms that keys of `key_type` support.
     pub fn names_for(key_type: SigningKeyType) -> Vec<&'static str> {
         AWS_ALGORITHMS
             .iter()
-            .filter(|known| known.key_types.contains(&key_type))
-            .map(|known| known.name)
+            .filter(|algorithm| algorithm.key_types.contains(&key_type))
+            .map(|algorithm| algorithm.name)
             .collect()
     }
 }

@@ -27,12 +27,10 @@ impl PublicKey {
     /// Returns the key as Vault shows it: the raw bytes in base64 for Ed25519 and ML-DSA, and
     /// otherwise PEM.
     pub fn to_vault_text(&self) -> String {
-        match self
-            .raw_bytes()
-            .filter(|_| self.key_type.default_hash().is_none())
-        {
-            Some(raw) => base64::encode(raw),
-            None => self.to_pem(),
+        let is_ed25519_or_ml_dsa = self.key_type.default_hash().is_none();
+        match self.raw_bytes() {
+            Some(raw) if is_ed25519_or_ml_dsa => base64::encode(raw),
+            _ => self.to_pem(),
         }
     }
 
@@ -54,7 +52,7 @@ impl PublicKey {
             ParsedPublicKey::new(algorithm, &self.der).map_err(|_| SignatureError::Failed)
         };
 
-        let verified = match Algorithm::of(self.key_type) {
+        let result = match Algorithm::of(self.key_type) {
             Algorithm::Ecdsa(curve) => {
                 let key = parse(curve.verifying[usize::from(options.is_jws)])?;
                 key.verify_digest_sig(&curve.digest(input, options)?, signature)
@@ -72,6 +70,6 @@ impl PublicKey {
                 return Ok(false);
             }
         };
-        Ok(verified.is_ok())
+        Ok(result.is_ok())
     }
 }

@@ -54,20 +54,18 @@ fn a_digest_stands_for_its_message_and_needs_its_length() {
     ]
     .map(key)
     {
-        let whole = SignatureOptions {
+        let unhashed = SignatureOptions {
             hash: Some(HashAlgorithm::Sha384),
             ..SignatureOptions::default()
         };
-        let (prehashed, digest) = (
-            SignatureOptions {
-                is_prehashed: true,
-                ..whole
-            },
-            HashAlgorithm::Sha384.digest(b"x"),
-        );
+        let prehashed = SignatureOptions {
+            is_prehashed: true,
+            ..unhashed
+        };
+        let digest = HashAlgorithm::Sha384.digest(b"x");
 
         let (_, signature) = key.sign(None, &digest, prehashed).unwrap();
-        assert_eq!(key.verify(1, b"x", &signature, whole), Ok(()));
+        assert_eq!(key.verify(1, b"x", &signature, unhashed), Ok(()));
 
         for length in [0, 20, 47, 65] {
             assert_eq!(
@@ -82,21 +80,22 @@ fn a_digest_stands_for_its_message_and_needs_its_length() {
 fn only_auto_accepts_both_salt_lengths() {
     use SaltLength::{Auto, Bytes, Hash};
     let key = key(SigningKeyType::Rsa2048);
-    let with = |salt_length| SignatureOptions {
+    let with_salt = |salt_length| SignatureOptions {
         salt_length,
         ..SignatureOptions::default()
     };
-    for (signed, expected) in [
+    for (signing_salt, expected) in [
         (Auto, [true, false, false, true]),
         (Hash, [true, true, true, false]),
     ] {
-        let (_, signature) = key.sign(None, b"x", with(signed)).unwrap();
-        let verified = [Auto, Hash, Bytes(32), Bytes(222)]
-            .map(|salt| key.verify(1, b"x", &signature, with(salt)).is_ok());
-        assert_eq!(verified, expected);
+        let (_, signature) = key.sign(None, b"x", with_salt(signing_salt)).unwrap();
+        // For this key, a digest has 32 bytes, and the longest salt has 222.
+        let results = [Auto, Hash, Bytes(32), Bytes(222)]
+            .map(|salt| key.verify(1, b"x", &signature, with_salt(salt)).is_ok());
+        assert_eq!(results, expected);
     }
     assert!(matches!(
-        key.sign(None, b"x", with(Bytes(20))),
+        key.sign(None, b"x", with_salt(Bytes(20))),
         Err(SignatureError::InvalidInput(_))
     ));
 }
@@ -107,7 +106,7 @@ fn new_versions_and_added_keys_verify_but_do_not_sign() {
     let (first, second) = (stored_version(key_type), stored_version(key_type));
     let mut old = VersionedSigningKey::new(first, VersionUse::SignAndVerify);
     old.add(3, Some(second.clone()), VersionUse::SignAndVerify);
-    let [of_first, of_second] =
+    let [first_signature, second_signature] =
         [1, 3].map(|number| old.sign(Some(number), b"x", options).unwrap().1);
 
     let mut key = VersionedSigningKey::new(stored_version(key_type), VersionUse::Nothing);
@@ -116,7 +115,7 @@ fn new_versions_and_added_keys_verify_but_do_not_sign() {
     key.added.push(old);
     assert_eq!(key.sign(None, b"x", options).unwrap().0, 2);
     for number in [3, 4] {
-        assert_eq!(key.verify(number, b"x", &of_second, options), Ok(()));
+        assert_eq!(key.verify(number, b"x", &second_signature, options), Ok(()));
         assert_eq!(
             key.sign(Some(number), b"x", options),
             Err(SignatureError::UnknownVersion)
@@ -127,7 +126,7 @@ fn new_versions_and_added_keys_verify_but_do_not_sign() {
         Err(SignatureError::DisabledVersion)
     );
     assert_eq!(
-        key.verify(1, b"x", &of_first, options),
+        key.verify(1, b"x", &first_signature, options),
         Err(SignatureError::DisabledVersion)
     );
 }

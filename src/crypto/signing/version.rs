@@ -35,11 +35,12 @@ impl SigningKeyVersion {
         key_type: SigningKeyType,
         created_by: String,
     ) -> Result<Self, KeyGenerationError> {
-        let key = PrivateKey::generate(key_type).ok();
-        let version = key.and_then(|key| Self::new(key_type, &key, Timestamp::now()));
+        let key = PrivateKey::generate(key_type).map_err(|_| KeyGenerationError::KeyPair)?;
+        let version =
+            Self::new(key_type, &key, Timestamp::now()).ok_or(KeyGenerationError::KeyPair)?;
         Ok(Self {
             created_by,
-            ..version.ok_or(KeyGenerationError::KeyPair)?
+            ..version
         })
     }
 
@@ -100,16 +101,17 @@ impl SigningKeyVersion {
         let message = stored::KeyVersion::from_base64(stored)?;
         let mut key = message.key.ok_or(DecodeError::NoSecretKey)?;
 
-        let public = key.signing.take().filter(|_| key.r#type == SIGNING_KEY);
-        let public = public.and_then(|public| {
-            Some(PublicKey {
-                key_type: SigningKeyType::parse(&public.key_type)?,
+        let wrong_type = DecodeError::SecretKeyType(key.r#type);
+        let public_key = match key.signing.take() {
+            Some(public) if key.r#type == SIGNING_KEY => PublicKey {
+                key_type: SigningKeyType::parse(&public.key_type).ok_or(wrong_type)?,
                 der: public.der,
-            })
-        });
+            },
+            _ => return Err(wrong_type),
+        };
 
         Ok(Self {
-            public_key: public.ok_or(DecodeError::SecretKeyType(key.r#type))?,
+            public_key,
             private_key: SecretBytes::new(std::mem::take(&mut key.key)),
             created_at: decode_timestamp(message.created_at.unwrap_or_default()),
             created_by: message.created_by,

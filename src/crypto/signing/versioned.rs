@@ -34,11 +34,11 @@ pub enum VersionUse {
 }
 
 struct Version {
-    allowed: VersionUse,
+    allowed_use: VersionUse,
     /// `None` if the version is erased.
     stored: Option<SigningKeyVersion>,
-    /// The private key, from its first use on. `None` if it is invalid.
-    parsed: OnceLock<Option<PrivateKey>>,
+    /// The private key, which is parsed at its first use. `None` if it is invalid.
+    private_key: OnceLock<Option<PrivateKey>>,
 }
 
 impl Version {
@@ -49,26 +49,26 @@ impl Version {
 
 impl VersionedSigningKey {
     /// Creates a key that has only its first version.
-    pub fn new(first: SigningKeyVersion, allowed: VersionUse) -> Self {
+    pub fn new(first: SigningKeyVersion, allowed_use: VersionUse) -> Self {
         let mut key = Self {
             first: first.without_private_key(),
             versions: BTreeMap::new(),
             added: Vec::new(),
             is_disabled: false,
         };
-        key.add(FIRST_VERSION, Some(first), allowed);
+        key.add(FIRST_VERSION, Some(first), allowed_use);
         key
     }
 
     /// Adds version `number`. `stored` is `None` if the version is erased.
-    pub fn add(&mut self, number: u32, stored: Option<SigningKeyVersion>, allowed: VersionUse) {
-        let parsed = OnceLock::new();
+    pub fn add(&mut self, number: u32, stored: Option<SigningKeyVersion>, allowed_use: VersionUse) {
+        let private_key = OnceLock::new();
         self.versions.insert(
             number,
             Box::new(Version {
-                allowed,
+                allowed_use,
                 stored,
-                parsed,
+                private_key,
             }),
         );
     }
@@ -116,29 +116,26 @@ impl VersionedSigningKey {
     ) -> Result<(u32, Vec<u8>), SignatureError> {
         let options = options.resolve(self.key_type(), input)?;
 
-        let found = match number {
+        let entry = match number {
             Some(number) => self.versions.get_key_value(&number),
             None => self
                 .versions
                 .iter()
-                .rfind(|(_, version)| version.allowed == VersionUse::SignAndVerify),
+                .rfind(|(_, version)| version.allowed_use == VersionUse::SignAndVerify),
         };
-        let (number, version) = found.ok_or(SignatureError::UnknownVersion)?;
-        let stored = match (&version.stored, version.allowed) {
+        let (number, version) = entry.ok_or(SignatureError::UnknownVersion)?;
+        let stored = match (&version.stored, version.allowed_use) {
             (Some(stored), VersionUse::SignAndVerify) => stored,
             (_, VersionUse::Verify) => return Err(SignatureError::UnknownVersion),
             _ => return Err(SignatureError::DisabledVersion),
         };
 
         let key = version
-            .parsed
-            .get_or_init(|| PrivateKey::parse(self.key_type(), stored.private_key.expose()).ok());
-        Ok((
-            *number,
-            key.as_ref()
-                .ok_or(SignatureError::Failed)?
-                .sign(input, options)?,
-        ))
+            .private_key
+            .get_or_init(|| PrivateKey::parse(self.key_type(), stored.private_key.expose()).ok())
+            .as_ref()
+            .ok_or(SignatureError::Failed)?;
+        Ok((*number, key.sign(input, options)?))
     }
 
     /// Checks that version `number` of this key, or of an added key, has made `signature` for
@@ -156,7 +153,7 @@ impl VersionedSigningKey {
     ) -> Result<(), SignatureError> {
         let options = options.resolve(self.key_type(), input)?;
 
-        let is_disabled = |version: &Version| version.allowed == VersionUse::Nothing;
+        let is_disabled = |version: &Version| version.allowed_use == VersionUse::Nothing;
         // Disabling a version also stops added versions of that number, which cannot be disabled on
         // their own.
         if self

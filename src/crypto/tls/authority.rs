@@ -36,7 +36,7 @@ impl Authority {
     }
 
     fn with_key(key: CertificateKey, lifetime: Duration) -> Result<Self, CertificateError> {
-        let certificate = own_parameters(&key, lifetime)?
+        let certificate = ca_parameters(&key, lifetime)?
             .self_signed(&key)
             .map_err(CertificateError::Signing)?
             .der()
@@ -90,7 +90,7 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
 
-        let issuer = Issuer::new(own_parameters(&self.key, Duration::ZERO)?, &self.key);
+        let issuer = Issuer::new(ca_parameters(&self.key, Duration::ZERO)?, &self.key);
         let certificate = params
             .signed_by(&key, &issuer)
             .map_err(CertificateError::Signing)?
@@ -103,7 +103,7 @@ impl Authority {
 /// Returns the contents of the certificate of the authority with `key`. The name and the key
 /// identifier must never change, because signed certificates refer to the stored certificate by
 /// them.
-fn own_parameters(
+fn ca_parameters(
     key: &CertificateKey,
     lifetime: Duration,
 ) -> Result<CertificateParams, CertificateError> {
@@ -163,6 +163,7 @@ impl ServerNames {
             match *name {
                 GeneralName::DNSName(name) => names.dns.push(name.to_owned()),
                 GeneralName::IPAddress(bytes) => {
+                    // The length decides whether the address is IPv4 or IPv6.
                     names
                         .ips
                         .extend(<[u8; 4]>::try_from(bytes).map(IpAddr::from));
@@ -231,23 +232,24 @@ mod tests {
                 server_auth: true,
             };
 
-            let (_, signed) = authority.issue(&request).expect("signed");
-            assert_eq!(ServerNames::of(&signed).as_ref(), Ok(&names));
-            let [end, last] = [&signed, authority.certificate()]
+            let (_, issued) = authority.issue(&request).expect("signed");
+            assert_eq!(ServerNames::of(&issued).as_ref(), Ok(&names));
+            let [expiry, authority_expiry] = [&issued, authority.certificate()]
                 .map(|der| certificate::not_after(der).expect("a time"));
-            assert_eq!(end.cmp(&last), expected);
+            assert_eq!(expiry.cmp(&authority_expiry), expected);
         }
     }
 
     #[test]
-    fn a_new_authority_uses_p256_and_a_released_one_keeps_ed25519() {
-        let released = CertificateKey::from(&ApiKey::generate().expect("a key"));
+    fn a_new_authority_uses_p256_and_an_older_one_keeps_ed25519() {
+        let ed25519_key = CertificateKey::from(&ApiKey::generate().expect("a key"));
         for (authority, algorithm) in [
             (Authority::generate(DAY), &rcgen::PKCS_ECDSA_P256_SHA256),
-            (Authority::with_key(released, DAY), &rcgen::PKCS_ED25519),
+            (Authority::with_key(ed25519_key, DAY), &rcgen::PKCS_ED25519),
         ] {
             let text = authority.expect("an authority").to_pem();
-            let authority = Authority::from_pem(text.expose().as_bytes()).expect("read again");
+            let authority =
+                Authority::from_pem(text.expose().as_bytes()).expect("a valid authority");
             let request = CertificateRequest {
                 common_name: None,
                 dns: &[],
@@ -256,9 +258,9 @@ mod tests {
                 server_auth: true,
             };
 
-            let (key, signed) = authority.issue(&request).expect("signed");
+            let (key, issued) = authority.issue(&request).expect("signed");
             assert_eq!([authority.key.algorithm(), key.algorithm()], [algorithm; 2]);
-            assert_eq!(certificate::identity_of(&signed), Ok(key.identity()));
+            assert_eq!(certificate::identity_of(&issued), Ok(key.identity()));
         }
     }
 }

@@ -104,7 +104,7 @@ pub fn self_signed_by(
     key: &CertificateKey,
     request: &CertificateRequest<'_>,
 ) -> Result<CertificateDer<'static>, CertificateError> {
-    sign_itself(key, parameters(key, request)?)
+    self_sign(key, parameters(key, request)?)
 }
 
 /// Creates a self-signed certificate for a server at `ip`, which is valid from 1970 to 9999. A
@@ -128,10 +128,10 @@ pub fn self_signed_without_expiry(
     let mut params = parameters(key, &request)?;
     params.not_before = SystemTime::UNIX_EPOCH.into();
     params.not_after = (SystemTime::UNIX_EPOCH + Duration::from_secs(LAST_TIME_SECONDS)).into();
-    sign_itself(key, params)
+    self_sign(key, params)
 }
 
-fn sign_itself(
+fn self_sign(
     key: &CertificateKey,
     mut params: CertificateParams,
 ) -> Result<CertificateDer<'static>, CertificateError> {
@@ -298,7 +298,8 @@ pub fn has_lost_intermediate(
     let has_other_issuer = |der: &CertificateDer<'_>| {
         parse(der).is_ok_and(|parsed| parsed.issuer() != parsed.subject())
     };
-    matches!(renewed, [own] if has_other_issuer(own)) && former.iter().skip(1).any(has_other_issuer)
+    matches!(renewed, [leaf] if has_other_issuer(leaf))
+        && former.iter().skip(1).any(has_other_issuer)
 }
 
 pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {

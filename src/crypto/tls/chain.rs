@@ -47,63 +47,63 @@ impl FallbackVerifier {
         }
     }
 
-    /// Verifies a certificate that webpki has rejected with the error `refusal`. `sent` holds the
-    /// rest of the peer's chain.
+    /// Verifies a certificate that webpki has rejected with the error `rejection`. `peer_chain`
+    /// holds the rest of the peer's chain.
     ///
     /// The server name is not checked.
     ///
     /// # Errors
     ///
     /// Fails if the certificate or its chain is invalid. Only version 1 and CA certificates are
-    /// verified again: for any other rejection, `refusal` is returned unchanged.
+    /// verified again: for any other rejection, `rejection` is returned unchanged.
     pub fn verify_rejected(
         &self,
-        refusal: Error,
+        rejection: Error,
         certificate: &CertificateDer<'_>,
-        sent: &[CertificateDer<'_>],
+        peer_chain: &[CertificateDer<'_>],
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Error> {
-        if !is_ca_or_v1_rejection(&refusal) {
-            return Err(refusal);
+        if !is_ca_or_v1_rejection(&rejection) {
+            return Err(rejection);
         }
 
         let certificate = Certificate::parse(certificate)?;
-        // Check that webpki rejected this certificate, and not one of the intermediates in `sent`.
-        let is_meant = match certificate.parsed.version() {
+        // Check that webpki rejected this certificate, and not an intermediate in `peer_chain`.
+        let is_about_leaf = match certificate.parsed.version() {
             X509Version::V1 => true,
             X509Version::V3 => certificate.is_ca,
             _ => false,
         };
-        if !is_meant {
-            return Err(refusal);
+        if !is_about_leaf {
+            return Err(rejection);
         }
         certificate.check(purpose, now)?;
 
-        let sent: Vec<_> = sent
+        let peer_chain: Vec<_> = peer_chain
             .iter()
             .take(PEER_CERTIFICATES_MAX)
             .filter(|der| is_ca_to_webpki(der, now))
             .filter_map(|der| Certificate::parse(der).ok())
             .collect();
 
-        let mut last = &certificate;
+        let mut chain_end = &certificate;
         for intermediates in 0..=INTERMEDIATES_MAX {
             if self
                 .roots
                 .iter()
-                .any(|root| self.is_issued_by_root(last, root))
+                .any(|root| self.is_issued_by_root(chain_end, root))
             {
                 return Ok(());
             }
 
-            last = sent
+            chain_end = peer_chain
                 .iter()
                 .find(|issuer| {
                     issuer.may_issue(intermediates)
                         && issuer.check(purpose, now).is_ok()
-                        && last.parsed.issuer().as_raw() == issuer.parsed.subject().as_raw()
-                        && self.is_signed_with(last, &issuer.parsed.public_key().raw.into())
+                        && chain_end.parsed.issuer().as_raw() == issuer.parsed.subject().as_raw()
+                        && self.is_signed_with(chain_end, &issuer.parsed.public_key().raw.into())
                 })
                 .ok_or(CertificateError::UnknownIssuer)?;
         }
@@ -128,14 +128,14 @@ impl FallbackVerifier {
             return false;
         };
 
-        let named = signature_algorithm(&certificate.parsed);
+        let named_algorithm = signature_algorithm(&certificate.parsed);
         let signed = certificate.parsed.tbs_certificate.as_ref();
         let signature = &certificate.parsed.signature_value;
         signature.unused_bits == 0
             && self.algorithms.all.iter().any(|algorithm| {
                 // Try only the algorithm that the certificate names. Otherwise an unauthenticated
                 // peer could force one verification per supported algorithm.
-                Some(algorithm.signature_alg_id().as_ref()) == named
+                Some(algorithm.signature_alg_id().as_ref()) == named_algorithm
                     && key
                         .verify_signature(*algorithm, signed, &signature.data)
                         .is_ok()
@@ -183,14 +183,14 @@ pub(crate) fn check_trusted(
     let usage = parsed
         .extended_key_usage()
         .map_err(|_| CertificateError::BadEncoding)?;
-    let is_fit = usage.is_none_or(|usage| {
-        let named = match purpose {
+    let allows_purpose = usage.is_none_or(|usage| {
+        let names_purpose = match purpose {
             Purpose::Server => usage.value.server_auth,
             Purpose::Client => usage.value.client_auth,
         };
-        usage.value.any || named
+        usage.value.any || names_purpose
     });
-    if is_fit {
+    if allows_purpose {
         Ok(())
     } else {
         Err(CertificateError::InvalidPurpose)
@@ -198,8 +198,8 @@ pub(crate) fn check_trusted(
 }
 
 /// Returns whether webpki rejected a certificate for being a CA or version 1.
-fn is_ca_or_v1_rejection(refusal: &Error) -> bool {
-    let Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) = refusal else {
+fn is_ca_or_v1_rejection(rejection: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) = rejection else {
         return false;
     };
     matches!(
@@ -276,17 +276,17 @@ impl<'a> Certificate<'a> {
     /// the chain.
     fn may_issue(&self, intermediates: usize) -> bool {
         let max = self.intermediates_max.map(usize::try_from);
-        let is_near = max.is_none_or(|max| max.is_ok_and(|max| intermediates <= max));
-        self.is_ca && self.signs_certificates && is_near
+        let is_within_path_length = max.is_none_or(|max| max.is_ok_and(|max| intermediates <= max));
+        self.is_ca && self.signs_certificates && is_within_path_length
     }
 
     fn check(&self, purpose: Purpose, now: UnixTime) -> Result<(), CertificateError> {
         check_validity(&self.parsed, now)?;
-        let is_fit = match purpose {
+        let allows_purpose = match purpose {
             Purpose::Server => self.is_for_servers,
             Purpose::Client => self.is_for_clients,
         };
-        if is_fit {
+        if allows_purpose {
             Ok(())
         } else {
             Err(CertificateError::InvalidPurpose)
@@ -312,7 +312,7 @@ fn check_validity(
     now: UnixTime,
 ) -> Result<(), CertificateError> {
     let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    let at = |seconds: i64| {
+    let to_unix_time = |seconds: i64| {
         let since_epoch = u64::try_from(seconds).unwrap_or(0);
         UnixTime::since_unix_epoch(std::time::Duration::from_secs(since_epoch))
     };
@@ -322,13 +322,13 @@ fn check_validity(
     if seconds < not_before {
         return Err(CertificateError::NotValidYetContext {
             time: now,
-            not_before: at(not_before),
+            not_before: to_unix_time(not_before),
         });
     }
     if seconds > not_after {
         return Err(CertificateError::ExpiredContext {
             time: now,
-            not_after: at(not_after),
+            not_after: to_unix_time(not_after),
         });
     }
 

@@ -86,8 +86,8 @@ mod tests {
 
     #[test]
     fn certificate_validity_errors_show_dates() {
-        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        let (early, late) = (at(1_700_000_000), at(1_700_003_600));
+        let unix_time = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let (early, late) = (unix_time(1_700_000_000), unix_time(1_700_003_600));
         let expired = CertificateError::ExpiredContext {
             time: late,
             not_after: early,

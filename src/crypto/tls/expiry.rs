@@ -1,7 +1,8 @@
 //! Decides which of several certificates expires next, and from when an operator should be warned.
 //!
-//! A certificate is due in the last tenth of its lifetime. Programs that renew certificates act
-//! earlier than that.
+//! A certificate is *due* for replacement in the last tenth of its lifetime, but for at most 30
+//! days (90 for a CA). Programs that renew certificates act earlier than that. The expiry of a
+//! long-lived certificate is also *announced* 90 days ahead.
 
 use std::path::Path;
 
@@ -25,14 +26,14 @@ const OWN_AUTHORITIES_MAX: usize = 20;
 /// operator could react in time.
 const SHORT_LIFETIME_MAX: i64 = DAY + 2 * 60 * 60;
 
-/// Shortest lifetime of a certificate whose end is announced early. Its renewal is so rare that the
-/// operator has to learn the steps.
+/// Shortest lifetime of a certificate whose expiry is announced early. Its renewal is so rare that
+/// the operator has to learn the steps.
 const LONG_LIFETIME_MIN: i64 = 2 * 365 * DAY;
 
-/// How long before its end a certificate with a long lifetime is announced.
+/// How many seconds ahead the expiry of a long-lived certificate is announced.
 const ANNOUNCEMENT: i64 = 90 * DAY;
 
-/// The end of a certificate.
+/// The expiry of a certificate, and the time from which to warn about it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expiry {
     /// Subject of the certificate, possibly truncated.
@@ -46,7 +47,7 @@ pub struct Expiry {
 
 impl Expiry {
     fn of(certificate: &X509Certificate<'_>) -> Self {
-        let at = end(certificate);
+        let at = not_after(certificate);
         let lifetime = at - certificate.validity().not_before.timestamp();
         // Replacing an authority takes longer, because all its users are involved.
         let notice_max = if certificate.is_ca() {
@@ -71,8 +72,8 @@ impl Expiry {
         now >= self.due_from
     }
 
-    /// Returns whether the certificate lasts for years, and has at most 90 days left at the Unix
-    /// time `now`.
+    /// Returns whether an early notice is due at the Unix time `now`: the certificate has a
+    /// lifetime of at least two years, and at most 90 days left.
     pub fn is_announced(&self, now: i64) -> bool {
         self.has_long_lifetime && now >= self.at - ANNOUNCEMENT
     }
@@ -82,24 +83,25 @@ impl Expiry {
         first_due(latest_of_each_key(parse_all(chain)))
     }
 
-    /// Returns the issuer in a server's `chain` that is due first, or `None` without issuers. Of
-    /// the `authorities`, those count that have issued a certificate of the chain. Like the
-    /// server's own certificate, an issuer is due for at least 14 days.
+    /// Returns the issuer in a server's `chain` that is due first, or `None` without issuers. A
+    /// trusted certificate in `authorities` also counts if it has issued a certificate of the
+    /// chain. Like the server's own certificate, an issuer is due at least 14 days before it
+    /// expires.
     pub fn of_issuers(
         chain: &[CertificateDer<'_>],
         authorities: &[CertificateDer<'_>],
     ) -> Option<Self> {
         let chain = parse_all(chain);
         let mut issuers = parse_all(authorities);
-        let (own, others) = chain.split_first()?;
+        let (leaf, intermediates) = chain.split_first()?;
 
         issuers.retain(|issuer| {
-            issuer.subject() != own.subject()
+            issuer.subject() != leaf.subject()
                 && chain
                     .iter()
                     .any(|issued| issued.issuer() == issuer.subject())
         });
-        issuers.extend_from_slice(others);
+        issuers.extend_from_slice(intermediates);
 
         first_due(latest_of_each_key(issuers).into_iter().map(|issuer| Self {
             due_from: issuer.due_from.min(issuer.at - 14 * DAY),
@@ -107,11 +109,14 @@ impl Expiry {
         }))
     }
 
-    /// Returns the one of the `trusted` certificates that is due first, or `None` for a public
-    /// bundle. Certificates that have expired at `now` count only if no other is left, because they
-    /// often remain in a file after their replacement.
+    /// Returns the `trusted` certificate that is due first, or `None` for a public bundle.
+    /// Certificates that have expired at `now` count only if no other is left, because they often
+    /// remain in a file after their replacement.
     pub fn of_authorities(trusted: &[CertificateDer<'_>], now: i64) -> Option<Self> {
-        let trusted = Some(trusted).filter(|trusted| trusted.len() <= OWN_AUTHORITIES_MAX)?;
+        if trusted.len() > OWN_AUTHORITIES_MAX {
+            return None;
+        }
+
         let (valid, expired): (Vec<_>, Vec<_>) = latest_of_each_key(parse_all(trusted))
             .into_iter()
             .partition(|expiry| expiry.at >= now);
@@ -119,7 +124,7 @@ impl Expiry {
     }
 }
 
-fn end(certificate: &X509Certificate<'_>) -> i64 {
+fn not_after(certificate: &X509Certificate<'_>) -> i64 {
     certificate.validity().not_after.timestamp()
 }
 
@@ -130,12 +135,12 @@ fn parse_all<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<
         .collect()
 }
 
-/// Leaves out the certificates for whose public key there is a renewed one.
+/// Returns the latest expiry for each public key, so that a renewed certificate replaces the old.
 fn latest_of_each_key(mut certificates: Vec<X509Certificate<'_>>) -> Vec<Expiry> {
     certificates.sort_by_key(|certificate| {
         (
             certificate.tbs_certificate.subject_pki.raw,
-            -end(certificate),
+            -not_after(certificate),
         )
     });
     certificates.dedup_by_key(|certificate| certificate.tbs_certificate.subject_pki.raw);
@@ -148,7 +153,8 @@ fn first_due(expiries: impl IntoIterator<Item = Expiry>) -> Option<Expiry> {
         .min_by_key(|expiry| (expiry.due_from, expiry.at))
 }
 
-/// Returns the certificates in a file, or in the files of a directory. Blocks.
+/// Returns the certificates in a file, or in the files of a directory. Stops as soon as there are
+/// enough to recognize a public bundle. Blocks.
 pub fn certificates_at(path: &Path) -> Vec<CertificateDer<'static>> {
     pem::files_at(path)
         .flat_map(|(_, content)| pem::certificates(&content).unwrap_or_default())

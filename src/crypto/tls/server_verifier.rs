@@ -19,9 +19,9 @@ use crate::tls::unsupported;
 #[derive(Debug)]
 pub struct TrustedServerVerifier {
     /// The webpki verifier, or `None` if there are no roots.
-    by_roots: Option<Arc<WebPkiServerVerifier>>,
+    webpki_verifier: Option<Arc<WebPkiServerVerifier>>,
     /// Fallback for version 1 and CA certificates, which webpki always rejects.
-    issuers: FallbackVerifier,
+    fallback: FallbackVerifier,
     roots: Vec<CertificateDer<'static>>,
     pinned: Vec<CertificateDer<'static>>,
 }
@@ -40,9 +40,9 @@ impl TrustedServerVerifier {
     ) -> Result<Self, VerifierBuilderError> {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(roots.iter().cloned());
-        let issuers = FallbackVerifier::new(&store, provider);
+        let fallback = FallbackVerifier::new(&store, provider);
 
-        let by_roots = if store.is_empty() {
+        let webpki_verifier = if store.is_empty() {
             None
         } else {
             let builder =
@@ -51,8 +51,8 @@ impl TrustedServerVerifier {
         };
 
         Ok(Self {
-            by_roots,
-            issuers,
+            webpki_verifier,
+            fallback,
             roots,
             pinned,
         })
@@ -75,20 +75,25 @@ impl ServerCertVerifier for TrustedServerVerifier {
             return verify_root_as_server(end_entity, server_name, now);
         }
 
-        let Some(by_roots) = &self.by_roots else {
+        let Some(webpki_verifier) = &self.webpki_verifier else {
             return Err(CertificateError::UnknownIssuer.into());
         };
-        let verified =
-            by_roots.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        let verified = verified.map(drop).or_else(|refusal| match refusal {
+        let result = webpki_verifier.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        );
+        let result = result.map(drop).or_else(|rejection| match rejection {
             // webpki checks the name only after it has verified the chain, including all name
             // constraints.
             Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             ) => verify_name(end_entity, server_name),
-            refusal => {
-                self.issuers.verify_rejected(
-                    refusal,
+            rejection => {
+                self.fallback.verify_rejected(
+                    rejection,
                     end_entity,
                     intermediates,
                     Purpose::Server,
@@ -98,7 +103,7 @@ impl ServerCertVerifier for TrustedServerVerifier {
             }
         });
 
-        verified.map_err(|error| unsupported::explain(error, end_entity))?;
+        result.map_err(|error| unsupported::explain(error, end_entity))?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -127,26 +132,31 @@ fn verify_name(
     certificate: &CertificateDer<'_>,
     server_name: &ServerName<'_>,
 ) -> Result<(), Error> {
-    let has_wildcard = || {
-        let ServerName::DnsName(host) = server_name else {
-            return None;
-        };
-        let (_, parent) = host.as_ref().trim_end_matches('.').split_once('.')?;
-        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        let names = &parsed.subject_alternative_name().ok()??.value.general_names;
-        let wildcard = format!("*.{parent}");
-        Some(names.iter().any(|name| {
-            matches!(
-                name,
-                GeneralName::DNSName(name) if name.eq_ignore_ascii_case(&wildcard)
-            )
-        }))
+    match verify_server_name(&ParsedCertificate::try_from(certificate)?, server_name) {
+        Err(_) if has_wildcard_for(certificate, server_name) => Ok(()),
+        result => result,
+    }
+}
+
+/// Returns whether `certificate` has the name `*.PARENT` for a `server_name` like `HOST.PARENT`.
+fn has_wildcard_for(certificate: &CertificateDer<'_>, server_name: &ServerName<'_>) -> bool {
+    let ServerName::DnsName(host) = server_name else {
+        return false;
+    };
+    let Some((_, parent)) = host.as_ref().trim_end_matches('.').split_once('.') else {
+        return false;
+    };
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+        return false;
+    };
+    let Ok(Some(extension)) = parsed.subject_alternative_name() else {
+        return false;
     };
 
-    match verify_server_name(&ParsedCertificate::try_from(certificate)?, server_name) {
-        Err(_) if has_wildcard() == Some(true) => Ok(()),
-        verified => verified,
-    }
+    let wildcard = format!("*.{parent}");
+    extension.value.general_names.iter().any(
+        |name| matches!(name, GeneralName::DNSName(name) if name.eq_ignore_ascii_case(&wildcard)),
+    )
 }
 
 #[cfg(test)]

@@ -123,8 +123,10 @@ pub struct VaultBackup {
     archived_keys: Archive,
 }
 
+/// The settings of a key, which Vault calls its policy.
 #[derive(Serialize, Deserialize)]
 struct Settings {
+    /// Vault's number for the type of the key.
     #[serde(rename = "type")]
     kind: u32,
     /// The versions that can decrypt. Parsing moves them to the archive.
@@ -158,6 +160,7 @@ struct Archive {
     keys: Vec<Entry>,
 }
 
+/// One version of a key.
 #[derive(Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 struct Entry {
     key: Option<String>,
@@ -233,7 +236,10 @@ impl VaultBackup {
     ///
     /// [`BackupError::Malformed`] if a field is unusually long.
     pub fn to_text(&self) -> Result<SecretString, BackupError> {
-        let version_bytes = self.policy.signing_type().map_or(256, |_| 6 << 10);
+        // Upper bounds for the JSON of one version. Key pairs are much larger than secret keys.
+        let is_signing_key = self.policy.signing_type().is_some();
+        let version_bytes = if is_signing_key { 6 << 10 } else { 256 };
+
         // Use a buffer that can't grow, because growing would leave copies of the keys in memory.
         let mut json = Zeroizing::new(vec![
             0;
@@ -301,16 +307,15 @@ impl VaultBackup {
         numbers: RangeInclusive<u32>,
         decode: impl Fn(&Entry) -> Option<V>,
     ) -> Result<BTreeMap<u32, V>, BackupError> {
-        let versions = numbers.map(|number| {
-            let entry = self.entry(number);
-            Ok((
-                number,
-                entry
-                    .and_then(&decode)
-                    .ok_or(BackupError::Version(number))?,
-            ))
-        });
-        versions.collect()
+        let mut versions = BTreeMap::new();
+        for number in numbers {
+            let version = self
+                .entry(number)
+                .and_then(&decode)
+                .ok_or(BackupError::Version(number))?;
+            versions.insert(number, version);
+        }
+        Ok(versions)
     }
 
     fn entry(&self, number: u32) -> Option<&Entry> {
@@ -319,10 +324,11 @@ impl VaultBackup {
 
     /// Returns the index of a version in the archive, or `None` if the key can't have that version.
     fn index_of(&self, number: u32) -> Option<usize> {
+        if number > self.policy.latest_version {
+            return None;
+        }
         let index = number.checked_sub(self.policy.min_available_version)?;
-        usize::try_from(index)
-            .ok()
-            .filter(|_| number <= self.policy.latest_version)
+        usize::try_from(index).ok()
     }
 }
 
@@ -337,7 +343,8 @@ impl Settings {
             3 => SigningKeyType::Rsa2048,
             9 => SigningKeyType::Rsa3072,
             4 => SigningKeyType::Rsa4096,
-            // In Vault, the following numbers stand for other types.
+            // The following numbers are those of OpenBao, whose backups have `soft_deleted`. In
+            // Vault, they stand for other types.
             _ if self.soft_deleted.is_none() => return None,
             12 => SigningKeyType::MlDsa44,
             13 => SigningKeyType::MlDsa65,
@@ -353,7 +360,7 @@ impl Settings {
             0 => VaultCipher::Aes256,
             5 => VaultCipher::ChaCha20,
             8 => VaultCipher::Aes128,
-            // In Vault, this number stands for an HMAC key.
+            // Only in OpenBao. In Vault, this number stands for an HMAC key.
             11 if self.soft_deleted.is_some() => VaultCipher::XChaCha20,
             number => return unsupported(&number.to_string()),
         };
@@ -441,10 +448,12 @@ impl VaultKey {
     /// Returns version `number`, or `None` if the backup doesn't have it.
     pub fn version(&self, number: u32) -> Option<AnyVersion> {
         match &self.versions {
-            VaultVersions::Encryption(_, all) => {
-                all.get(&number).cloned().map(AnyVersion::Encryption)
+            VaultVersions::Encryption(_, versions) => {
+                versions.get(&number).cloned().map(AnyVersion::Encryption)
             }
-            VaultVersions::Signing(all) => all.get(&number).cloned().map(AnyVersion::Signing),
+            VaultVersions::Signing(versions) => {
+                versions.get(&number).cloned().map(AnyVersion::Signing)
+            }
         }
     }
 

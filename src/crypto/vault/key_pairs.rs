@@ -28,9 +28,13 @@ impl Decimal {
     /// Returns the number as `length` big-endian bytes, or `None` if it is invalid or too large.
     fn to_padded_bytes(&self, length: usize) -> Option<Zeroizing<Vec<u8>>> {
         let mut bytes = Zeroizing::new(vec![0_u8; length]);
-        let digits = Some(&self.0).filter(|digits| digits.len() <= 3 * length)?;
+        // A byte holds fewer than three decimal digits.
+        if self.0.len() > 3 * length {
+            return None;
+        }
 
-        for digit in digits.chars() {
+        // For each digit, multiply the number by 10 and add the digit.
+        for digit in self.0.chars() {
             let mut carry = u8::try_from(digit.to_digit(10)?).ok()?;
             for byte in bytes.iter_mut().rev() {
                 [carry, *byte] = (u16::from(*byte) * 10 + u16::from(carry)).to_be_bytes();

@@ -1,8 +1,8 @@
 //! Keys and ciphertexts of the transit engine of Vault and OpenBao.
 //!
-//! A key that is imported from there keeps its version numbers. The imported versions of an
-//! encryption key only decrypt, and the next version is one of our own. Those of a signing key go
-//! on signing.
+//! An imported key keeps its version numbers. The imported versions of an encryption key only
+//! decrypt, and the next version is one of our own. The imported versions of a signing key continue
+//! to sign.
 
 mod backup;
 mod format;

@@ -60,7 +60,7 @@ impl VersionedKey {
         ciphertext: &[u8],
         fields: TransitContext<'_>,
     ) -> Option<SecretBytes> {
-        let opened = self
+        let plaintext = self
             .usable_key(number)
             .and_then(|key| match key.vault_format() {
                 Some(format) => format.open(
@@ -76,17 +76,18 @@ impl VersionedKey {
                     .iter()
                     .find_map(|context| key.open(ciphertext, context).ok()),
             });
+        if plaintext.is_some() {
+            return plaintext;
+        }
 
-        // Skip an earlier copy of a disabled version, which would still decrypt. If the version is
-        // usable, the copy may have another secret, because clones of a Vault are rotated
-        // separately.
+        // Try the added keys. Skip an earlier copy of a disabled version, which would still
+        // decrypt. If the version is usable, the copy may have another secret, because clones of a
+        // Vault are rotated separately.
         let is_usable = self.usable_key(number).is_some();
-        let mut added = self
-            .added
+        self.added
             .iter()
-            .filter(|added| is_usable || !self.shares_imported_version(added, number));
-        opened
-            .or_else(|| added.find_map(|added| added.open_for_transit(number, ciphertext, fields)))
+            .filter(|added| is_usable || !self.shares_imported_version(added, number))
+            .find_map(|added| added.open_for_transit(number, ciphertext, fields))
     }
 
     /// Returns whether both keys have imported version `number` from the same key of Vault.
@@ -138,7 +139,8 @@ impl VersionedKey {
 
     fn usable_key(&self, number: u32) -> Option<&SecretKey> {
         match number {
-            FIRST_VERSION => Some(&self.first.key).filter(|_| !self.first_is_disabled),
+            FIRST_VERSION if self.first_is_disabled => None,
+            FIRST_VERSION => Some(&self.first.key),
             _ => self.version(number)?.key.as_ref(),
         }
     }

@@ -42,13 +42,13 @@ fn ciphertexts_match_the_vectors() {
         let number = vector["version"].as_u64().expect("a number");
         let number = u32::try_from(number).expect("a small number");
         let cipher = Cipher::parse(vector.text("cipher")).expect("a cipher");
-        let made = KeyVersion::import(cipher, vector.key("key"), Timestamp::ZERO, "")
+        let imported = KeyVersion::import(cipher, vector.key("key"), Timestamp::ZERO, "")
             .expect("random bytes");
         let key = match number {
-            FIRST_VERSION => VersionedKey::from(made),
+            FIRST_VERSION => VersionedKey::from(imported),
             _ => {
                 let mut key = VersionedKey::from(version(Cipher::Aes256));
-                key.add(number, made, true);
+                key.add(number, imported, true);
                 key
             }
         };
@@ -65,7 +65,7 @@ fn ciphertexts_match_the_vectors() {
 }
 
 #[test]
-fn a_key_that_was_never_rotated_encrypts_as_before() {
+fn a_key_that_was_never_rotated_encrypts_without_a_version_mark() {
     let key = key(&[]);
     let random = random::array().expect("random bytes");
     let ciphertext = key.seal(&random, b"data", b"context");
@@ -81,11 +81,14 @@ fn a_key_that_was_never_rotated_encrypts_as_before() {
 fn an_inactive_version_decrypts_but_does_not_encrypt() {
     let mut key = key(&[true]);
     let (added, before) = (version(Cipher::Aes256), key.clone());
-    let mut elsewhere = key.clone();
-    elsewhere.add(3, added.clone(), true);
+    let mut on_other_node = key.clone();
+    on_other_node.add(3, added.clone(), true);
     key.add(3, added, false);
-    assert_eq!((key.active_version(), elsewhere.active_version()), (2, 3));
-    let ciphertext = seal(&elsewhere, b"data", b"");
+    assert_eq!(
+        (key.active_version(), on_other_node.active_version()),
+        (2, 3)
+    );
+    let ciphertext = seal(&on_other_node, b"data", b"");
     assert!(key.has_version(3) && !before.has_version(3));
     assert!(key.open(&ciphertext, b"").is_ok());
     assert!(before.open(&ciphertext, b"").is_err());
@@ -127,44 +130,44 @@ proptest! {
         plaintext: Vec<u8>,
         context: Vec<u8>,
     ) {
-        let all = key(&later);
-        let mut key = VersionedKey::from(all.first().clone());
+        let final_key = key(&later);
+        let mut key = VersionedKey::from(final_key.first().clone());
         let mut ciphertexts = vec![seal(&key, &plaintext, &context)];
-        for (version, is_used) in all.later.iter().zip(&later) {
+        for (version, is_used) in final_key.later.iter().zip(&later) {
             let mut added =
                 KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, "").expect("a key");
             added.key = version.key.clone().expect("a key");
             key.add(version.number, added, *is_used);
             ciphertexts.push(seal(&key, &plaintext, &context));
         }
-        prop_assert_eq!(key.active_version(), all.active_version());
+        prop_assert_eq!(key.active_version(), final_key.active_version());
         for ciphertext in &mut ciphertexts {
             prop_assert_eq!(ciphertext.len(), plaintext.len() + 44);
-            let opened = all.open(ciphertext, &context).expect("opened");
+            let opened = final_key.open(ciphertext, &context).expect("opened");
             prop_assert_eq!(opened.expose(), plaintext.as_slice());
             // Decryption fails with a different context or version number.
-            prop_assert!(all.open(ciphertext, &[context.as_slice(), b"x"].concat()).is_err());
+            prop_assert!(final_key.open(ciphertext, &[context.as_slice(), b"x"].concat()).is_err());
             let last = ciphertext.last_mut().expect("a byte");
             *last ^= 1;
-            prop_assert!(all.open(ciphertext, &context).is_err());
+            prop_assert!(final_key.open(ciphertext, &context).is_err());
         }
     }
 }
 
 #[test]
 fn the_key_for_aws_client_secrets_stays_restricted() {
-    let made = |created_by: &str| {
+    let key_created_by = |created_by: &str| {
         let first = KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, created_by)
             .expect("random bytes");
         VersionedKey::from(first)
     };
-    let mut rotated = made(CLIENTS_KEY_CREATOR);
+    let mut rotated = key_created_by(CLIENTS_KEY_CREATOR);
     rotated.add(2, version(Cipher::Aes256), true);
     rotated.disable_first(false);
     assert!(rotated.is_clients_key() && rotated.hmac_created_by() == CLIENTS_KEY_CREATOR);
-    let mut other = made("amy");
+    let mut other = key_created_by("amy");
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
-    other.add_removed(made("bob"), false);
+    other.add_removed(key_created_by("bob"), false);
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
     other.add_removed(rotated, true);
     assert!(other.is_clients_key() && other.hmac_created_by() == CLIENTS_KEY_CREATOR);

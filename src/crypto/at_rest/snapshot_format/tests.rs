@@ -28,7 +28,7 @@ fn seal(plaintext: &[u8]) -> Vec<u8> {
         .seal_snapshot(Vec::new(), &RANDOM)
         .expect("a header");
     writer.write_all(plaintext).expect("chunks");
-    writer.flush().expect("memory");
+    writer.flush().expect("a write to memory");
     writer.finish().expect("the last chunk")
 }
 
@@ -53,7 +53,7 @@ fn open(backup: &[u8]) -> Result<Vec<u8>, SnapshotFormatError> {
 
 /// Returns a plaintext whose content differs from chunk to chunk.
 fn plaintext(length: usize) -> Vec<u8> {
-    let number = |at: usize| u8::try_from(at / CHUNK_BYTES + at % 251 % 7).expect("small");
+    let number = |index: usize| u8::try_from(index / CHUNK_BYTES + index % 251 % 7).expect("small");
     (0..length).map(number).collect()
 }
 
@@ -117,11 +117,11 @@ fn another_root_key_cannot_decrypt_a_backup() {
 #[test]
 fn any_modification_or_truncation_of_a_small_backup_is_detected() {
     let backup = seal(b"secret");
-    for at in 0..backup.len() {
-        assert!(open(&backup[..at]).is_err(), "cut at {at}");
+    for index in 0..backup.len() {
+        assert!(open(&backup[..index]).is_err(), "cut at {index}");
         let mut changed = backup.clone();
-        changed[at] ^= 1;
-        assert!(open(&changed).is_err(), "byte {at}");
+        changed[index] ^= 1;
+        assert!(open(&changed).is_err(), "byte {index}");
     }
     assert!(open(&[&backup[..], &[0]].concat()).is_err());
     assert!(open(&[&backup[..], &backup[..]].concat()).is_err());
@@ -132,7 +132,7 @@ fn chunks_cannot_be_cut_changed_or_moved() {
     let backup = seal(&plaintext(2 * CHUNK_BYTES + 77));
     let (header, chunks) = backup.split_at(HEADER_BYTES);
     let chunks: Vec<&[u8]> = chunks.chunks(SEALED_CHUNK).collect();
-    let refused = |order: &[usize]| {
+    let is_rejected = |order: &[usize]| {
         let mut other = header.to_vec();
         order
             .iter()
@@ -140,7 +140,7 @@ fn chunks_cannot_be_cut_changed_or_moved() {
         matches!(open(&other), Err(SnapshotFormatError::NotAuthentic))
     };
 
-    assert!(!refused(&[0, 1, 2]));
+    assert!(!is_rejected(&[0, 1, 2]));
     for order in [
         &[][..],
         &[0],
@@ -154,16 +154,16 @@ fn chunks_cannot_be_cut_changed_or_moved() {
         &[0, 1, 2, 2],
         &[0, 1, 1],
     ] {
-        assert!(refused(order), "{order:?}");
+        assert!(is_rejected(order), "{order:?}");
     }
 
     for (number, chunk) in chunks.iter().enumerate() {
         let start = HEADER_BYTES + number * SEALED_CHUNK;
-        for at in [start, start + 20, start + chunk.len() - 1] {
+        for index in [start, start + 20, start + chunk.len() - 1] {
             let mut changed = backup.clone();
-            changed[at] ^= 0x80;
-            assert!(open(&changed).is_err(), "byte {at}");
-            assert!(open(&backup[..at]).is_err(), "cut at {at}");
+            changed[index] ^= 0x80;
+            assert!(open(&changed).is_err(), "byte {index}");
+            assert!(open(&backup[..index]).is_err(), "cut at {index}");
         }
     }
 }
@@ -177,7 +177,7 @@ fn chunks_of_two_backups_do_not_mix() {
     let mut writer = default_sealer()
         .seal_snapshot(Vec::new(), &random)
         .expect("a header");
-    writer.write_all(b"secret").expect("memory");
+    writer.write_all(b"secret").expect("a write to memory");
     let second = writer.finish().expect("the last chunk");
     let mixed = [&first[..HEADER_BYTES], &second[HEADER_BYTES..]].concat();
     assert!(matches!(
@@ -250,7 +250,7 @@ proptest! {
     ) {
         let mut writer = default_sealer().seal_snapshot(Vec::new(), &RANDOM).expect("a header");
         for part in &parts {
-            writer.write_all(part).expect("memory");
+            writer.write_all(part).expect("a write to memory");
         }
         let backup = writer.finish().expect("the last chunk");
         prop_assert_eq!(&backup, &seal(&parts.concat()));

@@ -32,16 +32,16 @@ fn from_pem(pem: &str) -> CertificateDer<'static> {
     pem::certificates(pem.as_bytes()).unwrap().remove(0)
 }
 
-/// Returns `der` with the first occurrence of `was` replaced by `becomes`, which must have the same
+/// Returns `der` with the first occurrence of `from` replaced by `to`, which must have the same
 /// length.
-fn patched(der: &[u8], was: &[u8], becomes: &[u8]) -> Vec<u8> {
-    assert_eq!(was.len(), becomes.len());
-    let at = der
-        .windows(was.len())
-        .position(|found| found == was)
+fn patched(der: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
+    assert_eq!(from.len(), to.len());
+    let index = der
+        .windows(from.len())
+        .position(|window| window == from)
         .unwrap();
     let mut patched = der.to_vec();
-    patched[at..at + was.len()].copy_from_slice(becomes);
+    patched[index..index + from.len()].copy_from_slice(to);
     patched
 }
 
@@ -278,9 +278,9 @@ proptest! {
         changes in proptest::collection::vec((0..2000usize, any::<u8>()), 1..4),
     ) {
         let mut der = from_pem(include_str!("../../testdata/pem/email-san.pem")).to_vec();
-        for (at, byte) in changes {
-            let at = at % der.len();
-            der[at] = byte;
+        for (index, byte) in changes {
+            let index = index % der.len();
+            der[index] = byte;
         }
         read_all(&der);
     }

@@ -41,7 +41,7 @@ impl Authority {
     }
 }
 
-fn named(name: &str, is_ca: IsCa) -> CertificateParams {
+fn params_named(name: &str, is_ca: IsCa) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -50,12 +50,12 @@ fn named(name: &str, is_ca: IsCa) -> CertificateParams {
 }
 
 fn params_with(name: &str, change: impl Fn(&mut CertificateParams)) -> CertificateParams {
-    let mut params = named(name, CA);
+    let mut params = params_named(name, CA);
     change(&mut params);
     params
 }
 
-fn refusal(cause: webpki::Error) -> Error {
+fn rejection(cause: webpki::Error) -> Error {
     CertificateError::Other(OtherError(Arc::new(cause))).into()
 }
 
@@ -64,21 +64,21 @@ fn now() -> UnixTime {
 }
 
 fn verify_rejected_with_root(
-    refusal: Error,
+    rejection: Error,
     root: &CertificateDer<'static>,
-    sent: &[&Authority],
+    peer_chain: &[&Authority],
     certificate: &CertificateDer<'_>,
 ) -> Result<(), Error> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone()).expect("a root");
-    let issuers = FallbackVerifier::new(&roots, &aws_lc_rs::default_provider());
-    let sent: Vec<_> = sent.iter().map(|sent| sent.der.clone()).collect();
-    issuers.verify_rejected(refusal, certificate, &sent, Purpose::Client, now())
+    let verifier = FallbackVerifier::new(&roots, &aws_lc_rs::default_provider());
+    let peer_chain: Vec<_> = peer_chain.iter().map(|ca| ca.der.clone()).collect();
+    verifier.verify_rejected(rejection, certificate, &peer_chain, Purpose::Client, now())
 }
 
-fn verify(root: &Authority, sent: &[&Authority], own: &Authority) -> Result<(), Error> {
-    let refusal = refusal(webpki::Error::CaUsedAsEndEntity);
-    verify_rejected_with_root(refusal, &root.der, sent, &own.der)
+fn verify(root: &Authority, peer_chain: &[&Authority], leaf: &Authority) -> Result<(), Error> {
+    let rejection = rejection(webpki::Error::CaUsedAsEndEntity);
+    verify_rejected_with_root(rejection, &root.der, peer_chain, &leaf.der)
 }
 
 fn unknown_issuer() -> Result<(), Error> {
@@ -87,28 +87,31 @@ fn unknown_issuer() -> Result<(), Error> {
 
 #[test]
 fn a_chain_leads_to_a_root() {
-    let root = Authority::root(named("root", CA));
-    assert_eq!(verify(&root, &[], &root.issue(named("own", CA))), Ok(()));
-
-    let first = root.issue(named("first", CA));
-    let second = first.issue(named("second", CA));
-    let own = second.issue(named("own", CA));
-    assert_eq!(verify(&root, &[&first, &second], &own), Ok(()));
-    assert_eq!(verify(&root, &[&second, &first], &own), Ok(()));
-    assert_eq!(verify(&root, &[&second], &own), unknown_issuer());
-    // A matching name is not enough without a valid signature.
-    let namesake = Authority::root(named("root", CA));
+    let root = Authority::root(params_named("root", CA));
     assert_eq!(
-        verify(&namesake, &[&first, &second], &own),
+        verify(&root, &[], &root.issue(params_named("own", CA))),
+        Ok(())
+    );
+
+    let first = root.issue(params_named("first", CA));
+    let second = first.issue(params_named("second", CA));
+    let leaf = second.issue(params_named("own", CA));
+    assert_eq!(verify(&root, &[&first, &second], &leaf), Ok(()));
+    assert_eq!(verify(&root, &[&second, &first], &leaf), Ok(()));
+    assert_eq!(verify(&root, &[&second], &leaf), unknown_issuer());
+    // A matching name is not enough without a valid signature.
+    let namesake = Authority::root(params_named("root", CA));
+    assert_eq!(
+        verify(&namesake, &[&first, &second], &leaf),
         unknown_issuer()
     );
-    let namesake = root.issue(named("second", CA));
-    assert_eq!(verify(&root, &[&first, &namesake], &own), unknown_issuer());
+    let namesake = root.issue(params_named("second", CA));
+    assert_eq!(verify(&root, &[&first, &namesake], &leaf), unknown_issuer());
 }
 
 #[test]
 fn an_issuer_must_be_allowed_to_issue_certificates() {
-    let root = Authority::root(named("root", CA));
+    let root = Authority::root(params_named("root", CA));
     let constraints = || {
         Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("example".to_owned())],
@@ -116,8 +119,8 @@ fn an_issuer_must_be_allowed_to_issue_certificates() {
         })
     };
 
-    for (what, params) in [
-        ("no CA", named("ca", IsCa::ExplicitNoCa)),
+    for (case, params) in [
+        ("no CA", params_named("ca", IsCa::ExplicitNoCa)),
         (
             "expired",
             params_with("ca", |ca| ca.not_after = date_time_ymd(2030, 1, 1)),
@@ -138,8 +141,8 @@ fn an_issuer_must_be_allowed_to_issue_certificates() {
         ),
     ] {
         let ca = root.issue(params);
-        let own = ca.issue(named("own", CA));
-        assert_eq!(verify(&root, &[&ca], &own), unknown_issuer(), "{what}");
+        let leaf = ca.issue(params_named("own", CA));
+        assert_eq!(verify(&root, &[&ca], &leaf), unknown_issuer(), "{case}");
     }
 
     let ca = root.issue(params_with("ca", |ca| {
@@ -147,23 +150,23 @@ fn an_issuer_must_be_allowed_to_issue_certificates() {
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         ca.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     }));
-    let next = ca.issue(named("next", CA));
+    let next = ca.issue(params_named("next", CA));
     assert_eq!(verify(&root, &[&ca], &next), Ok(()));
-    let own = next.issue(named("own", CA));
-    assert_eq!(verify(&root, &[&ca, &next], &own), unknown_issuer());
+    let leaf = next.issue(params_named("own", CA));
+    assert_eq!(verify(&root, &[&ca, &next], &leaf), unknown_issuer());
 
     let root = Authority::root(params_with("root", |root| {
         root.name_constraints = constraints();
     }));
-    let own = root.issue(named("own", CA));
-    assert_eq!(verify(&root, &[], &own), unknown_issuer());
+    let leaf = root.issue(params_named("own", CA));
+    assert_eq!(verify(&root, &[], &leaf), unknown_issuer());
 }
 
 #[test]
 fn the_certificate_itself_is_checked() {
-    let root = Authority::root(named("root", CA));
-    let expired = root.issue(params_with("own", |own| {
-        own.not_after = date_time_ymd(2030, 1, 1);
+    let root = Authority::root(params_named("root", CA));
+    let expired = root.issue(params_with("own", |leaf| {
+        leaf.not_after = date_time_ymd(2030, 1, 1);
     }));
     assert!(matches!(
         verify(&root, &[], &expired),
@@ -171,42 +174,42 @@ fn the_certificate_itself_is_checked() {
             CertificateError::ExpiredContext { .. }
         ))
     ));
-    let of_server = root.issue(params_with("own", |own| {
-        own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let server_only = root.issue(params_with("own", |leaf| {
+        leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     }));
     assert_eq!(
-        verify(&root, &[], &of_server),
+        verify(&root, &[], &server_only),
         Err(CertificateError::InvalidPurpose.into())
     );
 }
 
 #[test]
 fn other_webpki_rejections_are_not_overridden() {
-    let root = Authority::root(named("root", CA));
-    let (own, usual) = (
-        root.issue(named("own", CA)),
-        root.issue(named("own", IsCa::ExplicitNoCa)),
+    let root = Authority::root(params_named("root", CA));
+    let (leaf, not_a_ca) = (
+        root.issue(params_named("own", CA)),
+        root.issue(params_named("own", IsCa::ExplicitNoCa)),
     );
     let revoked = || Error::from(CertificateError::Revoked);
     assert_eq!(
-        verify_rejected_with_root(revoked(), &root.der, &[], &own.der),
+        verify_rejected_with_root(revoked(), &root.der, &[], &leaf.der),
         Err(revoked())
     );
     // The certificate is not a CA, so the rejection was about another certificate and still
     // applies.
-    assert!(verify(&root, &[], &usual).is_err());
+    assert!(verify(&root, &[], &not_a_ca).is_err());
 }
 
 #[test]
 fn version_1_certificates_are_accepted() {
     let read = |file: &[u8]| pem::certificates(file).expect("a certificate").remove(0);
-    let own = read(include_bytes!("../../testdata/pem/v1-issued.pem"));
+    let leaf = read(include_bytes!("../../testdata/pem/v1-issued.pem"));
     let ca = read(include_bytes!("../../testdata/pem/v1-ca.pem"));
     let verify = |root: &CertificateDer<'static>| {
-        let refusal = refusal(webpki::Error::UnsupportedCertVersion);
-        verify_rejected_with_root(refusal, root, &[], &own)
+        let rejection = rejection(webpki::Error::UnsupportedCertVersion);
+        verify_rejected_with_root(rejection, root, &[], &leaf)
     };
     assert_eq!(verify(&ca), Ok(()));
-    let other = Authority::root(named("CA", CA));
+    let other = Authority::root(params_named("CA", CA));
     assert_eq!(verify(&other.der), unknown_issuer());
 }

@@ -29,7 +29,7 @@ impl PemBlock {
         self.headers
             .iter()
             .rev()
-            .find(|(found, _)| found == name)
+            .find(|(header_name, _)| header_name == name)
             .map(|(_, value)| value.as_str())
     }
 
@@ -50,9 +50,9 @@ pub(super) fn read(file: &[u8]) -> (Vec<PemBlock>, bool) {
     let text = decoding::utf8(file);
     let mut blocks = Vec::new();
     let mut rest: &[u8] = &text;
-    while let Some((block, behind)) = next(rest) {
+    while let Some((block, remainder)) = next_block(rest) {
         blocks.push(block);
-        rest = behind;
+        rest = remainder;
     }
 
     let is_cut_off = rest
@@ -62,33 +62,31 @@ pub(super) fn read(file: &[u8]) -> (Vec<PemBlock>, bool) {
 }
 
 /// Returns the first block of `pem` and the bytes after it.
-fn next(pem: &[u8]) -> Option<(PemBlock, &[u8])> {
-    let mut open: Option<OpenBlock<'_>> = None;
-    let mut at = 0;
+fn next_block(pem: &[u8]) -> Option<(PemBlock, &[u8])> {
+    let mut open_block: Option<OpenBlock<'_>> = None;
+    let mut offset = 0;
     for line_with_end in pem.split_inclusive(|byte| *byte == b'\n') {
-        let start = at;
-        at += line_with_end.len();
+        let start = offset;
+        offset += line_with_end.len();
 
         // Trim the line, because blocks copied from YAML are indented.
         let line = line_with_end.trim_ascii();
         if let Some(label) = label_of(line, BEGIN) {
-            open = Some(OpenBlock {
+            open_block = Some(OpenBlock {
                 label,
                 headers: Vec::new(),
-                body_start: at,
+                body_start: offset,
                 in_headers: true,
             });
         } else if line.starts_with(END) {
-            let block = open.take().and_then(|open| {
-                (label_of(line, END)? == open.label)
-                    .then(|| open.close(&pem[..start]))
-                    .flatten()
-            });
-            if let Some(block) = block {
-                return Some((block, &pem[at..]));
+            if let Some(open_block) = open_block.take()
+                && label_of(line, END) == Some(open_block.label)
+                && let Some(block) = open_block.close(&pem[..start])
+            {
+                return Some((block, &pem[offset..]));
             }
-        } else if let Some(open) = &mut open {
-            open.read_header(line, at);
+        } else if let Some(open_block) = &mut open_block {
+            open_block.read_header(line, offset);
         }
     }
 
@@ -159,10 +157,10 @@ pub(super) fn encode(label: &str, headers: &str, der: &[u8]) -> String {
 
     let mut rest = body.as_str();
     while !rest.is_empty() {
-        let (line, behind) = rest.split_at(rest.len().min(COLUMNS));
+        let (line, remainder) = rest.split_at(rest.len().min(COLUMNS));
         text.push_str(line);
         text.push('\n');
-        rest = behind;
+        rest = remainder;
     }
 
     text.push_str("-----END ");

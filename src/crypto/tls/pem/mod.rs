@@ -82,19 +82,19 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
 
     let (blocks, is_cut_off) = block::read(pem);
     let mut certificates = Vec::new();
-    let mut others = Vec::new();
+    let mut other_labels = Vec::new();
     for mut block in blocks {
         if block.label == CERTIFICATE {
             certificates.push(CertificateDer::from(std::mem::take(&mut *block.der)));
         } else {
-            others.push(block.label);
+            other_labels.push(block.label);
         }
     }
 
-    match (certificates.is_empty(), others.is_empty()) {
+    match (certificates.is_empty(), other_labels.is_empty()) {
         _ if is_cut_off => Err(PemError::NoPem),
         (false, _) => Ok(certificates),
-        (true, false) => Err(PemError::NoCertificate(others)),
+        (true, false) => Err(PemError::NoCertificate(other_labels)),
         (true, true) => Err(PemError::NoPem),
     }
 }
@@ -117,8 +117,8 @@ pub fn files_at(path: &Path) -> impl Iterator<Item = (PathBuf, Zeroizing<Vec<u8>
         })
 }
 
-/// Returns which parts of a file are skipped without an error, or `None` if all its blocks can be
-/// used.
+/// Returns a warning about the parts of a file that are skipped without an error, or `None` if all
+/// its blocks can be used.
 pub fn skipped_parts(pem: &[u8]) -> Option<String> {
     let blocks = blocks(pem);
     let text = decoding::utf8(pem);
@@ -127,20 +127,23 @@ pub fn skipped_parts(pem: &[u8]) -> Option<String> {
             .filter(|window| *window == marker)
             .count()
     };
-    let written = count(b"-BEGIN ").max(count(b"-END "));
+    // Count the markers, because `blocks` omits damaged blocks.
+    let block_count = count(b"-BEGIN ").max(count(b"-END "));
 
     let is_usable = |block: &&PemBlock| {
         !block.label.ends_with(CERTIFICATE)
             || block.label == CERTIFICATE && certificate::spki_of(&block.der).is_ok()
     };
-    match written.saturating_sub(blocks.iter().filter(is_usable).count()) {
-        0 => (blocks.iter().filter(|block| block.is_private_key()).count() > 1)
-            .then(|| "only the first private key is used".to_owned()),
-        skipped => Some(format!(
-            "{skipped} of {written} PEM blocks are ignored, because they are damaged or have an \
-             unsupported form"
-        )),
+    let skipped = block_count.saturating_sub(blocks.iter().filter(is_usable).count());
+    if skipped > 0 {
+        return Some(format!(
+            "{skipped} of {block_count} PEM blocks are ignored, because they are damaged or have \
+             an unsupported form"
+        ));
     }
+
+    let private_keys = blocks.iter().filter(|block| block.is_private_key()).count();
+    (private_keys > 1).then(|| "only the first private key is used".to_owned())
 }
 
 /// Returns the first private key of a file, decrypted with `password` if necessary. Other blocks

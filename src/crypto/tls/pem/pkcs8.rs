@@ -69,11 +69,9 @@ fn parse(der: &[u8]) -> Option<EncryptedKeyInfo<'_>> {
     let hmac = match rest {
         [] => HMAC_SHA1,
         rest => {
-            der::take(
-                der::OBJECT_IDENTIFIER,
-                der::take_only_element(der::SEQUENCE, rest)?,
-            )?
-            .0
+            let identifier = der::take_only_element(der::SEQUENCE, rest)?;
+            let (oid, _parameters) = der::take(der::OBJECT_IDENTIFIER, identifier)?;
+            oid
         }
     };
 
@@ -97,7 +95,7 @@ fn parse(der: &[u8]) -> Option<EncryptedKeyInfo<'_>> {
             _ => return None,
         },
         salt,
-        iterations: number(iterations).filter(|number| number.get() <= ITERATIONS_MAX)?,
+        iterations: parse_integer(iterations).filter(|number| number.get() <= ITERATIONS_MAX)?,
         algorithm,
         iv: (iv.len() == algorithm.block_bytes()).then_some(iv)?,
         content: der::take_only_element(der::OCTET_STRING, content)?,
@@ -106,11 +104,12 @@ fn parse(der: &[u8]) -> Option<EncryptedKeyInfo<'_>> {
 
 /// Returns the parameters of an `AlgorithmIdentifier`, or `None` if its OID is not `algorithm`.
 fn parameters<'a>(algorithm: &[u8], identifier: &'a [u8]) -> Option<&'a [u8]> {
-    let (found, parameters) = der::take(der::OBJECT_IDENTIFIER, identifier)?;
-    (found == algorithm).then_some(parameters)
+    let (oid, parameters) = der::take(der::OBJECT_IDENTIFIER, identifier)?;
+    (oid == algorithm).then_some(parameters)
 }
 
-fn number(integer: &[u8]) -> Option<NonZeroU32> {
+/// Converts the content of a DER INTEGER. Returns `None` for 0, or for more than four bytes.
+fn parse_integer(integer: &[u8]) -> Option<NonZeroU32> {
     let mut bytes = [0; 4];
     let unused = bytes.len().checked_sub(integer.len())?;
     bytes[unused..].copy_from_slice(integer);

@@ -54,7 +54,7 @@ fn other_content_of_a_certificate_file_is_ignored() {
         assert_eq!(key(&pem, None).is_ok(), is_key, "{pem}");
     }
     let half = &CA_WITH_TEXT[..CA_WITH_TEXT.len() - 100];
-    let only = |label: &str| PemError::NoCertificate(vec![label.to_owned()]);
+    let no_certificate = |label: &str| PemError::NoCertificate(vec![label.to_owned()]);
     for (pem, error) in [
         (String::new(), PemError::NoPem),
         (" \n".to_owned(), PemError::NoPem),
@@ -62,7 +62,7 @@ fn other_content_of_a_certificate_file_is_ignored() {
         (EMAIL_SAN.replace("END", "FIN"), PemError::NoPem),
         // A partially written file must be rejected, so that it doesn't replace a complete one.
         (format!("{EMAIL_SAN}{half}"), PemError::NoPem),
-        (ED25519.to_owned(), only("PRIVATE KEY")),
+        (ED25519.to_owned(), no_certificate("PRIVATE KEY")),
     ] {
         assert_eq!(count(&pem), Err(error), "{pem}");
     }
@@ -164,7 +164,7 @@ fn malformed_encryption_is_refused() {
         .unwrap()
         .0;
 
-    for (was, becomes, error) in [
+    for (from, to, error) in [
         ("AES-256-CBC,", "AES-256-CBC", PemError::MalformedDekInfo),
         (iv, &iv[2..], PemError::MalformedDekInfo),
         (iv, "", PemError::MalformedDekInfo),
@@ -176,7 +176,7 @@ fn malformed_encryption_is_refused() {
             PemError::UnknownEncryption("RC2-CBC".to_owned()),
         ),
     ] {
-        let pem = EC_SEC1_AES256.replacen(was, becomes, 1);
+        let pem = EC_SEC1_AES256.replacen(from, to, 1);
         assert_eq!(key(&pem, Some("swordfish")), Err(error));
     }
 
@@ -189,13 +189,13 @@ fn malformed_encryption_is_refused() {
 #[test]
 fn a_line_break_may_be_part_of_a_password() {
     let der = ApiKey::from_seed(Key256::new([7; 32])).to_pkcs8_der();
-    for (password, given) in [
+    for (password, input) in [
         ("swordfish\n", "swordfish\n"),
         ("swordfish", "swordfish\r\n"),
     ] {
         let encrypted = encrypt_private_key(der.expose(), password).unwrap();
-        let read = key(encrypted.expose(), Some(given)).unwrap();
-        assert_eq!(read.secret_der(), der.expose());
+        let parsed = key(encrypted.expose(), Some(input)).unwrap();
+        assert_eq!(parsed.secret_der(), der.expose());
     }
 }
 
@@ -206,10 +206,10 @@ fn keys_are_written_and_read() {
     let plain = encode_private_key(der.expose());
     let encrypted = encrypt_private_key(der.expose(), "swordfish").unwrap();
     for (pem, password) in [(&plain, None), (&encrypted, Some("swordfish"))] {
-        let read = key(pem.expose(), password).unwrap();
-        assert_eq!(read.secret_der(), der.expose());
-        let read = api_key_from_pkcs8(read.secret_der()).unwrap();
-        assert!(read.seed() == api_key.seed());
+        let parsed = key(pem.expose(), password).unwrap();
+        assert_eq!(parsed.secret_der(), der.expose());
+        let parsed = api_key_from_pkcs8(parsed.secret_der()).unwrap();
+        assert!(parsed.seed() == api_key.seed());
     }
     let lines: Vec<&str> = encrypted.expose().lines().collect();
     assert_eq!(
@@ -219,8 +219,8 @@ fn keys_are_written_and_read() {
     assert_eq!(lines[2].len(), "DEK-Info: AES-256-CBC,".len() + 32);
     assert_eq!(lines[3], "");
     assert_eq!(lines.last(), Some(&"-----END PRIVATE KEY-----"));
-    let again = encrypt_private_key(der.expose(), "swordfish").unwrap();
-    assert_ne!(again.expose(), encrypted.expose());
+    let second_encryption = encrypt_private_key(der.expose(), "swordfish").unwrap();
+    assert_ne!(second_encryption.expose(), encrypted.expose());
 }
 
 #[test]
@@ -309,20 +309,20 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_encrypted_key_never_panics(at in 0..400usize, byte: u8) {
+    fn a_changed_encrypted_key_never_panics(index in 0..400usize, byte: u8) {
         let mut pem = EC_SEC1_AES256.as_bytes().to_vec();
-        let at = at % pem.len();
-        pem[at] = byte;
+        let index = index % pem.len();
+        pem[index] = byte;
         read_all(&pem);
     }
 
     #[test]
-    fn a_changed_encrypted_pkcs8_key_never_panics(at in 0..155usize, byte: u8) {
+    fn a_changed_encrypted_pkcs8_key_never_panics(index in 0..155usize, byte: u8) {
         let file = include_str!("../../testdata/pem/encrypted-pkcs8.pem");
         let mut der = blocks(file.as_bytes()).remove(0).der;
         // Don't change the iteration count, because a large count would make the test slow.
-        if !(43..47).contains(&at) {
-            der[at] = byte;
+        if !(43..47).contains(&index) {
+            der[index] = byte;
         }
         read_all(block::encode(ENCRYPTED_PRIVATE_KEY, "", &der).as_bytes());
     }

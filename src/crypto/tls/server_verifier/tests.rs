@@ -87,22 +87,23 @@ fn a_root_as_server_certificate_needs_a_matching_name_and_validity() {
             ))
         ));
 
-        let at = |seconds| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
+        let unix_time =
+            |seconds| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
         assert!(matches!(
-            verify(&server, &root, "127.0.0.1", at(1)),
+            verify(&server, &root, "127.0.0.1", unix_time(1)),
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidYetContext { .. }
             ))
         ));
         assert!(matches!(
-            verify(&server, &root, "127.0.0.1", at(1 << 38)),
+            verify(&server, &root, "127.0.0.1", unix_time(1 << 38)),
             Err(Error::InvalidCertificate(
                 CertificateError::ExpiredContext { .. }
             ))
         ));
 
-        let stranger = certificate(is_ca);
-        assert!(verify(&server, &stranger, "127.0.0.1", UnixTime::now()).is_err());
+        let untrusted = certificate(is_ca);
+        assert!(verify(&server, &untrusted, "127.0.0.1", UnixTime::now()).is_err());
     }
 }
 
@@ -112,16 +113,16 @@ fn a_server_certificate_may_be_marked_as_a_ca() {
     let (ca_key, server_key) = (key(), key());
     let root = params(true).self_signed(&ca_key).expect("a certificate");
     let issuer = Issuer::new(params(true), ca_key);
-    let own = params(true)
+    let leaf = params(true)
         .signed_by(&server_key, &issuer)
         .expect("a certificate")
         .der()
         .clone();
     let server = verifier_with(&[root.der()], &[]);
     let now = UnixTime::now();
-    assert_eq!(verify(&server, &own, "127.0.0.1", now), Ok(()));
+    assert_eq!(verify(&server, &leaf, "127.0.0.1", now), Ok(()));
     assert!(matches!(
-        verify(&server, &own, "127.0.0.2", now),
+        verify(&server, &leaf, "127.0.0.2", now),
         Err(Error::InvalidCertificate(
             CertificateError::NotValidForNameContext { .. }
         ))
@@ -129,7 +130,7 @@ fn a_server_certificate_may_be_marked_as_a_ca() {
     // A root with the same name but a different key.
     let server = verifier_with(&[&certificate(true)], &[]);
     assert_eq!(
-        verify(&server, &own, "127.0.0.1", now),
+        verify(&server, &leaf, "127.0.0.1", now),
         Err(CertificateError::UnknownIssuer.into())
     );
 }
@@ -161,7 +162,7 @@ fn verify_issued(
     .map_err(|error| error.to_string())
 }
 
-fn named(name: &str) -> CertificateParams {
+fn params_named(name: &str) -> CertificateParams {
     let mut params = CertificateParams::new([name.to_owned()]).expect("a name");
     params
         .distinguished_name
@@ -183,7 +184,7 @@ fn constrained_ca(
 
 #[test]
 fn a_wildcard_may_precede_a_single_label() {
-    let (server, host) = (named("*.vault-internal"), "Vault-0.vault-internal");
+    let (server, host) = (params_named("*.vault-internal"), "Vault-0.vault-internal");
     assert_eq!(verify_issued(params(true), &server, host, true), Ok(()));
     assert!(verify_issued(params(true), &server, host, false).is_err());
     for other in [
@@ -210,9 +211,13 @@ fn a_wildcard_may_precede_a_single_label() {
 
 #[test]
 fn an_unsupported_certificate_is_rejected_with_a_remedy() {
-    let (plain, mut any_purpose, mut critical_policy) =
-        (named("a.test"), named("a.test"), named("a.test"));
+    let (plain, mut any_purpose, mut critical_policy) = (
+        params_named("a.test"),
+        params_named("a.test"),
+        params_named("a.test"),
+    );
     any_purpose.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::Any];
+    // The extension certificatePolicies, with the single policy 1.2.3.4.
     let mut policy = rcgen::CustomExtension::from_oid_content(
         &[2, 5, 29, 32],
         vec![0x30, 7, 0x30, 5, 6, 3, 42, 3, 4],
