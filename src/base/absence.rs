@@ -5,7 +5,7 @@ use std::fmt;
 /// The reason why a node can't be reached.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Absence {
-    /// The cause, on which programs decide.
+    /// The cause, for code that acts on it.
     pub cause: AbsenceCause,
     /// The description for people.
     pub text: String,
@@ -37,7 +37,7 @@ pub enum AbsenceCause {
     Stopped,
     /// The host name can't be looked up.
     Lookup,
-    /// A write to the member's disk does not end.
+    /// A write to the member's disk hangs.
     HungDisk,
     /// Any other cause, or one that only a newer release knows.
     #[default]
@@ -66,7 +66,7 @@ impl AbsenceCause {
     pub fn named(name: &str) -> Self {
         Self::NAMES
             .into_iter()
-            .find(|(_, known)| *known == name)
+            .find(|(_, cause_name)| *cause_name == name)
             .map_or(Self::Other, |(cause, _)| cause)
     }
 

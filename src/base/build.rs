@@ -1,13 +1,13 @@
-//! Tells optimized builds their commit.
+//! Build script that embeds the Git commit in optimized builds.
 
 use std::path::Path;
 use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    // Not in other builds: they would start again after every commit.
+    // Skip debug builds, which would otherwise be recompiled after every commit.
     if std::env::var_os("PROFILE").is_some_and(|profile| profile == "release") {
-        tell_commit();
+        embed_commit();
     }
 }
 
@@ -29,18 +29,19 @@ fn sources() -> Vec<String> {
     sources
 }
 
-/// Sets `KES_COMMIT` for the crate, unless it is given or this is no checkout.
-fn tell_commit() {
+/// Sets `KES_COMMIT` for the crate, unless the variable is already set or the source is not a Git
+/// checkout.
+fn embed_commit() {
     println!("cargo::rerun-if-env-changed=KES_COMMIT");
-    // An unpacked archive can lie in the repository of somebody else.
+    // Require our own `.git`, because an unpacked archive can be inside an unrelated repository.
     if std::env::var_os("KES_COMMIT").is_some() || !Path::new(ROOT).join(".git").exists() {
         return;
     }
 
     // The log of HEAD changes with every commit, and whenever another one is checked out.
-    let log = git(&["rev-parse", "--git-path", "logs/HEAD"]);
+    let head_log = git(&["rev-parse", "--git-path", "logs/HEAD"]);
     let sources = sources();
-    for path in log.iter().chain(&sources) {
+    for path in head_log.iter().chain(&sources) {
         let path = Path::new(ROOT).join(path);
         if path.exists() {
             println!("cargo::rerun-if-changed={}", path.display());
@@ -53,14 +54,14 @@ fn tell_commit() {
     let mut status = vec!["--no-optional-locks", "status", "--porcelain", "--"];
     status.extend(sources.iter().map(String::as_str));
     let changes = git(&status);
-    let mark = match changes {
+    let suffix = match changes {
         Some(changes) if !changes.is_empty() => "-dirty",
         _ => "",
     };
-    println!("cargo::rustc-env=KES_COMMIT={commit}{mark}");
+    println!("cargo::rustc-env=KES_COMMIT={commit}{suffix}");
 }
 
-/// What git prints; `None` if it fails or is not installed.
+/// Runs git and returns its output. Returns `None` if git fails or is not installed.
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git")
         .current_dir(ROOT)
@@ -71,7 +72,8 @@ fn git(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| text.trim().to_owned())
 }
 
-/// `cargo install --git` makes a checkout without the program `git`.
+/// Reads the current commit from the files in `.git`. `cargo install --git` makes a checkout even
+/// if the program `git` is not installed.
 fn commit_without_git() -> Option<String> {
     let read = |name: &str| std::fs::read_to_string(Path::new(ROOT).join(".git").join(name)).ok();
     let head = read("HEAD")?;

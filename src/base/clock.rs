@@ -183,12 +183,12 @@ pub struct ManualClock(std::sync::Mutex<Duration>);
 
 #[cfg(any(test, feature = "test-util"))]
 impl ManualClock {
-    /// Advances the clock by `by`.
-    pub fn advance(&self, by: Duration) {
+    /// Advances the clock by `duration`.
+    pub fn advance(&self, duration: Duration) {
         *self
             .0
             .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) += by;
+            .unwrap_or_else(std::sync::PoisonError::into_inner) += duration;
     }
 }
 
@@ -208,24 +208,24 @@ mod tests {
 
     #[test]
     fn rfc3339_drops_trailing_zeros() {
-        let at = |seconds, nanos| Timestamp { seconds, nanos }.to_rfc3339();
+        let format = |seconds, nanos| Timestamp { seconds, nanos }.to_rfc3339();
         assert_eq!(
-            at(1_705_055_960, 886_816_000),
+            format(1_705_055_960, 886_816_000),
             "2024-01-12T10:39:20.886816Z"
         );
-        assert_eq!(at(1_700_000_000, 0), "2023-11-14T22:13:20Z");
-        assert_eq!(at(-1, 999_999_999), "1969-12-31T23:59:59.999999999Z");
+        assert_eq!(format(1_700_000_000, 0), "2023-11-14T22:13:20Z");
+        assert_eq!(format(-1, 999_999_999), "1969-12-31T23:59:59.999999999Z");
         assert_eq!(Timestamp::ZERO.to_rfc3339(), "0001-01-01T00:00:00Z");
     }
 
     #[test]
     fn dates_of_http_are_read_and_written() {
-        let read = Timestamp::parse_http_date("Tue, 14 Nov 2023 22:13:20 GMT");
+        let parsed = Timestamp::parse_http_date("Tue, 14 Nov 2023 22:13:20 GMT");
         let expected = Timestamp {
             seconds: 1_700_000_000,
             nanos: 0,
         };
-        assert_eq!(read, Some(expected));
+        assert_eq!(parsed, Some(expected));
         assert_eq!(expected.to_http_date(), "Tue, 14 Nov 2023 22:13:20 GMT");
         assert_eq!(Timestamp::parse_http_date("yesterday"), None);
     }

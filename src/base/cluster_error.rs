@@ -74,7 +74,7 @@ pub enum ClusterError {
          'kes reload'; see 'A full disk' in repair/recovery.md"
     )]
     DiskFullForRevocation(String),
-    /// A write to the disk of the named node does not end.
+    /// A write to the disk of the named node hangs.
     #[error("node '{0}' {DISK_IS_HUNG}")]
     DiskHung(String),
     /// The data directory of the named node has been deleted or moved while the node runs.
@@ -131,7 +131,7 @@ impl ClusterError {
 /// An underlying error. It is shared, because all requests of a batch get the same error.
 type Cause = Arc<dyn Error + Send + Sync>;
 
-/// Reason why a request has failed on this node. Other nodes receive all reasons as one kind.
+/// Reason why a request has failed on this node. Other nodes can't tell the variants apart.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LocalFailure {
     /// The Raft instance has ended.

@@ -20,17 +20,17 @@ const VOTES_BYTES: u64 = 8 * MIB;
 /// Free space below which only the uses that reads depend on continue.
 const FLOOR_BYTES: u64 = 16 * MIB;
 
-/// Free space that changes need beside a second copy of the database.
+/// Free space that changes must leave, in addition to the space for a second copy of the database.
 const CHANGES_BYTES: u64 = 64 * MIB;
 
 /// Space by which the database and the audit log can grow after a scheduled snapshot has been
 /// refused, before changes are refused too.
 const SNAPSHOT_MARGIN_BYTES: u64 = 32 * MIB;
 
-/// Most free space that an uploaded snapshot file must leave.
+/// Upper limit of the free space that an uploaded snapshot file must leave.
 const UPLOAD_BYTES_MAX: u64 = 256 * MIB;
 
-/// Least space that a rewrite of the database must free, unless it has to erase something.
+/// Minimum space that a rewrite of the database must free, unless it has to erase something.
 const SHRINKING_BYTES_MIN: u64 = 64 * MIB;
 
 /// A reason to write to the disk. The uses are listed in the order in which they stop.
@@ -46,7 +46,7 @@ pub enum DiskUse {
     Revocation,
     /// A Raft snapshot or a new copy of the database, which replaces older data.
     Compaction,
-    /// What reads depend on: the records of a required audit log, and the log entries in front of
+    /// A write that reads depend on: a record of a required audit log, or a log entry that precedes
     /// a new leader's first entry.
     Reads,
 }
@@ -74,8 +74,9 @@ impl DiskBudget {
         }
     }
 
-    /// Counts the part of the database that far exceeds `new_bytes`, the estimate for a new one, as
-    /// copies. That part has already taken free space, and must not raise the reserve too.
+    /// Adds the database's excess to `copy_bytes`. The excess is the size above four thirds of
+    /// `new_bytes`, which is the estimated size of a rewritten database. The excess has already
+    /// taken free space, and must not raise the reserve too.
     #[must_use]
     pub fn with_new_database(self, new_bytes: u64) -> Self {
         let excess = self
@@ -92,15 +93,15 @@ impl DiskBudget {
         // A large change, a received Raft snapshot and a rewrite each copy the database. A rewrite
         // in progress already has a part of that space, and must not stop changes by using it.
         let second_copy = self.database_bytes.saturating_sub(self.copy_bytes);
-        let for_changes = CHANGES_BYTES.saturating_add(second_copy);
+        let change_reserve = CHANGES_BYTES.saturating_add(second_copy);
 
         match purpose {
             // A purge is followed by a rewrite, which needs a new Raft snapshot too.
-            DiskUse::ScheduledSnapshot => for_changes
+            DiskUse::ScheduledSnapshot => change_reserve
                 .saturating_add(self.raft_snapshot_bytes)
                 .saturating_add(SNAPSHOT_MARGIN_BYTES),
-            DiskUse::Change => for_changes,
-            DiskUse::Upload => for_changes.min(UPLOAD_BYTES_MAX),
+            DiskUse::Change => change_reserve,
+            DiskUse::Upload => change_reserve.min(UPLOAD_BYTES_MAX),
             DiskUse::Revocation | DiskUse::Compaction => FLOOR_BYTES,
             DiskUse::Reads => VOTES_BYTES,
         }
@@ -111,9 +112,12 @@ impl DiskBudget {
         free_bytes >= self.reserve_for(purpose).saturating_add(bytes)
     }
 
-    /// Returns the further space that older scheduled snapshots give up if one change can add a
-    /// table of `table_bytes` to the database. The table takes space, and raises the reserve for
-    /// changes by as much. A database that is twice as large reuses the space of a former table.
+    /// Returns the additional free space to make by deleting older scheduled snapshots, if one
+    /// change can add a table of `table_bytes` to the database.
+    ///
+    /// The table counts twice, because it takes space and raises the reserve for changes by as
+    /// much. A database that is at least twice as large as the table needs no headroom, because it
+    /// reuses the space of a former table.
     pub fn headroom_for_table(&self, table_bytes: u64) -> u64 {
         2 * table_bytes.min((2 * table_bytes).saturating_sub(self.database_bytes))
     }
@@ -150,8 +154,9 @@ pub fn installation_bytes(bytes: u64, is_nearly_full: bool) -> u64 {
     bytes + table_bytes
 }
 
-/// Returns whether a database is rewritten because it exceeds the estimate for a new one by
-/// `excess_bytes`. The last new database has exceeded its estimate by `estimate_error`.
+/// Returns whether a database should be rewritten to free space. `excess_bytes` is how far it
+/// exceeds the estimate for a new database, and `estimate_error` is how far the last new database
+/// exceeded its estimate.
 pub fn is_worth_shrinking(database_bytes: u64, excess_bytes: u64, estimate_error: u64) -> bool {
     excess_bytes >= (database_bytes / 3).max(SHRINKING_BYTES_MIN + estimate_error)
 }
@@ -171,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_uses_stop_in_their_order() {
+    fn the_uses_stop_in_the_order_of_their_declaration() {
         use DiskUse::{Change, Compaction, Reads, Revocation, ScheduledSnapshot, Upload};
 
         for database_bytes in [0, MIB, 368 * MIB, u64::MAX / 2] {

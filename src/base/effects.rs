@@ -71,6 +71,7 @@ pub fn record_write() {
 
 /// Records that the change of the current task is incomplete, even if it ends with a refusal.
 pub fn record_partial_change() {
+    // A write that is dropped without being settled keeps an unknown result.
     Write::begin();
 }
 

@@ -52,9 +52,9 @@ impl Identity {
     /// Parses an identity that a user typed. A key hash may be in uppercase or in quotes, and is
     /// normalized. Any other text is used unchanged.
     pub fn from_user_input(text: &str) -> Self {
-        let meant = user_input::trim_input(text);
-        if meant.len() == DIGITS && meant.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            Self::from(meant.to_ascii_lowercase())
+        let trimmed = user_input::trim_input(text);
+        if trimmed.len() == DIGITS && trimmed.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            Self::from(trimmed.to_ascii_lowercase())
         } else {
             Self::from(text)
         }
@@ -153,7 +153,8 @@ mod tests {
         assert!(Identity::from("").is_unknown() && Identity::from(String::new()).is_unknown());
         assert_eq!(Identity::from(""), Identity::unknown());
         assert_eq!(Identity::unknown().as_str(), "");
-        let known = std::collections::HashSet::from([Identity::from("ab"), Identity::unknown()]);
-        assert!(known.contains("ab") && known.contains("") && !known.contains("b"));
+        let identities =
+            std::collections::HashSet::from([Identity::from("ab"), Identity::unknown()]);
+        assert!(identities.contains("ab") && identities.contains("") && !identities.contains("b"));
     }
 }

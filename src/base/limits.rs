@@ -143,8 +143,8 @@ pub const KEY_DESCRIPTION_BYTES_MAX: usize = 5 << 20;
 /// a snapshot instead. Debug builds use a tenth of the value, so that tests create many snapshots.
 pub const SNAPSHOT_LOG_ENTRIES: u64 = if cfg!(debug_assertions) { 500 } else { 5_000 };
 
-/// Most log entries that are kept after a Raft snapshot, so that a slightly lagging follower
-/// doesn't need the snapshot.
+/// Maximum number of log entries that are kept after a Raft snapshot, so that a slightly lagging
+/// follower doesn't need the snapshot.
 pub const SNAPSHOT_LOG_KEPT: u64 = SNAPSHOT_LOG_ENTRIES / 5;
 
 /// Timeout for a call with a vote, a heartbeat or log entries. It allows for several slow fsyncs. A

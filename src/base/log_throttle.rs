@@ -14,7 +14,7 @@ impl LogThrottle {
     /// `interval`.
     pub fn allow(&self, interval: Duration) -> bool {
         let mut logged_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = logged_at.is_none_or(|at| at.elapsed() >= interval);
+        let is_due = logged_at.is_none_or(|time| time.elapsed() >= interval);
         if is_due {
             *logged_at = Some(Instant::now());
         }

@@ -17,8 +17,9 @@ const IDLE_BYTES: u64 = 24 * MIB;
 const NODE_BYTES: u64 = 20 * MIB;
 
 /// Memory for the caches of the database, for log entries in flight, and for freed memory that the
-/// allocator keeps. Each part has a maximum, and takes this many times the size of the state until
-/// then. The first part fills early, and a rewrite of the database opens a second cache.
+/// allocator keeps. Each pair is a maximum in bytes and a factor: the part takes the size of the
+/// state times the factor, up to the maximum. The first part fills early, and a rewrite of the
+/// database opens a second cache.
 const CACHES: [(u64, u64); 2] = [(36 * MIB, 7), (48 * MIB, 1)];
 
 /// Memory that a full cluster leaves for requests, connections and the key cache. A cluster whose
@@ -65,10 +66,10 @@ fn predicted_peak(state_bytes: u64) -> u64 {
     IDLE_BYTES + NODE_BYTES + state_bytes + caches.iter().sum::<u64>()
 }
 
-/// What a server's memory limit leaves for its clients. Each user also has a fixed maximum.
+/// The memory that a server may use for its clients. Each consumer also has its own fixed maximum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryBudgets {
-    /// Bytes for all requests in flight, up to which large requests are accepted.
+    /// Large requests are accepted until all requests in flight take this many bytes.
     pub large_requests: usize,
     /// Further bytes for small requests. Clients with a policy get as much again.
     pub small_requests: usize,
@@ -90,9 +91,10 @@ impl MemoryBudgets {
         let spare = limit
             .saturating_sub(predicted_peak(state_bytes))
             .max(SPARE_BYTES_MIN);
-        let unshared = limit.saturating_sub(IDLE_BYTES + 4 * state_bytes);
+        // This minimum is nearly the whole limit for a small state, and falls to 0 as it grows.
+        let minimum_budget = limit.saturating_sub(IDLE_BYTES + 4 * state_bytes);
 
-        let share = |sixteenths: u64| (spare / 16 * sixteenths).max(unshared);
+        let share = |sixteenths: u64| (spare / 16 * sixteenths).max(minimum_budget);
         let to_size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
             large_requests: to_size(share(4)),
@@ -135,7 +137,8 @@ mod tests {
 
     #[test]
     fn the_prediction_is_a_little_above_the_measured_peaks() {
-        // The sizes of states in KiB, and their highest peaks in MiB from `memory-prediction`.
+        // Each pair is the size of a state in KiB, and the highest peak in MiB that
+        // `memory-prediction` has measured.
         let secrets = [(2500, 59), (13_200, 101), (39_900, 137), (133_000, 227)];
         let keys = [
             (140, 37),

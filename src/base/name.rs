@@ -110,23 +110,23 @@ pub fn entry_name(name: &str) -> Cow<'_, str> {
         return Cow::Borrowed(name);
     }
 
-    let dots = name
+    let dot_mask = name
         .match_indices('.')
-        .fold(0_u128, |dots, (position, _)| dots | 1 << position);
-    format!("{}{DOTS_SEPARATOR}{dots:x}-", name.replace('.', "-")).into()
+        .fold(0_u128, |dot_mask, (position, _)| dot_mask | 1 << position);
+    format!("{}{DOTS_SEPARATOR}{dot_mask:x}-", name.replace('.', "-")).into()
 }
 
 /// Reverses [`entry_name`]. Returns `None` unless `entry` stores a key whose name has dots.
 pub fn dotted_name_of_entry(entry: &str) -> Option<String> {
-    let (hyphenated, dots) = entry.strip_suffix('-')?.rsplit_once(DOTS_SEPARATOR)?;
-    let dots = u128::from_str_radix(dots, 16).ok()?;
+    let (hyphenated, dot_mask) = entry.strip_suffix('-')?.rsplit_once(DOTS_SEPARATOR)?;
+    let dot_mask = u128::from_str_radix(dot_mask, 16).ok()?;
 
     let name: String = hyphenated
         .chars()
         .take(NAME_BYTES_MAX)
         .enumerate()
         .map(|(position, character)| {
-            if dots >> position & 1 == 1 {
+            if dot_mask >> position & 1 == 1 {
                 '.'
             } else {
                 character
@@ -194,11 +194,11 @@ impl<'a> ListPattern<'a> {
                 rest: None,
             }),
             Some((prefix, rest)) => {
-                let valid = !rest.is_empty()
+                let is_valid = !rest.is_empty()
                     && rest.bytes().all(is_name_byte)
                     && is_valid_prefix(prefix, true)
                     && prefix.len() + rest.len() <= NAME_BYTES_MAX;
-                valid.then_some(Self {
+                is_valid.then_some(Self {
                     prefix,
                     rest: Some(rest),
                 })
@@ -226,14 +226,14 @@ impl<'a> ListPattern<'a> {
 }
 
 /// Returns whether `prefix` is a valid list prefix. It may end in `-` only if a `*` followed it
-/// (`starred`).
-fn is_valid_prefix(prefix: &str, starred: bool) -> bool {
-    let total = prefix.len() + usize::from(starred);
+/// (`has_star`).
+fn is_valid_prefix(prefix: &str, has_star: bool) -> bool {
+    let total = prefix.len() + usize::from(has_star);
     total <= NAME_BYTES_MAX
-        && (starred || prefix != "_")
+        && (has_star || prefix != "_")
         && prefix.bytes().all(is_name_byte)
         && !prefix.starts_with(['-', '.'])
-        && (starred || !prefix.ends_with('-'))
+        && (has_star || !prefix.ends_with('-'))
 }
 
 #[cfg(test)]
@@ -284,8 +284,8 @@ mod tests {
     /// and most commands would parse a leading `-` as an option.
     #[test]
     fn metadata_entry_names_are_not_key_names_and_suit_every_keystore() {
-        for note in [KeyName::INCOMPLETE, KeyName::MOVED] {
-            let text = note.as_str();
+        for marker in [KeyName::INCOMPLETE, KeyName::MOVED] {
+            let text = marker.as_str();
             assert!(is_metadata_entry(text) && !is_valid_name(text), "{text}");
             assert!(
                 text.bytes()

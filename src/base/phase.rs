@@ -30,7 +30,7 @@ pub enum Phase {
     DecryptOnly,
     /// The disk has no space for changes.
     DiskFull,
-    /// A write to the disk does not end. The node still serves the keys that it has.
+    /// A write to the disk hangs. The node still serves the keys that it has.
     DiskHung,
     /// Audit records are required, but the audit log can't be written.
     Unrecorded,

@@ -28,7 +28,7 @@ impl<T: Clone> RecentEvents<T> {
     pub fn within(&self, age: Duration) -> Vec<T> {
         self.lock()
             .iter()
-            .filter(|(at, _)| at.elapsed() <= age)
+            .filter(|(time, _)| time.elapsed() <= age)
             .map(|(_, value)| value.clone())
             .collect()
     }

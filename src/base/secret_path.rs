@@ -4,7 +4,8 @@ use std::fmt;
 
 use crate::stored_name::StoredName;
 
-/// Maximum length of `MOUNT/PATH`. The ID of a record has 47 more bytes, and at most 255.
+/// Maximum length of `MOUNT/PATH`. The ID of a secret's record adds 47 bytes to the path, and must
+/// fit into 255 bytes.
 pub const SECRET_PATH_BYTES_MAX: usize = 200;
 
 /// The text is not a valid path. The message omits it, because clients search errors for words.
@@ -27,9 +28,11 @@ impl SecretPath {
     /// [`InvalidSecretPath`] if `text` is too long, or has an invalid segment or only one.
     pub fn parse(text: &str) -> Result<Self, InvalidSecretPath> {
         let name = StoredName::Secret(text).encode();
-        is_valid_secret_name(&name)
-            .then_some(Self(name))
-            .ok_or(InvalidSecretPath)
+        if is_valid_secret_name(&name) {
+            Ok(Self(name))
+        } else {
+            Err(InvalidSecretPath)
+        }
     }
 
     /// Returns the name under which the secret is stored.

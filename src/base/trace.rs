@@ -7,6 +7,7 @@
 
 use std::fmt;
 use std::num::{NonZeroU64, NonZeroU128};
+use std::ops::Range;
 
 /// Name of the header that carries a [`TraceContext`].
 pub const TRACEPARENT: &str = "traceparent";
@@ -105,9 +106,11 @@ impl TraceContext {
     /// Parses a `traceparent` header. Returns `None` if it is malformed, in which case it must be
     /// ignored.
     pub fn parse(header: &str) -> Option<Self> {
+        // The format is `VERSION-TRACE-SPAN-FLAGS`, with 2, 32, 16 and 2 hexadecimal digits.
         let bytes = header.as_bytes();
         let fields = bytes.get(..TRACEPARENT_BYTES)?;
-        let version = hex(fields.get(..2)?)?;
+        let hex_field = |range: Range<usize>| parse_hex(fields.get(range)?);
+        let version = hex_field(0..2)?;
 
         let is_longer = bytes.len() > TRACEPARENT_BYTES;
         // Later versions may append fields, but version 0 may not. Version 255 is invalid.
@@ -116,17 +119,18 @@ impl TraceContext {
             0xff => true,
             _ => is_longer && bytes.get(TRACEPARENT_BYTES) != Some(&b'-'),
         };
-        let dashes = [2, 35, 52].map(|at| fields.get(at));
+        let dashes = [2, 35, 52].map(|index| fields.get(index));
         if is_wrong_length || dashes != [Some(&b'-'); 3] {
             return None;
         }
 
+        let trace = hex_field(3..35)?;
+        let span = u64::try_from(hex_field(36..52)?).ok()?;
+        let flags = hex_field(53..55)?;
         Some(Self {
-            trace: TraceId(NonZeroU128::new(hex(fields.get(3..35)?)?)?),
-            span: SpanId(NonZeroU64::new(
-                u64::try_from(hex(fields.get(36..52)?)?).ok()?,
-            )?),
-            is_sampled: hex(fields.get(53..)?)? & 1 == 1,
+            trace: TraceId(NonZeroU128::new(trace)?),
+            span: SpanId(NonZeroU64::new(span)?),
+            is_sampled: flags & 1 == 1,
         })
     }
 }
@@ -140,7 +144,7 @@ impl fmt::Display for TraceContext {
 }
 
 /// Parses lowercase hexadecimal digits. The standard doesn't allow uppercase.
-fn hex(digits: &[u8]) -> Option<u128> {
+fn parse_hex(digits: &[u8]) -> Option<u128> {
     digits.iter().try_fold(0, |value, digit| {
         let digit = match digit {
             b'0'..=b'9' => digit - b'0',
@@ -205,19 +209,19 @@ mod tests {
 
     #[test]
     fn malformed_traceparent_headers_are_rejected() {
-        let with = |from: &str, to: &str| EXAMPLE.replacen(from, to, 1);
+        let replacing = |from: &str, to: &str| EXAMPLE.replacen(from, to, 1);
         for header in [
             String::new(),
             EXAMPLE[..54].to_owned(),
             format!("{EXAMPLE}-what"),
-            with("00-", "ff-"),
-            with("00-", "cc-") + "what",
-            with("4bf92f3577b34da6a3ce929d0e0e4736", &"0".repeat(32)),
-            with("00f067aa0ba902b7", &"0".repeat(16)),
-            with("4bf", "4BF"),
-            with("4bf", "4gf"),
-            with("-00f", "_00f"),
-            with("4bf92", "4bf9ä"),
+            replacing("00-", "ff-"),
+            replacing("00-", "cc-") + "what",
+            replacing("4bf92f3577b34da6a3ce929d0e0e4736", &"0".repeat(32)),
+            replacing("00f067aa0ba902b7", &"0".repeat(16)),
+            replacing("4bf", "4BF"),
+            replacing("4bf", "4gf"),
+            replacing("-00f", "_00f"),
+            replacing("4bf92", "4bf9ä"),
         ] {
             assert_eq!(TraceContext::parse(&header), None, "{header}");
         }

@@ -28,7 +28,7 @@ pub fn replace(
             fs::remove_file(temporary)?;
             system::create_new(temporary, mode)?
         }
-        opened => opened?,
+        result => result?,
     };
 
     write(&mut file)?;
@@ -70,11 +70,11 @@ mod tests {
         let path = directory.path().join("file");
         let temporary = with_suffix(&path, ".new");
         fs::write(&path, "old").expect("written");
-        let failed = replace(&path, &temporary, 0o600, |file| {
+        let result = replace(&path, &temporary, 0o600, |file| {
             file.write_all(b"partial")?;
             Err(ErrorKind::StorageFull.into())
         });
-        assert!(failed.is_err());
+        assert!(result.is_err());
         assert_eq!(fs::read(&path).expect("read"), b"old");
         replace(&path, &temporary, 0o600, |file| file.write_all(b"new")).expect("replaced");
         assert_eq!(fs::read(&path).expect("read"), b"new");

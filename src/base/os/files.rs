@@ -49,15 +49,15 @@ fn io_error_text(error: &io::Error) -> String {
 ///
 /// [`FileError`] if the file cannot be read or is larger than 4 MiB.
 pub fn read(path: &Path) -> Result<SecretBytes, FileError> {
+    // A user may have passed the secret itself instead of a path. Keep it out of the error.
     let is_secret = path.to_str().is_some_and(looks_like_secret) && !path.exists();
-    let file = File::open(path).map_err(failed(
-        "open",
-        if is_secret {
-            Path::new(HIDDEN_PATH)
-        } else {
-            path
-        },
-    ))?;
+    let path_in_error = if is_secret {
+        Path::new(HIDDEN_PATH)
+    } else {
+        path
+    };
+
+    let file = File::open(path).map_err(failed("open", path_in_error))?;
     read_bounded(file).map_err(failed("read", path))
 }
 
@@ -112,10 +112,10 @@ pub fn has_entries(directory: &Path) -> Result<bool, FileError> {
 
 fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
     let mut content = Vec::new();
-    let read = source.take(FILE_BYTES_MAX + 1).read_to_end(&mut content);
+    let result = source.take(FILE_BYTES_MAX + 1).read_to_end(&mut content);
     // Wrap the buffer before checking for errors, so that it is zeroized on failure too.
     let content = SecretBytes::new(content);
-    if read? as u64 > FILE_BYTES_MAX {
+    if result? as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other("file is too large"));
     }
     Ok(content)
@@ -146,8 +146,10 @@ pub fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), 
         IfExists::Fail
     };
 
-    let prepare = |(path, content): &(&Path, &[u8])| prepare(path, content, PRIVATE, if_exists);
-    let files: Vec<OutputFile> = files.iter().map(prepare).collect::<Result<_, _>>()?;
+    let files: Vec<OutputFile> = files
+        .iter()
+        .map(|(path, content)| prepare(path, content, PRIVATE, if_exists))
+        .collect::<Result<_, _>>()?;
     publish_all(files.into_iter())
 }
 
@@ -228,11 +230,11 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
 /// [`FileError`] if the file cannot be written durably.
 pub fn archive(folder: &Path, stem: &str, content: &[u8]) -> Result<(), FileError> {
     let path = folder.join(format!("{stem}.{:.12}", digest(content)));
-    let missing = (!folder.is_dir()).then(|| folder.to_owned());
+    let missing_folder = (!folder.is_dir()).then(|| folder.to_owned());
     if exists(&path)? {
         return Ok(());
     }
-    create_tree_of_bytes(missing.as_slice(), &[(&path, content)])
+    create_tree_of_bytes(missing_folder.as_slice(), &[(&path, content)])
 }
 
 /// Returns the SHA-256 digest of `content` in hex.
@@ -288,7 +290,8 @@ fn prepare(
     Ok(file)
 }
 
-/// Gives all files their final names, or restores the former state.
+/// Gives all files their final names, or restores the former state. Each level of the recursion
+/// publishes one file, and rolls it back if a later file fails.
 fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileError> {
     let Some(file) = files.next() else {
         return Ok(());
@@ -297,29 +300,29 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
     let path = file.path().to_owned();
     let backup = output_file::temporary_sibling(&path);
     let existed = output_file::exists(&path).map_err(failed("open", &path))?;
-    let has_snapshot = existed && fs::hard_link(&path, &backup).is_ok();
+    let has_backup = existed && fs::hard_link(&path, &backup).is_ok();
 
     let roll_back = || {
         // Ignore the errors: the caller reports the one that caused the rollback.
-        if has_snapshot {
+        if has_backup {
             let _ = fs::rename(&backup, &path);
         } else if !existed {
             let _ = fs::remove_file(&path);
         }
     };
 
-    let published = file.publish().map_err(failed("open", &path));
-    let completed = published.and_then(|()| {
+    let publish_result = file.publish().map_err(failed("open", &path));
+    let result = publish_result.and_then(|()| {
         sync_parent(&path)
             .and_then(|()| publish_all(files))
             .inspect_err(|_| roll_back())
     });
 
-    if has_snapshot {
+    if has_backup {
         // Ignore the error: the rollback has renamed the backup.
         let _ = fs::remove_file(&backup);
     }
-    completed
+    result
 }
 
 /// Syncs the directory that contains `path`. Until then, a power failure can remove a new file or
@@ -333,13 +336,16 @@ pub fn sync_parent(path: &Path) -> Result<(), FileError> {
 }
 
 /// Returns whether two paths lead to the same directory entry, which need not exist yet.
-pub fn is_same_file(one: &Path, other: &Path) -> bool {
+pub fn is_same_file(first: &Path, second: &Path) -> bool {
     let entry = |path: &Path| {
         let path = std::path::absolute(output_file::replaceable_target(path).ok()?).ok()?;
         let name = system::comparable_name(path.file_name()?);
         Some(path.parent()?.canonicalize().ok()?.join(name))
     };
-    entry(one).is_some_and(|one| Some(one) == entry(other))
+    match (entry(first), entry(second)) {
+        (Some(first), Some(second)) => first == second,
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -388,7 +394,7 @@ mod tests {
         assert_eq!(fs::read(&path).expect("read"), b"old");
         write_private(&path, b"new", true).expect("replaced");
         assert_eq!(fs::read(&path).expect("read"), b"new");
-        let mode = fs::metadata(&path).expect("there").permissions().mode();
+        let mode = fs::metadata(&path).expect("metadata").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(fs::read_dir(directory.path()).expect("listed").count(), 1);
     }

@@ -23,7 +23,8 @@ pub fn check_mounted(directory: &Path) -> io::Result<()> {
         device(path) == device(Path::new("/"))
     };
 
-    // With some storage drivers, volumes have the device of the root too, which then shows nothing.
+    // With some storage drivers, volumes are on the same device as the root directory. The check
+    // would then be meaningless, so it applies only if the data volume is on another device.
     let is_unmounted =
         has_marker(directory) && is_on_root(directory) && !is_on_root(Path::new(DATA_VOLUME));
     if is_unmounted {

@@ -18,11 +18,13 @@ pub fn is_standard_input(path: &Path) -> bool {
 /// Fails if the file can't be opened, or if standard input is a terminal. On Windows, a pipe fails
 /// too.
 pub fn open(path: &Path) -> io::Result<File> {
-    match io::stdin() {
-        _ if !is_standard_input(path) => File::open(path),
-        stdin if stdin.is_terminal() => Err(io::Error::other(
-            "standard input is a terminal; redirect it from a file or a program",
-        )),
-        _ => system::binary_input(),
+    if !is_standard_input(path) {
+        return File::open(path);
     }
+    if io::stdin().is_terminal() {
+        return Err(io::Error::other(
+            "standard input is a terminal; redirect it from a file or a program",
+        ));
+    }
+    system::binary_input()
 }

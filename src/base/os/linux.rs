@@ -71,18 +71,18 @@ pub fn lock_memory() -> bool {
     let _ = setrlimit(Resource::Memlock, unlimited);
 
     let limit = getrlimit(Resource::Memlock);
-    let nothing = Rlimit {
+    let zero_limit = Rlimit {
         current: Some(0),
         ..limit
     };
-    if limit.current.is_some() && setrlimit(Resource::Memlock, nothing).is_err() {
+    if limit.current.is_some() && setrlimit(Resource::Memlock, zero_limit).is_err() {
         return false;
     }
 
     // ONFAULT locks pages when they are first used, rather than all memory reserved for thread
     // stacks.
-    let all = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
-    let is_locked = mlockall(all).is_ok();
+    let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
+    let is_locked = mlockall(flags).is_ok();
     let _ = setrlimit(Resource::Memlock, limit);
     is_locked
 }
@@ -242,6 +242,7 @@ pub fn process_stats() -> Option<ProcessStats> {
 fn processor_time(stat: &str) -> Duration {
     // The second field is the process name in parentheses, which may contain any character.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
+    // `utime` and `stime` are the fields 14 and 15, and `after_name` starts with field 3.
     let ticks = after_name
         .split_whitespace()
         .skip(11)
@@ -257,8 +258,8 @@ pub fn memory_limit() -> Option<u64> {
     lowest_limit(read_or_empty)
 }
 
-/// Returns how many threads this process may have, or `None` if no limit is known. Limits that it
-/// shares with other processes count without the threads of those.
+/// Returns how many threads this process may have, or `None` if no limit is known. If a limit is
+/// shared with other processes, their current threads are subtracted.
 pub fn thread_limit() -> Option<u64> {
     let left_in_groups = control_groups(&read_or_empty, "pids")
         .into_iter()
@@ -267,13 +268,14 @@ pub fn thread_limit() -> Option<u64> {
             Some(number("pids.max")?.saturating_sub(number("pids.current")?))
         });
 
-    let of_user = getrlimit(Resource::Nproc)
+    // `RLIMIT_NPROC` doesn't apply to root.
+    let user_limit = getrlimit(Resource::Nproc)
         .current
         .filter(|_| !getuid().is_root());
-    let left_for_user = of_user.map(|limit| limit.saturating_sub(threads_of_user()));
+    let left_for_user = user_limit.map(|limit| limit.saturating_sub(threads_of_user()));
 
-    let own = status_field(&read_or_empty(Path::new("/proc/self/status")), "Threads");
-    Some(left_in_groups.chain(left_for_user).min()? + own)
+    let own_threads = status_field(&read_or_empty(Path::new("/proc/self/status")), "Threads");
+    Some(left_in_groups.chain(left_for_user).min()? + own_threads)
 }
 
 fn threads_of_user() -> u64 {
@@ -314,13 +316,13 @@ fn control_groups(read: &impl Fn(&Path) -> String, controller: &str) -> Vec<Path
     let mut directories = Vec::new();
     for hierarchy in ["", controller] {
         let separator = format!(":{hierarchy}:/");
-        let own = memberships
+        let own_group = memberships
             .lines()
             .find_map(|line| Some(line.split_once(&separator)?.1));
 
         let root = Path::new("/sys/fs/cgroup").join(hierarchy);
         directories.extend(
-            Path::new(own.unwrap_or_default())
+            Path::new(own_group.unwrap_or_default())
                 .ancestors()
                 .map(|group| root.join(group)),
         );
@@ -331,17 +333,17 @@ fn control_groups(read: &impl Fn(&Path) -> String, controller: &str) -> Vec<Path
 /// Finds the lowest limit. `read` returns the content of a file, which is empty if the file can't
 /// be read.
 fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
-    let of_groups = control_groups(&read, "memory")
+    let group_limits = control_groups(&read, "memory")
         .into_iter()
         .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|file| group.join(file)))
         .filter_map(|file| read(&file).trim().parse().ok());
 
-    let of_machine = read(Path::new("/proc/meminfo")).lines().find_map(|line| {
+    let machine_limit = read(Path::new("/proc/meminfo")).lines().find_map(|line| {
         let kib = line.strip_prefix("MemTotal:")?.split_whitespace().next()?;
         kib.parse::<u64>().ok()?.checked_mul(1024)
     });
 
-    of_groups.chain(of_machine).min()
+    group_limits.chain(machine_limit).min()
 }
 
 #[cfg(test)]
@@ -349,6 +351,7 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+    use crate::tasks::background;
 
     #[test]
     fn a_container_without_swap_is_recognized() {
@@ -370,7 +373,6 @@ mod tests {
             assert_eq!(group_forbids_swap(read), is_forbidden, "{file} {content}");
         }
     }
-    use crate::tasks::background;
 
     #[test]
     fn the_heading_is_not_a_swap_area() {
@@ -387,9 +389,13 @@ mod tests {
         const NICEST: i32 = 19;
         let niceness = || rustix::process::getpriority_process(None).expect("a priority");
         let before = niceness();
-        let (tell, told) = mpsc::channel();
-        background::spawn("test", move || tell.send(niceness()).expect("told")).expect("a thread");
-        assert_eq!(told.recv(), Ok((before + BACKGROUND_NICENESS).min(NICEST)));
+        let (sender, receiver) = mpsc::channel();
+        background::spawn("test", move || sender.send(niceness()).expect("a receiver"))
+            .expect("a thread");
+        assert_eq!(
+            receiver.recv(),
+            Ok((before + BACKGROUND_NICENESS).min(NICEST))
+        );
         assert_eq!(niceness(), before);
     }
 
@@ -401,22 +407,23 @@ mod tests {
 
     #[test]
     fn process_stats_are_plausible() {
-        let figures = process_stats().expect("statistics");
-        assert!(figures.threads >= 1);
-        assert!(figures.heap_bytes > 0);
-        assert!(figures.open_files >= 3);
-        while process_stats().expect("statistics").processor_time == figures.processor_time {}
+        let stats = process_stats().expect("statistics");
+        assert!(stats.threads >= 1);
+        assert!(stats.heap_bytes > 0);
+        assert!(stats.open_files >= 3);
+        // Spin until the CPU time has advanced.
+        while process_stats().expect("statistics").processor_time == stats.processor_time {}
         assert!(processors() >= Some(1));
     }
 
     #[test]
     fn the_limit_of_a_parent_group_applies() {
-        for (of_parent, expected) in [("1000\n", 1000), ("max\n", 4096)] {
+        for (parent_limit, expected) in [("1000\n", 1000), ("max\n", 4096)] {
             let read = |path: &Path| match path.to_str().expect("text") {
                 "/proc/self/cgroup" => "0::/pods/kes\n",
                 "/proc/meminfo" => "MemTotal:       4 kB\n",
                 "/sys/fs/cgroup/pods/kes/memory.max" => "max\n",
-                "/sys/fs/cgroup/pods/memory.max" => of_parent,
+                "/sys/fs/cgroup/pods/memory.max" => parent_limit,
                 _ => "",
             };
             assert_eq!(lowest_limit(|path| read(path).to_owned()), Some(expected));

@@ -32,7 +32,11 @@ pub fn strip_error_number(text: &str) -> String {
 /// Returns the root cause of `error`, or `None` if it has no source. With HTTP clients, the outer
 /// errors only say that a request to some address failed.
 pub fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
-    std::iter::successors(error.source(), |cause| (*cause).source()).last()
+    let mut cause = error.source()?;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    Some(cause)
 }
 
 #[cfg(test)]

@@ -191,7 +191,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
         Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
             Ok(())
         }
-        synced => synced,
+        result => result,
     }
 }
 

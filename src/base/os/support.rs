@@ -1,4 +1,4 @@
-//! Refuses on Windows what we can prove safe only on Linux and macOS.
+//! Disables the features on Windows whose safety we can prove only on Linux and macOS.
 
 use super::system;
 

@@ -51,7 +51,7 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
     let mut cached = vec![0; PART_BYTES];
     let mut stored = vec![0; PART_BYTES];
     let mut offset = 0;
-    let mut rewritten = 0;
+    let mut rewritten_bytes = 0;
     while offset < length {
         let bytes =
             usize::try_from(length - offset).map_or(PART_BYTES, |rest| rest.min(PART_BYTES));
@@ -66,7 +66,7 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
             if !is_stored {
                 let writable = OpenOptions::new().write(true).open(path)?;
                 writable.write_all_at(cached, offset)?;
-                rewritten += bytes as u64;
+                rewritten_bytes += bytes as u64;
             }
         }
 
@@ -74,7 +74,7 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
     }
 
     file.sync_all()?;
-    Ok(rewritten)
+    Ok(rewritten_bytes)
 }
 
 #[cfg(test)]

@@ -17,19 +17,21 @@ impl WatchedFiles {
     /// Starts watching `paths`. Must be called before the files are read, or a change could be
     /// missed.
     pub fn new(paths: Vec<PathBuf>) -> Self {
-        let versions = versions(&paths);
+        let versions = read_versions(&paths);
         Self { paths, versions }
     }
 
     /// Returns whether a file has changed, appeared or disappeared since the last call.
     pub fn take_change(&mut self) -> bool {
-        let now = versions(&self.paths);
-        std::mem::replace(&mut self.versions, now) != self.versions
+        let current = read_versions(&self.paths);
+        let has_changed = current != self.versions;
+        self.versions = current;
+        has_changed
     }
 }
 
 /// Returns the versions of the files at `paths`, and of the files in those that are directories.
-fn versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
+fn read_versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
     let version = |path: &Path| Some(FileVersion::of(&path.metadata().ok()?));
 
     let mut versions = Vec::new();
@@ -72,7 +74,7 @@ impl<T: Clone> Reloaded<T> {
         let (files, value) = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if files.take_change() {
             match (self.read)() {
-                Ok(read) => *value = read,
+                Ok(new_value) => *value = new_value,
                 Err(error) => tracing::warn!(
                     "failed to use a changed file: {error}; its former content stays in use"
                 ),

@@ -3,15 +3,15 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-/// Computes the backoff delay `first * 2^times`, capped at `longest`.
-pub fn exponential_backoff(first: Duration, times: u32, longest: Duration) -> Duration {
-    let factor = 2_u32.saturating_pow(times);
-    first.saturating_mul(factor).min(longest)
+/// Computes the backoff delay `first * 2^attempt`, capped at `max`.
+pub fn exponential_backoff(first: Duration, attempt: u32, max: Duration) -> Duration {
+    let factor = 2_u32.saturating_pow(attempt);
+    first.saturating_mul(factor).min(max)
 }
 
 /// Returns the pause that follows `previous` in an exponential backoff.
-pub fn next_pause(previous: Duration, longest: Duration) -> Duration {
-    exponential_backoff(previous, 1, longest)
+pub fn next_pause(previous: Duration, max: Duration) -> Duration {
+    exponential_backoff(previous, 1, max)
 }
 
 /// Returns a random duration from zero up to, but not including, `time`. The value is not
@@ -22,10 +22,10 @@ pub fn random_up_to(time: Duration) -> Duration {
     time * u32::from(byte) / 256
 }
 
-/// Randomly lengthens or shortens `time` by up to the fraction `part`, so that clients don't retry
+/// Randomly lengthens or shortens `time` by up to the given `fraction`, so that clients don't retry
 /// at the same time.
-pub fn with_jitter(time: Duration, part: f64) -> Duration {
-    time.mul_f64(1.0 - part) + random_up_to(time.mul_f64(2.0 * part))
+pub fn with_jitter(time: Duration, fraction: f64) -> Duration {
+    time.mul_f64(1.0 - fraction) + random_up_to(time.mul_f64(2.0 * fraction))
 }
 
 #[cfg(test)]
@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn pauses_double_up_to_the_longest() {
         let pauses =
-            [0, 1, 2, 3, u32::MAX].map(|times| exponential_backoff(SECOND, times, SECOND * 5));
+            [0, 1, 2, 3, u32::MAX].map(|attempt| exponential_backoff(SECOND, attempt, SECOND * 5));
         assert_eq!(pauses, [1, 2, 4, 5, 5].map(Duration::from_secs));
     }
 

@@ -1,4 +1,4 @@
-//! Runs file operations that may never end, as on a network mount whose server is down.
+//! Runs file operations that may hang, as on a network mount whose server is down.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 /// Work on its own thread. If it hangs, it occupies no thread of the runtime's blocking pool, and
 /// doesn't delay the exit. To bound the threads, keep this value until the work has ended.
 pub struct DetachedWork<T> {
-    began: Instant,
+    started_at: Instant,
     result: oneshot::Receiver<T>,
 }
 
@@ -18,25 +18,25 @@ impl<T: Send + 'static> DetachedWork<T> {
     pub fn start(name: &str, work: impl FnOnce() -> T + Send + 'static) -> Self {
         let (sender, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name.to_owned());
-        // Ignore the errors: without a thread the receiver fails, and without a receiver the caller
-        // has given up.
+        // Ignore both errors. If the thread can't be started, `result_by` reports that. If the
+        // result can't be sent, the caller has stopped waiting.
         let _ = thread.spawn(move || drop(sender.send(work())));
 
         Self {
-            began: Instant::now(),
+            started_at: Instant::now(),
             result,
         }
     }
 
     /// Returns the time since the work was started.
     pub fn age(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     /// Waits until the work has the age `limit`. Returns `None` if it is still running then, and an
     /// error if its thread has failed. Must not be called again after it has returned a result.
     pub async fn result_by(&mut self, limit: Duration) -> Option<io::Result<T>> {
-        let result = timeout_at(self.began + limit, &mut self.result)
+        let result = timeout_at(self.started_at + limit, &mut self.result)
             .await
             .ok()?;
         Some(result.map_err(|_| io::Error::other("failed to run a thread")))

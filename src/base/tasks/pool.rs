@@ -23,13 +23,18 @@ impl Pool {
 
         for _ in 0..threads {
             let jobs = Arc::clone(&jobs);
-            let next = move || {
+            // The lock is released before the job runs.
+            let next_job = move || {
                 jobs.lock()
                     .unwrap_or_else(PoisonError::into_inner)
                     .recv()
                     .ok()
             };
-            let work = move || std::iter::from_fn(next).for_each(|job| job());
+            let work = move || {
+                while let Some(job) = next_job() {
+                    job();
+                }
+            };
             if let Err(error) = background::spawn(name, work) {
                 tracing::error!(%error, "failed to start the thread '{name}'");
             }
@@ -70,13 +75,15 @@ mod tests {
     async fn a_full_queue_rejects_jobs_and_a_cancelled_job_is_skipped() {
         static STEP: Barrier = Barrier::new(2);
         static HAS_RUN: AtomicBool = AtomicBool::new(false);
-        let (pool, mut context) = (
-            Pool::start("test", 1, 2),
-            Context::from_waker(Waker::noop()),
-        );
+        let pool = Pool::start("test", 1, 2);
+        let mut context = Context::from_waker(Waker::noop());
+
+        // Occupy the only thread with a job that waits twice at the barrier.
         let mut running = pin!(pool.run(|| [STEP.wait(), STEP.wait()]));
         assert!(running.as_mut().poll(&mut context).is_pending());
         STEP.wait();
+
+        // Fill the queue with a job whose caller is cancelled, and with a regular one.
         assert!(
             pin!(pool.run(|| HAS_RUN.store(true, Ordering::SeqCst)))
                 .poll(&mut context)

@@ -43,12 +43,12 @@ mod tests {
     #[test]
     fn a_beat_resets_the_age() {
         let epoch = Instant::now().checked_sub(Duration::from_secs(9));
-        let pulse = ThreadHeartbeat(Arc::new(HeartbeatState {
-            epoch: epoch.expect("the machine runs for longer"),
+        let heartbeat = ThreadHeartbeat(Arc::new(HeartbeatState {
+            epoch: epoch.expect("an uptime of 9 s"),
             last: AtomicU64::new(0),
         }));
-        assert!(pulse.age() >= Duration::from_secs(9));
-        pulse.beat();
-        assert!(pulse.age() < Duration::from_secs(5));
+        assert!(heartbeat.age() >= Duration::from_secs(9));
+        heartbeat.beat();
+        assert!(heartbeat.age() < Duration::from_secs(5));
     }
 }

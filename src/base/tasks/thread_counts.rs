@@ -62,7 +62,7 @@ fn other_remedy(has_several_workers: bool) -> String {
     }
 }
 
-/// What a process may use. `usize::MAX` stands for no limit.
+/// The resources that a process may use. `usize::MAX` stands for no limit.
 #[derive(Clone, Copy)]
 struct Resources {
     processors: usize,
@@ -93,13 +93,13 @@ impl ThreadCounts {
         blocking_per_worker: 1,
     };
 
-    /// Returns the counts for this process. It gets a worker for each processor, up to `wanted`,
-    /// unless `KES_WORKERS` is set.
+    /// Returns the counts for this process. It gets a worker for each processor, up to
+    /// `workers_max`, unless `KES_WORKERS` is set.
     ///
     /// # Errors
     ///
     /// [`ThreadCountError`] if `KES_WORKERS` is invalid, or a limit is too low.
-    pub fn detect(wanted: usize) -> Result<Self, ThreadCountError> {
+    pub fn detect(workers_max: usize) -> Result<Self, ThreadCountError> {
         let limit = |value: Option<u64>| {
             value
                 .and_then(|value| value.try_into().ok())
@@ -107,12 +107,12 @@ impl ThreadCounts {
         };
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
         // The allocators reserve much more address space for a thread than it uses.
-        let by_address_space = limit(system::address_space_limit()) / 16;
+        let memory_by_address_space = limit(system::address_space_limit()) / 16;
         let resources = Resources {
-            processors: processors.min(wanted),
+            processors: processors.min(workers_max),
             files: limit(system::open_files_limit()),
             threads: limit(system::thread_limit()),
-            memory: limit(system::memory_limit()).min(by_address_space),
+            memory: limit(system::memory_limit()).min(memory_by_address_space),
         };
 
         let setting = std::env::var_os(WORKERS_VARIABLE).unwrap_or_default();
@@ -120,37 +120,38 @@ impl ThreadCounts {
     }
 
     fn fit(resources: Resources, setting: &str) -> Result<Self, ThreadCountError> {
-        let by_files = resources.files / FILES_PER_WORKER;
-        let by_threads = resources.threads.saturating_sub(FIXED_THREADS) / THREADS_PER_WORKER;
-        let by_memory = resources.memory / MEMORY_PER_WORKER;
-        let fitting = resources
+        let max_by_files = resources.files / FILES_PER_WORKER;
+        let max_by_threads = resources.threads.saturating_sub(FIXED_THREADS) / THREADS_PER_WORKER;
+        let max_by_memory = resources.memory / MEMORY_PER_WORKER;
+        let default_workers = resources
             .processors
-            .min(by_files)
-            .min(by_threads)
-            .min(by_memory);
+            .min(max_by_files)
+            .min(max_by_threads)
+            .min(max_by_memory);
 
         let workers = match setting.parse() {
-            _ if setting.is_empty() => fitting.clamp(1, Self::WORKERS_MAX),
+            _ if setting.is_empty() => default_workers.clamp(1, Self::WORKERS_MAX),
             Ok(workers @ 1..=Self::WORKERS_MAX) => workers,
             _ => return Err(ThreadCountError::InvalidWorkers(setting.to_owned())),
         };
 
-        if workers > by_files {
+        if workers > max_by_files {
             return Err(ThreadCountError::TooFewFiles {
                 limit: resources.files,
                 needed: workers * FILES_PER_WORKER,
             });
         }
-        if workers > by_threads {
+        if workers > max_by_threads {
             return Err(ThreadCountError::TooFewThreads {
                 limit: resources.threads,
                 needed: FIXED_THREADS + workers * THREADS_PER_WORKER,
             });
         }
 
-        // Only the runtime's pool may exceed its share. Clients can fill the pools of the workers,
-        // and would take the threads that snapshots and the database start on demand.
-        let share = by_threads.min(BLOCKING_THREADS_MAX);
+        // Each kind of blocking pool gets one share of the threads. Only the runtime's pool may
+        // exceed it: clients can fill the pools of the workers, and would then take the threads
+        // that snapshots and the database start on demand.
+        let share = max_by_threads.min(BLOCKING_THREADS_MAX);
         Ok(Self {
             workers,
             blocking: share.max(Self::SMALLEST.blocking),
@@ -229,14 +230,14 @@ mod tests {
             let counts = ThreadCounts::fit(resources, "").expect("enough resources");
 
             // The other half is for the runtime's pool and the signing threads.
-            let for_clients = counts.workers * (1 + counts.blocking_per_worker);
+            let client_threads = counts.workers * (1 + counts.blocking_per_worker);
             assert!(counts.blocking_per_worker >= 1);
-            assert!(for_clients <= (threads - FIXED_THREADS) / 2, "{threads}");
+            assert!(client_threads <= (threads - FIXED_THREADS) / 2, "{threads}");
         }
     }
 
     #[test]
-    fn what_cannot_fit_is_an_error() {
+    fn an_invalid_setting_or_a_low_limit_is_an_error() {
         for (resources, setting, message) in [
             (LARGE, "0", "from 1 to 512"),
             (LARGE, "many", "from 1 to 512"),

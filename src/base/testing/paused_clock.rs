@@ -17,13 +17,13 @@ const STEP: Duration = Duration::from_millis(25);
 /// clock. The test must use the current-thread runtime.
 pub async fn with_paused_clock<T>(call: impl Future<Output = T>) -> (T, Duration) {
     pause();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut call = pin!(call);
     loop {
         if let Ok(result) = timeout(STEP, &mut call).await {
-            let took = began.elapsed();
+            let duration = started_at.elapsed();
             resume();
-            return (result, took);
+            return (result, duration);
         }
         pause_thread();
     }

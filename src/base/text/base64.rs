@@ -57,7 +57,9 @@ pub fn decode(text: &[u8]) -> Result<Vec<u8>, IllegalBase64> {
     if let Ok(bytes) = ENGINE.decode(text) {
         return Ok(bytes);
     }
-    if let Some(offset) = first_illegal(text) {
+
+    // The text is invalid, or has line breaks, which the engine rejects.
+    if let Some(offset) = first_illegal_offset(text) {
         return Err(IllegalBase64 { offset });
     }
 
@@ -87,40 +89,41 @@ fn is_line_break(byte: u8) -> bool {
 
 /// Returns the offset of the first invalid byte, ignoring line breaks. Returns `None` if `text` is
 /// valid.
-fn first_illegal(text: &[u8]) -> Option<usize> {
+fn first_illegal_offset(text: &[u8]) -> Option<usize> {
     let mut group = 0; // Characters seen in the current group of four.
-    let mut at = 0;
-    while let Some(&byte) = text.get(at) {
+    let mut offset = 0;
+    while let Some(&byte) = text.get(offset) {
         match byte {
             b'\r' | b'\n' => {}
-            b'=' => return illegal_padding(text, at, group),
+            b'=' => return illegal_padding_offset(text, offset, group),
             _ if byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/' => {
                 group = (group + 1) % 4;
             }
-            _ => return Some(at),
+            _ => return Some(offset),
         }
-        at += 1;
+        offset += 1;
     }
 
-    (group != 0).then(|| at - group)
+    (group != 0).then(|| offset - group)
 }
 
-/// Validates the padding at offset `at`. `group` is the number of data characters in the last
+/// Validates the padding at `offset`. `group` is the number of data characters in the last
 /// four-character group. Returns the error offset if the padding is invalid.
-fn illegal_padding(text: &[u8], at: usize, group: usize) -> Option<usize> {
-    let next_after = |from: usize| {
+fn illegal_padding_offset(text: &[u8], offset: usize, group: usize) -> Option<usize> {
+    let skip_line_breaks = |from: usize| {
         (from..text.len())
             .find(|&index| !is_line_break(text[index]))
             .unwrap_or(text.len())
     };
 
-    let mut next = next_after(at + 1);
+    let mut next = skip_line_breaks(offset + 1);
+    // Two data characters need `==`, and three need `=`.
     match group {
         2 if next == text.len() => return Some(text.len()),
         2 if text[next] != b'=' => return Some(next - 1),
-        2 => next = next_after(next + 1),
+        2 => next = skip_line_breaks(next + 1),
         3 => {}
-        _ => return Some(at),
+        _ => return Some(offset),
     }
     (next < text.len()).then_some(next)
 }

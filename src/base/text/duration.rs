@@ -48,9 +48,9 @@ impl GoDuration {
 
         let mut nanos: i128 = 0;
         while !rest.is_empty() {
-            let (group, after) = parse_group(rest)?;
+            let (group, remainder) = parse_group(rest)?;
             nanos = nanos.checked_add(group)?;
-            rest = after;
+            rest = remainder;
         }
 
         let signed = if negative { -nanos } else { nanos };
@@ -91,8 +91,9 @@ fn parse_group(text: &str) -> Option<(i128, &str)> {
     let (unit, rest) = UNITS.iter().find_map(|&(name, nanos)| {
         let rest = rest.strip_prefix(name)?;
         // The unit must extend to the next number, so that `m` doesn't match in `min`.
-        let ends = rest.is_empty() || rest.starts_with(|c: char| c == '.' || c.is_ascii_digit());
-        ends.then_some((i128::from(nanos), rest))
+        let is_whole_unit =
+            rest.is_empty() || rest.starts_with(|c: char| c == '.' || c.is_ascii_digit());
+        is_whole_unit.then_some((i128::from(nanos), rest))
     })?;
 
     let mut nanos = match whole {

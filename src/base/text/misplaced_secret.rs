@@ -9,7 +9,7 @@ pub const HIDDEN_PATH: &str = "(hidden, because it looks like a secret; give the
 pub fn looks_like_secret(text: &str) -> bool {
     let has_extension = text.rsplit_once('.').is_some_and(|(_, end)| end.len() <= 6);
     let is_path = text.starts_with(['/', '.']) || has_extension;
-    let unusual = text
+    let digits_and_capitals = text
         .chars()
         .filter(|char| char.is_ascii_digit() || char.is_ascii_uppercase())
         .count();
@@ -17,7 +17,7 @@ pub fn looks_like_secret(text: &str) -> bool {
     has_key_prefix(text)
         || text.contains("-----BEGIN")
         || text.ends_with('=')
-        || !is_path && text.len() >= 16 && unusual >= 4
+        || !is_path && text.len() >= 16 && digits_and_capitals >= 4
 }
 
 /// Returns `text`, or only its first characters if it looks like a secret that `redact_keys`

@@ -100,11 +100,11 @@ mod tests {
     fn json_keeps_its_values() {
         let value = serde_json::json!({"a\u{202e}": ["\u{1b}\u{7f}\u{85}\n", "ä\u{e0041}🔑"]});
         let json = serde_json::to_string_pretty(&value).expect("JSON");
-        let shown = escape_json_for_display(&json);
+        let escaped = escape_json_for_display(&json);
         let is_raw = |char| is_deceptive(char) && char != '\n';
-        assert!(!shown.contains(is_raw), "{shown}");
-        let read: serde_json::Value = serde_json::from_str(&shown).expect("JSON");
-        assert_eq!(read, value);
+        assert!(!escaped.contains(is_raw), "{escaped}");
+        let parsed: serde_json::Value = serde_json::from_str(&escaped).expect("JSON");
+        assert_eq!(parsed, value);
         assert_eq!(
             escape_json_for_display("{\n  \"a\": \"ä\"\n}"),
             "{\n  \"a\": \"ä\"\n}"

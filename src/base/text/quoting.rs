@@ -36,10 +36,17 @@ impl Shell {
 /// Quotes `text` for PowerShell, in which typographic quotes also end a string.
 pub fn powershell_string(text: &str) -> String {
     let is_quote = |c| matches!(c, '\'' | '\u{2018}'..='\u{201b}');
-    let doubled = text
-        .chars()
-        .flat_map(|c| [Some(c), is_quote(c).then_some(c)]);
-    format!("'{}'", doubled.flatten().collect::<String>())
+
+    let mut quoted = String::from("'");
+    for c in text.chars() {
+        // A quote is escaped by doubling it.
+        if is_quote(c) {
+            quoted.push(c);
+        }
+        quoted.push(c);
+    }
+    quoted.push('\'');
+    quoted
 }
 
 /// Quotes `text` for a POSIX shell, if it needs that.

@@ -9,25 +9,28 @@ const CHARS_MAX: usize = 500;
 /// Returns `text` as one line of limited length. Removes user, password, query and fragment from
 /// all URLs.
 pub fn redact_urls(text: &str) -> String {
-    let mut kept = String::with_capacity(text.len());
+    let mut output = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(at) = rest.find("://") {
-        let (before, url) = rest.split_at(at + 3);
-        kept.push_str(before);
+    while let Some(index) = rest.find("://") {
+        let (before, url) = rest.split_at(index + 3);
+        output.push_str(before);
 
         let is_end = |char: char| char.is_whitespace() || matches!(char, '"' | '`' | '<' | '>');
         let end = url.find(is_end).unwrap_or(url.len());
         // An apostrophe ends a quoted URL, but can also be part of a password.
-        let host_at = url[..end].rfind('@').unwrap_or(0);
-        let end = url[host_at..end].find('\'').map_or(end, |at| host_at + at);
+        let host_start = url[..end].rfind('@').unwrap_or(0);
+        let end = url[host_start..end]
+            .find('\'')
+            .map_or(end, |index| host_start + index);
 
         let (url, after) = url.split_at(end);
-        kept.push_str(&redact_url(url));
+        output.push_str(&redact_url(url));
         rest = after;
     }
-    kept.push_str(rest);
+    output.push_str(rest);
 
-    kept.chars()
+    output
+        .chars()
         .take(CHARS_MAX)
         .map(|char| if char.is_control() { ' ' } else { char })
         .collect()
@@ -78,44 +81,46 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
         return Cow::Borrowed(text);
     };
 
-    let mut kept = text[..first].to_owned();
+    let mut output = text[..first].to_owned();
     let mut rest = &text[first..];
     while !rest.is_empty() {
         let prefix = KEY_PREFIXES
             .iter()
             .find(|prefix| rest.starts_with(**prefix));
-        let plain = prefix.map_or(1, |prefix| prefix.len());
-        let (before, after) = rest.split_at(plain);
-        kept.push_str(before);
+        // If no key starts here, advance by one byte, so that the search moves past this `kes:`.
+        let visible_length = prefix.map_or(1, |prefix| prefix.len());
+        let (before, after) = rest.split_at(visible_length);
+        output.push_str(before);
 
-        let secret = match prefix {
+        let secret_length = match prefix {
             Some(_) => after.find(|char| !is_key_char(char)).unwrap_or(after.len()),
             None => 0,
         };
-        if secret > 0 {
-            kept.push('…');
+        if secret_length > 0 {
+            output.push('…');
         }
-        rest = &after[secret..];
+        rest = &after[secret_length..];
 
         let next = rest.find("kes:").unwrap_or(rest.len());
-        kept.push_str(&rest[..next]);
+        output.push_str(&rest[..next]);
         rest = &rest[next..];
     }
 
-    Cow::Owned(kept)
+    Cow::Owned(output)
 }
 
 /// Like [`redact_keys`], for a name or a request path. Also replaces a 256-bit key in base64 at its
 /// end, which a user has typed in the place of a name.
 pub fn redact_name(text: &str) -> Cow<'_, str> {
+    // Length of 32 bytes in base64, without the padding.
     const KEY_CHARACTERS: usize = 43;
 
     let unpadded = text.strip_suffix('=').or_else(|| text.strip_suffix("%3D"));
-    let parts = unpadded
+    let start_and_key = unpadded
         .and_then(|text| text.split_at_checked(text.len().checked_sub(KEY_CHARACTERS)?))
         .filter(|(_, key)| key.chars().all(is_key_char));
 
-    match (redact_keys(text), parts) {
+    match (redact_keys(text), start_and_key) {
         (Cow::Borrowed(_), Some((start, _))) => Cow::Owned(format!("{start}…")),
         (redacted, _) => redacted,
     }
@@ -132,17 +137,17 @@ fn is_key_char(char: char) -> bool {
 fn redact_url(url: &str) -> String {
     let (url, ending) = match url.find(['?', '#']) {
         // A trailing colon could be part of the query, but is assumed to be punctuation.
-        Some(at) => (&url[..at], if url.ends_with(':') { ":" } else { "" }),
+        Some(index) => (&url[..index], if url.ends_with(':') { ":" } else { "" }),
         None => (url, ""),
     };
 
-    let path_at = url.find('/').unwrap_or(url.len());
-    let host_at = match url[..path_at].rfind('@') {
-        Some(at) => at + 1,
+    let path_start = url.find('/').unwrap_or(url.len());
+    let host_start = match url[..path_start].rfind('@') {
+        Some(index) => index + 1,
         // The password may contain a slash.
-        None => url.rfind('@').map_or(0, |at| at + 1),
+        None => url.rfind('@').map_or(0, |index| index + 1),
     };
-    format!("{}{ending}", &url[host_at..])
+    format!("{}{ending}", &url[host_start..])
 }
 
 #[cfg(test)]

@@ -55,8 +55,8 @@ pub fn user_directory() -> PathBuf {
 
 /// Returns whether `path` is a directory of this user that other users can't access.
 pub fn is_private_directory(path: &Path) -> io::Result<bool> {
-    let found = fs::symlink_metadata(path)?;
-    Ok(found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0)
+    let metadata = fs::symlink_metadata(path)?;
+    Ok(metadata.is_dir() && metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o077 == 0)
 }
 
 /// Makes the entries of a directory durable.
@@ -76,8 +76,14 @@ pub fn try_rename_without_replacing(from: &Path, to: &Path) -> io::Result<bool> 
 }
 
 /// Swaps two files or directories in one step.
-pub fn exchange(one: &Path, other: &Path) -> io::Result<()> {
-    Ok(renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE)?)
+pub fn exchange(first: &Path, second: &Path) -> io::Result<()> {
+    Ok(renameat_with(
+        CWD,
+        first,
+        CWD,
+        second,
+        RenameFlags::EXCHANGE,
+    )?)
 }
 
 /// Returns the error for a file that exists already.
@@ -155,9 +161,9 @@ pub fn is_named_pipe(file: &Metadata) -> bool {
 }
 
 /// Returns whether both handles refer to one regular file.
-pub fn is_same_regular_file(one: &File, other: &File) -> io::Result<bool> {
-    let one = one.metadata()?;
-    Ok(one.is_file() && inode(&one) == inode(&other.metadata()?))
+pub fn is_same_regular_file(first: &File, second: &File) -> io::Result<bool> {
+    let first = first.metadata()?;
+    Ok(first.is_file() && inode(&first) == inode(&second.metadata()?))
 }
 
 /// Values of which at least one changes when a file is written or replaced.

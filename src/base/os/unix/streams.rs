@@ -47,21 +47,22 @@ impl HiddenInput {
     ///
     /// Fails if there is no terminal.
     pub fn start() -> io::Result<Self> {
-        let before = termios::tcgetattr(io::stderr()).map_err(|error| match error {
+        let original_settings = termios::tcgetattr(io::stderr()).map_err(|error| match error {
             // This is the message of MinIO KES.
             Errno::NOTTY => io::Error::other("inappropriate ioctl for device"),
             error => error.into(),
         })?;
 
-        let mut quiet = before.clone();
-        let off = LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG | LocalModes::IEXTEN;
-        quiet.local_modes.remove(off);
-        quiet.input_modes.insert(InputModes::ICRNL);
-        quiet.special_codes[SpecialCodeIndex::VMIN] = 1;
-        quiet.special_codes[SpecialCodeIndex::VTIME] = 0;
+        let mut hidden_settings = original_settings.clone();
+        let disabled_modes =
+            LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG | LocalModes::IEXTEN;
+        hidden_settings.local_modes.remove(disabled_modes);
+        hidden_settings.input_modes.insert(InputModes::ICRNL);
+        hidden_settings.special_codes[SpecialCodeIndex::VMIN] = 1;
+        hidden_settings.special_codes[SpecialCodeIndex::VTIME] = 0;
 
-        termios::tcsetattr(io::stderr(), OptionalActions::Now, &quiet)?;
-        Ok(Self(before))
+        termios::tcsetattr(io::stderr(), OptionalActions::Now, &hidden_settings)?;
+        Ok(Self(original_settings))
     }
 }
 

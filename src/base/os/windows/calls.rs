@@ -65,7 +65,7 @@ pub(super) fn create_private_file(path: &Path) -> io::Result<File> {
     Ok(unsafe { File::from_raw_handle(handle) })
 }
 
-/// The files in the directory inherit its access rules.
+/// Creates a directory that only this user can open. Its files inherit its access rules.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
     let path = verbatim(path)?;
     let descriptor = private_descriptor("OICI")?;
@@ -73,7 +73,8 @@ pub fn create_private_directory(path: &Path) -> io::Result<()> {
     check(unsafe { CreateDirectoryW(path.as_ptr(), &attributes(&descriptor)) })
 }
 
-/// Copies only the access rules. `file` must be from [`create_private_file`].
+/// Gives `file` the access rules of the file at `model`, but not its owner. `file` must be from
+/// [`create_private_file`].
 pub fn copy_access(model: &Path, file: &File) -> io::Result<()> {
     let model = verbatim(model)?;
     let mut buffer = aligned_buffer();
@@ -105,6 +106,7 @@ impl Drop for Allocation {
 }
 
 /// Returns a security descriptor that makes this user the owner, and gives no other user a right.
+/// `inheritance` has the SDDL flags of the rule: with `OICI`, files and subdirectories inherit it.
 fn private_descriptor(inheritance: &str) -> io::Result<Allocation> {
     let user = user_id()?;
     let text = format!("O:{user}D:P(A;{inheritance};FA;;;{user})\0");

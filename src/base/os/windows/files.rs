@@ -41,7 +41,8 @@ pub fn comparable_name(name: &OsStr) -> OsString {
     name.to_string_lossy().to_uppercase().into()
 }
 
-/// If `mode` gives other users any right, the file inherits the access rules of its directory.
+/// Creates a file for writing. If `mode` gives other users any right, the file inherits the access
+/// rules of its directory. Otherwise only this user can open it.
 pub fn create_new(path: &Path, mode: u32) -> io::Result<File> {
     match mode & 0o077 {
         0 => calls::create_private_file(path),
@@ -62,7 +63,8 @@ pub fn user_directory() -> PathBuf {
     home.join(r"AppData\Local\kes")
 }
 
-/// Windows protects the user's profile, but `TEMP` may name a shared directory.
+/// Returns whether `path` is a directory in the user's profile. Windows protects the profile,
+/// whereas `TEMP` may name a shared directory.
 pub fn is_private_directory(path: &Path) -> io::Result<bool> {
     let is_in_profile = std::env::home_dir().is_some_and(|home| path.starts_with(home));
     Ok(is_in_profile && fs::symlink_metadata(path)?.is_dir())
@@ -182,7 +184,8 @@ pub fn preallocate(_file: &File, _offset: u64, _bytes: u64) -> io::Result<bool> 
     unsupported()
 }
 
-/// Reads and writes at an offset. The calls of Windows would also move the file's position.
+/// Stand-in for the Unix trait that reads and writes at an offset. Its methods always fail, because
+/// the equivalent calls of Windows would also move the file's position.
 pub trait FileExt {
     fn read_at(&self, _buffer: &mut [u8], _offset: u64) -> io::Result<usize> {
         unsupported()

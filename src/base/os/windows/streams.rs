@@ -18,8 +18,9 @@ pub fn binary_output() -> io::Result<File> {
     without_pipe(io::stdout().as_handle())
 }
 
-/// PowerShell before 7.4 converts everything in a pipe to text, and also uses a pipe for `>`. A
-/// program can't tell which shell is at the other end.
+/// Returns `stream` as a file, and fails if it is a pipe. PowerShell before 7.4 converts everything
+/// in a pipe to text, and also uses a pipe for `>`. A program can't tell which shell is at the
+/// other end.
 fn without_pipe(stream: BorrowedHandle<'_>) -> io::Result<File> {
     let file = File::from(stream.try_clone_to_owned()?);
     if winapi_util::file::typ(&file)?.is_pipe() {
