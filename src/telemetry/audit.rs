@@ -94,7 +94,7 @@ impl AuditMetrics {
         self.syslog_lost.inc_by(lines);
     }
 
-    /// Counts that another process has changed, replaced or deleted the audit log.
+    /// Counts a change, replacement or deletion of the audit log by another process.
     pub fn count_foreign_change(&self) {
         self.foreign_changes.inc();
     }

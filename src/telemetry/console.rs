@@ -84,10 +84,10 @@ impl Console {
 
     /// Waits up to `timeout` until all queued lines are written.
     pub fn flush(&self, timeout: std::time::Duration) {
-        let (done, wait) = sync_channel(1);
-        if self.queue.try_send(Message::Flush(done)).is_ok() {
+        let (done_sender, done_receiver) = sync_channel(1);
+        if self.queue.try_send(Message::Flush(done_sender)).is_ok() {
             // Ignore a timeout: don't wait any longer for a slow console.
-            let _ = wait.recv_timeout(timeout);
+            let _ = done_receiver.recv_timeout(timeout);
         }
     }
 }
@@ -126,18 +126,16 @@ fn write_lines(lines: &Receiver<Message>, mut out: impl Write, shared: &Shared) 
             Message::Text(text) => {
                 let _ = out.write_all(text.as_bytes());
             }
-            Message::Flush(done) => {
+            Message::Flush(done_sender) => {
                 let _ = out.flush();
-                let _ = done.try_send(());
+                let _ = done_sender.try_send(());
             }
         }
 
-        match shared.lost.swap(0, Ordering::Relaxed) {
-            0 => {}
-            count => {
-                let line = dropped_lines_warning(count).to_line(shared.format());
-                let _ = writeln!(out, "{line}");
-            }
+        let lost = shared.lost.swap(0, Ordering::Relaxed);
+        if lost > 0 {
+            let line = dropped_lines_warning(lost).to_line(shared.format());
+            let _ = writeln!(out, "{line}");
         }
         let _ = out.flush();
     }
@@ -182,34 +180,34 @@ mod tests {
         for format in [Format::Json, Format::Text] {
             let sink = Sink::default();
             // Block the console thread until the queue has overflowed.
-            let held = sink.0.lock().expect("lock");
+            let guard = sink.0.lock().expect("lock");
             let console = Console::start("test", sink.clone()).expect("a thread");
             console.set_format(format);
 
             for _ in 0..CONSOLE_QUEUE + 3 {
                 console.write_line("{}".to_owned());
             }
-            drop(held);
+            drop(guard);
 
             let deadline = Instant::now() + polling::WAIT_TIMEOUT;
-            let told = loop {
-                let written = sink.0.lock().expect("lock").clone();
-                let written = String::from_utf8_lossy(&written).into_owned();
-                if let Some(line) = written.lines().find(|line| line.contains("too slow")) {
+            let warning = loop {
+                let output = sink.0.lock().expect("lock").clone();
+                let output = String::from_utf8_lossy(&output).into_owned();
+                if let Some(line) = output.lines().find(|line| line.contains("too slow")) {
                     break line.to_owned();
                 }
-                assert!(Instant::now() < deadline, "nothing is told");
+                assert!(Instant::now() < deadline, "no warning was written");
                 polling::pause_thread();
             };
 
             match format {
                 Format::Json => {
-                    let record: serde_json::Value = serde_json::from_str(&told).expect("JSON");
-                    assert_eq!(record["level"], "WARN", "{told}");
-                    assert_eq!(record["module"], "telemetry", "{told}");
-                    assert!(record["time"].is_string(), "{told}");
+                    let record: serde_json::Value = serde_json::from_str(&warning).expect("JSON");
+                    assert_eq!(record["level"], "WARN", "{warning}");
+                    assert_eq!(record["module"], "telemetry", "{warning}");
+                    assert!(record["time"].is_string(), "{warning}");
                 }
-                Format::Text => assert!(told.starts_with("time="), "{told}"),
+                Format::Text => assert!(warning.starts_with("time="), "{warning}"),
             }
         }
     }

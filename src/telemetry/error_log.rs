@@ -92,11 +92,11 @@ impl ErrorLog {
         self.replace_levels(|levels| levels.with_change(change));
     }
 
-    fn replace_levels(&self, next: impl FnOnce(&EffectiveLevels) -> EffectiveLevels) {
+    fn replace_levels(&self, update: impl FnOnce(&EffectiveLevels) -> EffectiveLevels) {
         // Poisoning is harmless: the mutex guards no data.
         let _writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = next(&self.0.levels.load());
-        self.0.levels.publish(next);
+        let levels = update(&self.0.levels.load());
+        self.0.levels.publish(levels);
     }
 
     /// Returns the current log levels.
@@ -166,9 +166,10 @@ impl EventLayer {
 /// Returns whether an event is eligible for the error log. Events from libraries are eligible only
 /// if they are errors.
 fn is_loggable(metadata: &Metadata<'_>) -> bool {
-    metadata.is_event()
-        && (metadata.target().starts_with("keswick") && *metadata.level() <= Level::DEBUG
-            || *metadata.level() <= Level::ERROR && !is_routine(metadata.target()))
+    // In `tracing`, a more severe level compares as smaller.
+    let is_own = metadata.target().starts_with("keswick") && *metadata.level() <= Level::DEBUG;
+    let is_error = *metadata.level() <= Level::ERROR && !is_routine(metadata.target());
+    metadata.is_event() && (is_own || is_error)
 }
 
 /// Returns whether errors from `target` are routine noise. openraft repeatedly logs an error for
@@ -242,8 +243,8 @@ impl Fields {
 
     /// Adds the current request ID and trace ID, unless the event already has a request ID.
     fn add_request(&mut self) {
-        let is_named = self.named.iter().any(|(name, _)| name == REQUEST_ID);
-        if let Some(request) = request::current().filter(|_| !is_named) {
+        let has_request_id = self.named.iter().any(|(name, _)| name == REQUEST_ID);
+        if !has_request_id && let Some(request) = request::current() {
             self.add(REQUEST_ID, request.request.to_string());
             self.add(TRACE_ID, request.trace.to_string());
         }
@@ -287,7 +288,7 @@ mod tests {
             tracing::debug!("too detailed");
             tracing::error!(req.method = %"PUT", "it broke");
             log.configure(Levels::uniform(Severity(9)), Format::Text);
-            tracing::error!("nobody hears");
+            tracing::error!("below the threshold");
         });
         let [line] = lines.as_slice() else {
             panic!("{lines:?}");
@@ -307,12 +308,12 @@ mod tests {
         let lines = capture_log_lines(|log| {
             log.change_level(change);
             tracing::debug!("first");
-            tracing::debug!(target: "keswick_raft::actor", "of another part");
+            tracing::debug!(target: "keswick_raft::actor", "from another module");
             log.configure(Levels::uniform(Severity::INFO), Format::Text);
             tracing::debug!("too detailed again");
             tracing::warn!(target: "h2::server", "of a library");
             tracing::error!(target: "h2::server", "a failure of a library");
-            tracing::error!(target: "openraft::core", "a failure that others tell");
+            tracing::error!(target: "openraft::core", "a routine failure");
         });
         let ends = ["msg=first module=telemetry", "library\" module=h2"];
         assert_eq!(lines.len(), ends.len(), "{lines:?}");
@@ -328,16 +329,19 @@ mod tests {
         let lines = capture_log_lines(|_| {
             let work = request::for_request(request, async {
                 tracing::error!("deep within");
-                tracing::error!(req.id = "7", "told by itself");
+                tracing::error!(req.id = "7", "with its own request ID");
             });
             work.now_or_never().expect("nothing to wait for");
         });
-        let [deep, told] = lines.as_slice() else {
+        let [implicit_id, explicit_id] = lines.as_slice() else {
             panic!("{lines:?}");
         };
         let (id, trace) = (request.request, request.trace);
         let end = format!("msg=\"deep within\" req.id={id} trace.id={trace} module=telemetry");
-        assert!(deep.ends_with(&end), "{deep}");
-        assert!(told.ends_with("req.id=7 module=telemetry"), "{told}");
+        assert!(implicit_id.ends_with(&end), "{implicit_id}");
+        assert!(
+            explicit_id.ends_with("req.id=7 module=telemetry"),
+            "{explicit_id}"
+        );
     }
 }

@@ -201,7 +201,7 @@ mod tests {
     fn keystore_stats_are_exported_unchanged() {
         let times = Histogram::new(&LATENCY);
         (0..5).for_each(|_| times.observe_time(Duration::from_millis(300)));
-        let mut figures = KeystoreStats {
+        let mut stats = KeystoreStats {
             is_up: true,
             latency: Duration::from_millis(3),
             calls: vec![KeystoreCallStats {
@@ -212,9 +212,9 @@ mod tests {
             cached_keys: 7,
             ..KeystoreStats::default()
         };
-        let text = |figures: &KeystoreStats| {
+        let text = |stats: &KeystoreStats| {
             let mut families = MetricFamilyBuilder::default();
-            figures.add_to(&mut families);
+            stats.add_to(&mut families);
             TextEncoder::new()
                 .encode_to_string(&families.into_inner())
                 .expect("text")
@@ -232,23 +232,23 @@ mod tests {
             "kes_cache_offline 0",
         ] {
             assert!(
-                text(&figures).lines().any(|have| have == line),
+                text(&stats).lines().any(|actual| actual == line),
                 "{line}: {}",
-                text(&figures)
+                text(&stats)
             );
         }
 
-        figures.is_up = false;
-        figures.offline_left = Some(Duration::from_secs(20));
+        stats.is_up = false;
+        stats.offline_left = Some(Duration::from_secs(20));
         for line in [
             "kes_keystore_up 0",
             "kes_cache_offline 1",
             "kes_cache_offline_left_seconds 20",
         ] {
             assert!(
-                text(&figures).lines().any(|have| have == line),
+                text(&stats).lines().any(|actual| actual == line),
                 "{line}: {}",
-                text(&figures)
+                text(&stats)
             );
         }
     }

@@ -29,8 +29,8 @@ const MODULES: [&str; 18] = [
 
 /// Returns the module whose log level applies to a top-level `folder` of the crate `keswick_NAME`.
 /// Some crates and folders share the level of another.
-fn module_of<'a>(name: &'a str, folder: &'a str) -> &'a str {
-    match (name, folder) {
+fn module_of<'a>(crate_name: &'a str, folder: &'a str) -> &'a str {
+    match (crate_name, folder) {
         ("access", "audit" | "authz") | ("api", "ingress") | ("keys", "cache" | "gateway") => {
             folder
         }
@@ -42,7 +42,7 @@ fn module_of<'a>(name: &'a str, folder: &'a str) -> &'a str {
         ("http_client" | "providers", _) => "keystore",
         // These crates implement commands and log nothing.
         ("deployment" | "diagnosis" | "kubernetes_kms", _) => "cli",
-        _ => name,
+        _ => crate_name,
     }
 }
 
@@ -53,17 +53,16 @@ pub struct Module(&'static str);
 impl Module {
     /// Returns the module called `name`, if there is one.
     pub fn parse(name: &str) -> Option<Self> {
-        MODULES.into_iter().find(|known| *known == name).map(Self)
+        MODULES.into_iter().find(|module| *module == name).map(Self)
     }
 
     /// Maps a `tracing` target (a Rust module path) to its log module. Returns `None` for
     /// third-party crates.
     pub(crate) fn of_target(target: &str) -> Option<Self> {
         let mut path = target.split("::");
-        Self::parse(module_of(
-            path.next()?.strip_prefix("keswick_")?,
-            path.next().unwrap_or_default(),
-        ))
+        let crate_name = path.next()?.strip_prefix("keswick_")?;
+        let folder = path.next().unwrap_or_default();
+        Self::parse(module_of(crate_name, folder))
     }
 
     /// Returns the name of the module.
@@ -130,9 +129,9 @@ impl EffectiveLevels {
             return self.configured.default;
         };
 
-        let is_on =
+        let applies =
             |change: &&TemporaryLevel| change.module == module && !change.time_left().is_zero();
-        if let Some(change) = self.temporary.iter().find(is_on) {
+        if let Some(change) = self.temporary.iter().find(applies) {
             return change.severity;
         }
 
@@ -165,7 +164,8 @@ mod tests {
 
     #[test]
     fn the_modules_are_the_folders_of_the_source() {
-        let (source, mut named) = (concat!(env!("CARGO_MANIFEST_DIR"), "/.."), BTreeSet::new());
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+        let mut modules = BTreeSet::new();
         let folders = |path: &str| {
             std::fs::read_dir(path)
                 .expect("a folder")
@@ -181,6 +181,7 @@ mod tests {
         {
             let manifest = std::fs::read_to_string(format!("{source}/{name}/Cargo.toml"))
                 .expect("every folder of code is a crate");
+            // The first string in a manifest is the name of the package.
             let root = manifest
                 .split('"')
                 .nth(1)
@@ -191,16 +192,16 @@ mod tests {
                 .chain([String::new()])
             {
                 let target = format!("{root}::{folder}");
-                named.insert(Module::of_target(&target).expect(&target).name());
+                modules.insert(Module::of_target(&target).expect(&target).name());
             }
         }
 
-        assert!(named.into_iter().eq(MODULES));
+        assert!(modules.into_iter().eq(MODULES));
     }
 
     #[test]
     fn event_targets_map_to_their_modules() {
-        let of = |target| Module::of_target(target).map(Module::name);
+        let module_name = |target| Module::of_target(target).map(Module::name);
         for (target, module) in [
             (module_path!(), "telemetry"),
             ("keswick_node::run", "node"),
@@ -211,10 +212,10 @@ mod tests {
             ("keswick_keystore::migration::live", "gateway"),
             ("keswick_providers::vault", "keystore"),
         ] {
-            assert_eq!(of(target), Some(module), "{target}");
+            assert_eq!(module_name(target), Some(module), "{target}");
         }
         for target in ["keswick", "keswick_docs", "keswickraft::raft", "h2::server"] {
-            assert_eq!(of(target), None, "{target}");
+            assert_eq!(module_name(target), None, "{target}");
         }
     }
 
@@ -229,10 +230,10 @@ mod tests {
             },
             temporary: Vec::new(),
         };
-        let change = |left: Duration| TemporaryLevel {
+        let change = |time_left: Duration| TemporaryLevel {
             module: raft,
             severity: Severity::DEBUG,
-            until: Instant::now() + left,
+            until: Instant::now() + time_left,
         };
         assert_eq!(levels.threshold(None), Severity::WARN);
         assert_eq!(levels.threshold(Some(cache)), Severity::WARN);
@@ -240,8 +241,8 @@ mod tests {
         let changed = levels.with_change(change(Duration::from_secs(60)));
         assert_eq!(changed.threshold(Some(raft)), Severity::DEBUG);
         assert_eq!(changed.threshold(Some(cache)), Severity::WARN);
-        let over = changed.with_change(change(Duration::ZERO));
-        assert_eq!(over.temporary.len(), 1);
-        assert_eq!(over.threshold(Some(raft)), Severity::ERROR);
+        let expired = changed.with_change(change(Duration::ZERO));
+        assert_eq!(expired.temporary.len(), 1);
+        assert_eq!(expired.threshold(Some(raft)), Severity::ERROR);
     }
 }

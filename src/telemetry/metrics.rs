@@ -188,8 +188,8 @@ impl Metrics {
     }
 
     /// Records the outcome and the duration of a TLS handshake.
-    pub fn record_handshake(&self, how: HandshakeOutcome, time: Duration) {
-        self.tls.record_handshake(how, time);
+    pub fn record_handshake(&self, outcome: HandshakeOutcome, time: Duration) {
+        self.tls.record_handshake(outcome, time);
     }
 
     /// Sets the Unix time at which the server certificate expires, or `None` if it is unknown.
@@ -217,17 +217,18 @@ impl Metrics {
         Arc::clone(self.audit.get_or_init(|| Arc::new(AuditMetrics::new())))
     }
 
-    /// Counts a metrics export. `is_taken` is true if the receiver accepted it.
-    fn count_export(&self, is_taken: bool) {
-        let index = usize::from(!is_taken);
-        self.exports[index].inc();
+    /// Counts a metrics export. `is_accepted` is whether the receiver has accepted it.
+    fn count_export(&self, is_accepted: bool) {
+        let [ok, failed] = &self.exports;
+        let counter = if is_accepted { ok } else { failed };
+        counter.inc();
     }
 
     /// Returns the current values of all metrics.
-    pub fn snapshot(&self, figures: &NodeStats) -> MetricsSnapshot {
+    pub fn snapshot(&self, stats: &NodeStats) -> MetricsSnapshot {
         let process = system::process_stats();
         let mut families = MetricFamilyBuilder::default();
-        self.add_minio_kes_metrics(&mut families, figures, process.as_ref());
+        self.add_minio_kes_metrics(&mut families, stats, process.as_ref());
 
         if let Some(audit) = self.audit.get() {
             audit.add_to(&mut families);
@@ -247,47 +248,47 @@ impl Metrics {
 
         self.requests.add_to(&mut families);
         self.key_uses.add_to(&mut families);
-        self.logins.add_to(&mut families, &figures.login_mounts);
+        self.logins.add_to(&mut families, &stats.login_mounts);
 
-        let cluster = figures.cluster.as_ref();
+        let cluster = stats.cluster.as_ref();
         let certificates = cluster.map_or(&[][..], |cluster| &cluster.certificates);
         let certificates = certificates
             .iter()
             .copied()
-            .chain(figures.resources.expiries())
+            .chain(stats.resources.expiries())
             .collect::<Vec<_>>();
         self.tls.add_to(&mut families, &certificates);
 
-        figures.resources.add_to(&mut families);
-        figures.keystore.add_to(&mut families);
+        stats.resources.add_to(&mut families);
+        stats.keystore.add_to(&mut families);
         if let Some(cluster) = cluster {
             cluster.add_to(&mut families);
             families.gauge(
                 "kes_cluster_recent_crashes",
                 "Number of restarts of this node in the last 15 minutes that followed a run \
                  without a shutdown.",
-                figures.recent_crashes as f64,
+                stats.recent_crashes as f64,
             );
         }
 
         families.gauge(
             "kes_config_reload_failed",
             "1 if the last reload of the configuration failed.",
-            f64::from(u8::from(figures.has_failed_reload)),
+            f64::from(u8::from(stats.has_failed_reload)),
         );
         families.gauge(
             "kes_config_files_invalid",
             "1 if the server would not start again, because a file of its configuration is missing \
              or invalid.",
-            f64::from(u8::from(figures.would_not_start)),
+            f64::from(u8::from(stats.would_not_start)),
         );
 
         families.gauge(
             "kes_audit_queue_records",
             "Number of audit records that wait to be written.",
-            figures.audit_queue as f64,
+            stats.audit_queue as f64,
         );
-        if let Some(bytes) = figures.audit_file_queue {
+        if let Some(bytes) = stats.audit_file_queue {
             families.gauge(
                 "kes_audit_file_queue_bytes",
                 "Size of the records that wait to be written to the audit file.",
@@ -300,8 +301,11 @@ impl Metrics {
             "Phase of this node: 1 for the current phase, 0 for the others.",
             |family| {
                 for phase in Phase::ALL {
-                    let is_in = phase == figures.phase;
-                    family.add(&[("phase", phase.as_str())], f64::from(u8::from(is_in)));
+                    let is_current = phase == stats.phase;
+                    family.add(
+                        &[("phase", phase.as_str())],
+                        f64::from(u8::from(is_current)),
+                    );
                 }
             },
         );
@@ -320,7 +324,7 @@ impl Metrics {
             "kes_client_problems_total",
             "Number of requests and connections with a problem of the client, by cause.",
             |family| {
-                for (cause, count) in &figures.client_problems {
+                for (cause, count) in &stats.client_problems {
                     family.add(&[("cause", cause)], *count as f64);
                 }
             },
@@ -339,7 +343,7 @@ impl Metrics {
     fn add_minio_kes_metrics(
         &self,
         families: &mut MetricFamilyBuilder,
-        figures: &NodeStats,
+        stats: &NodeStats,
         process: Option<&ProcessStats>,
     ) {
         families.gauge(
@@ -371,7 +375,7 @@ impl Metrics {
         families.counter(
             "kes_log_error_events",
             "Number of error log events written to the error log targets.",
-            figures.error_events,
+            stats.error_events,
         );
 
         families.gauge(

@@ -30,9 +30,9 @@ impl Pauses {
         let warnings = LogThrottle::default();
         loop {
             sleep(TICK).await;
-            let delay = std::mem::replace(&mut ticked_at, Instant::now())
-                .elapsed()
-                .saturating_sub(TICK);
+            let now = Instant::now();
+            let delay = now.duration_since(ticked_at).saturating_sub(TICK);
+            ticked_at = now;
             if delay < PAUSE_MIN {
                 continue;
             }

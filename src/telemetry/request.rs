@@ -41,17 +41,20 @@ mod tests {
     #[tokio::test]
     async fn the_current_request_reaches_another_task_only_if_propagated() {
         let request = RequestTrace::begin(None);
-        let (seen, lost, before) = for_request(request, async {
-            let carried = task::spawn(with_current_request(async { current() }));
-            let lost = task::spawn(async { current() });
+        let (in_wrapped_task, in_plain_task, in_own_task) = for_request(request, async {
+            let wrapped_task = task::spawn(with_current_request(async { current() }));
+            let plain_task = task::spawn(async { current() });
             (
-                carried.await.ok().flatten(),
-                lost.await.ok().flatten(),
+                wrapped_task.await.ok().flatten(),
+                plain_task.await.ok().flatten(),
                 current(),
             )
         })
         .await;
-        assert_eq!((seen, lost, before), (Some(request), None, Some(request)));
+
+        assert_eq!(in_wrapped_task, Some(request));
+        assert_eq!(in_plain_task, None);
+        assert_eq!(in_own_task, Some(request));
         assert_eq!(current(), None);
     }
 }

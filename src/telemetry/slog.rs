@@ -45,7 +45,9 @@ impl Severity {
             None => (text.as_str(), 0),
         };
 
-        let (_, Self(base)) = names.into_iter().find(|(known, _)| *known == name)?;
+        let (_, Self(base)) = names
+            .into_iter()
+            .find(|(level_name, _)| *level_name == name)?;
         base.checked_add(offset).map(Self)
     }
 }
@@ -238,22 +240,22 @@ mod tests {
         let value = "a\u{1b}\u{85}\u{202e}\u{e0041}ä";
         let record = record("m", &[("x", value)]);
         let text = record.to_text();
-        let shown = " x=\"a\\x1b\\x85\\u202e\\U000e0041ä\"";
-        assert!(text.ends_with(shown), "{text}");
+        let expected = " x=\"a\\x1b\\x85\\u202e\\U000e0041ä\"";
+        assert!(text.ends_with(expected), "{text}");
         let json = record.to_json();
         assert!(!json.contains(is_deceptive), "{json}");
-        let read: Value = serde_json::from_str(&json).expect("JSON");
-        assert_eq!(read["x"], value);
+        let parsed: Value = serde_json::from_str(&json).expect("JSON");
+        assert_eq!(parsed["x"], value);
     }
 
     #[test]
     fn secret_keys_passed_as_names_are_redacted() {
         let record = record("member kes:v1:AAAA is gone", &[("x", "/v1/kes:v1:AA/A+A=")]);
         let text = record.to_text();
-        let shown = "msg=\"member kes:v1:… is gone\" x=\"/v1/kes:v1:…\"";
-        assert!(text.ends_with(shown), "{text}");
-        let read: Value = serde_json::from_str(&record.to_json()).expect("JSON");
-        assert_eq!(read["x"], "/v1/kes:v1:…");
+        let expected = "msg=\"member kes:v1:… is gone\" x=\"/v1/kes:v1:…\"";
+        assert!(text.ends_with(expected), "{text}");
+        let parsed: Value = serde_json::from_str(&record.to_json()).expect("JSON");
+        assert_eq!(parsed["x"], "/v1/kes:v1:…");
     }
 
     #[test]

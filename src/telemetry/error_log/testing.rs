@@ -20,8 +20,8 @@ pub fn run_with_subscriber<T>(
     subscriber: impl Subscriber + Send + Sync + 'static,
     run: impl FnOnce() -> T,
 ) -> T {
-    static OTHERS: OnceLock<[Dispatch; 2]> = OnceLock::new();
-    OTHERS.get_or_init(|| [(); 2].map(|()| Dispatch::new(NoSubscriber::new())));
+    static EXTRA_SUBSCRIBERS: OnceLock<[Dispatch; 2]> = OnceLock::new();
+    EXTRA_SUBSCRIBERS.get_or_init(|| [(); 2].map(|()| Dispatch::new(NoSubscriber::new())));
     tracing::subscriber::with_default(subscriber, run)
 }
 

@@ -239,8 +239,8 @@ impl ClusterStats {
             "kes_cluster_reads_left_seconds",
             "Seconds until this node stops serving keys; only reported while it has no quorum.",
             |family| {
-                if let Some(left) = self.reads_left {
-                    family.add(&[], left.as_secs_f64());
+                if let Some(time_left) = self.reads_left {
+                    family.add(&[], time_left.as_secs_f64());
                 }
             },
         );
@@ -338,8 +338,8 @@ impl StorageStats {
             "kes_snapshot_timestamp_seconds",
             "When the newest snapshot was written, in seconds since 1970.",
             |family| {
-                if let Some(written) = self.snapshot_written {
-                    family.add(&[], written as f64);
+                if let Some(time) = self.snapshot_written {
+                    family.add(&[], time as f64);
                 }
             },
         );

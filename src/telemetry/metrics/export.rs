@@ -27,14 +27,14 @@ pub struct MetricExportSettings {
 /// Handle to the task that exports metrics.
 pub struct MetricExport {
     settings: MetricExportSettings,
-    stopping: watch::Sender<bool>,
+    stop_sender: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
 impl MetricExport {
     /// Starts the export task on `runtime`.
     ///
-    /// The task calls `take` for each metrics snapshot, and counts export outcomes in `metrics`.
+    /// The task calls `take_snapshot` for each export, and counts export outcomes in `metrics`.
     /// `started_at` is the start time for cumulative counters.
     ///
     /// # Errors
@@ -45,7 +45,7 @@ impl MetricExport {
         settings: MetricExportSettings,
         metrics: Arc<Metrics>,
         started_at: Timestamp,
-        take: impl Fn() -> MetricsSnapshot + Send + 'static,
+        take_snapshot: impl Fn() -> MetricsSnapshot + Send + 'static,
         runtime: &Handle,
     ) -> Result<Self, ExportSettingsError> {
         let client = {
@@ -53,22 +53,25 @@ impl MetricExport {
             MetricsClient::new(&settings.export)?
         };
 
-        let (stopping, stop) = watch::channel(false);
+        let (stop_sender, stop_receiver) = watch::channel(false);
         let mut export = Export {
             client,
-            limit: settings.export.timeout,
+            export_timeout: settings.export.timeout,
             resource: settings.export.resource.clone(),
             started_at,
-            take,
+            take_snapshot,
             metrics,
             failures: ExportFailureLog::new("metrics"),
         };
 
         let period = settings.interval;
-        let task = task::spawn_on(runtime, async move { export.run(period, stop).await });
+        let task = task::spawn_on(
+            runtime,
+            async move { export.run(period, stop_receiver).await },
+        );
         Ok(Self {
             settings,
-            stopping,
+            stop_sender,
             task,
         })
     }
@@ -80,7 +83,7 @@ impl MetricExport {
 
     /// Exports one last time and stops, waiting at most [`EXPORT_FLUSH_TIMEOUT`].
     pub async fn stop(mut self) {
-        self.stopping.send_replace(true);
+        self.stop_sender.send_replace(true);
         // On timeout, give up: the values of the last interval are lost.
         if timeout(EXPORT_FLUSH_TIMEOUT, &mut self.task).await.is_err() {
             self.task.abort();
@@ -90,10 +93,10 @@ impl MetricExport {
 
 struct Export<T> {
     client: MetricsClient,
-    limit: Duration,
+    export_timeout: Duration,
     resource: Vec<(String, String)>,
     started_at: Timestamp,
-    take: T,
+    take_snapshot: T,
     metrics: Arc<Metrics>,
     failures: ExportFailureLog,
 }
@@ -119,20 +122,20 @@ impl<T: Fn() -> MetricsSnapshot> Export<T> {
 
     async fn export(&mut self) {
         let message = {
-            let span = otlp::TimeRange {
+            let time_range = otlp::TimeRange {
                 start: nanos(self.started_at),
                 end: nanos(Timestamp::now()),
             };
-            otlp::export_request(&(self.take)(), &self.resource, span)
+            otlp::export_request(&(self.take_snapshot)(), &self.resource, time_range)
         };
 
-        let sent = match timeout(self.limit, self.client.send(message)).await {
-            Ok(sent) => sent,
-            Err(_elapsed) => Err(format!("no answer within {:?}", self.limit)),
+        let result = match timeout(self.export_timeout, self.client.send(message)).await {
+            Ok(result) => result,
+            Err(_elapsed) => Err(format!("no answer within {:?}", self.export_timeout)),
         };
 
-        self.metrics.count_export(sent.is_ok());
-        match sent {
+        self.metrics.count_export(result.is_ok());
+        match result {
             Ok(()) => self.failures.record_success(),
             Err(reason) => self
                 .failures

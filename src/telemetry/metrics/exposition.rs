@@ -35,15 +35,17 @@ impl Format {
             return Self::Basic;
         };
 
-        let mut best = (Self::Text, 0.0);
+        let mut best_format = Self::Text;
+        let mut best_quality = 0.0;
         for range in accept.split(',') {
             if let Some((format, quality)) = parse_range(range)
-                && quality > best.1
+                && quality > best_quality
             {
-                best = (format, quality);
+                best_format = format;
+                best_quality = quality;
             }
         }
-        best.0
+        best_format
     }
 
     /// Returns the `Content-Type` of the format.

@@ -9,7 +9,7 @@ use std::time::Duration;
 #[derive(Debug)]
 pub struct Bounds {
     values: &'static [u64],
-    per_shown: f64,
+    divisor: f64,
 }
 
 const MICROSECOND: u64 = 1000;
@@ -42,7 +42,7 @@ pub static LATENCY: Bounds = Bounds {
         5 * SECOND,
         10 * SECOND,
     ],
-    per_shown: 1e9,
+    divisor: 1e9,
 };
 
 /// Bounds for writes to the audit log, from 0.1 ms (a write to the page cache) to 5 s.
@@ -55,13 +55,13 @@ pub(crate) static AUDIT_WRITE_TIME: Bounds = Bounds {
         SECOND,
         5 * SECOND,
     ],
-    per_shown: 1e9,
+    divisor: 1e9,
 };
 
 /// Bounds for batch sizes.
 pub static COUNT: Bounds = Bounds {
     values: &[1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024],
-    per_shown: 1.0,
+    divisor: 1.0,
 };
 
 /// A histogram that many threads can update concurrently.
@@ -86,10 +86,14 @@ impl Histogram {
 
     /// Records a value, in the unit of the bounds.
     pub fn observe(&self, value: u64) {
-        let above = |bound: &u64| value > *bound;
-        let index = self.bounds.values.iter().take_while(|bound| above(bound));
+        let index = self
+            .bounds
+            .values
+            .iter()
+            .take_while(|bound| value > **bound)
+            .count();
         // There is one more bucket than there are bounds.
-        if let Some(bucket) = self.buckets.get(index.count()) {
+        if let Some(bucket) = self.buckets.get(index) {
             bucket.fetch_add(1, Ordering::Relaxed);
         }
         self.sum.fetch_add(value, Ordering::Relaxed);
@@ -141,19 +145,19 @@ impl HistogramView {
 
     /// Returns the sum of the observations, in the exported unit.
     pub fn sum(&self) -> f64 {
-        self.sum as f64 / self.bounds.per_shown
+        self.sum as f64 / self.bounds.divisor
     }
 
     /// Returns the upper bound of each bucket, in the exported unit, with its cumulative count.
     pub(crate) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
-        let mut below = 0;
+        let mut total = 0;
         self.bounds
             .values
             .iter()
             .zip(&self.counts)
             .map(move |(bound, count)| {
-                below += count;
-                (*bound as f64 / self.bounds.per_shown, below)
+                total += count;
+                (*bound as f64 / self.bounds.divisor, total)
             })
     }
 
@@ -192,18 +196,29 @@ mod tests {
 
     #[test]
     fn latency_bounds_are_dense_and_include_those_of_minio_kes() {
-        let shown: Vec<f64> = HistogramView::empty(&LATENCY)
+        let exported_bounds: Vec<f64> = HistogramView::empty(&LATENCY)
             .cumulative()
             .map(|(bound, _)| bound)
             .collect();
-        assert!(shown.windows(2).all(|pair| pair[0] < pair[1]), "{shown:?}");
         assert!(
-            shown.windows(2).all(|pair| pair[1] / pair[0] < 2.6),
-            "{shown:?}"
+            exported_bounds.windows(2).all(|pair| pair[0] < pair[1]),
+            "{exported_bounds:?}"
         );
-        assert_eq!((shown[0], shown[shown.len() - 1]), (1e-5, 10.0));
+        assert!(
+            exported_bounds
+                .windows(2)
+                .all(|pair| pair[1] / pair[0] < 2.6),
+            "{exported_bounds:?}"
+        );
+        assert_eq!(
+            (
+                exported_bounds[0],
+                exported_bounds[exported_bounds.len() - 1]
+            ),
+            (1e-5, 10.0)
+        );
         for bound in super::super::RESPONSE_TIME_BUCKETS {
-            assert!(shown.contains(&bound), "{bound}");
+            assert!(exported_bounds.contains(&bound), "{bound}");
         }
     }
 

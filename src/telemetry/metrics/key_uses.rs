@@ -19,8 +19,8 @@ pub(super) struct KeyUseCounters {
     max: AtomicUsize,
     uses: HashMap<Box<str>, AtomicU64>,
     /// Number of slots in `uses` that are occupied or reserved.
-    taken: AtomicUsize,
-    others: AtomicU64,
+    used_slots: AtomicUsize,
+    other_uses: AtomicU64,
 }
 
 impl KeyUseCounters {
@@ -28,8 +28,8 @@ impl KeyUseCounters {
         Self {
             max: AtomicUsize::new(0),
             uses: HashMap::new(),
-            taken: AtomicUsize::new(0),
-            others: AtomicU64::new(0),
+            used_slots: AtomicUsize::new(0),
+            other_uses: AtomicU64::new(0),
         }
     }
 
@@ -53,20 +53,20 @@ impl KeyUseCounters {
             return;
         }
 
-        let taken = self
-            .taken
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| {
-                (taken < max).then_some(taken + 1)
-            });
-        if taken.is_err() {
-            self.others.fetch_add(1, Ordering::Relaxed);
+        let reservation =
+            self.used_slots
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used_slots| {
+                    (used_slots < max).then_some(used_slots + 1)
+                });
+        if reservation.is_err() {
+            self.other_uses.fetch_add(1, Ordering::Relaxed);
             return;
         }
 
         if let Err(occupied) = uses.try_insert(name.into(), AtomicU64::new(1)) {
             // Another thread inserted the name first.
             occupied.current.fetch_add(1, Ordering::Relaxed);
-            self.taken.fetch_sub(1, Ordering::Relaxed);
+            self.used_slots.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
@@ -81,7 +81,7 @@ impl KeyUseCounters {
             .map(|(name, count)| (&**name, count.load(Ordering::Relaxed)))
             .collect();
         counts.sort_unstable();
-        let others = self.others.load(Ordering::Relaxed);
+        let other_uses = self.other_uses.load(Ordering::Relaxed);
 
         families.counters(
             "kes_key_uses_total",
@@ -90,7 +90,7 @@ impl KeyUseCounters {
                 for (name, count) in counts {
                     family.add(&[("key", name)], count as f64);
                 }
-                family.add(&[("key", OTHER_KEYS_LABEL)], others as f64);
+                family.add(&[("key", OTHER_KEYS_LABEL)], other_uses as f64);
             },
         );
     }
@@ -109,7 +109,7 @@ mod tests {
             for _ in 0..4 {
                 let uses = &uses;
                 scope.spawn(move || {
-                    (0..1000).for_each(|use_of| uses.count_use(&format!("key-{}", use_of % 50)));
+                    (0..1000).for_each(|number| uses.count_use(&format!("key-{}", number % 50)));
                 });
             }
         });

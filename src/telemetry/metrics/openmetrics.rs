@@ -101,8 +101,8 @@ fn write_sample(
 }
 
 fn write_escaped(text: &mut String, value: &str) {
-    for letter in value.chars() {
-        match letter {
+    for character in value.chars() {
+        match character {
             '\\' => text.push_str("\\\\"),
             '"' => text.push_str("\\\""),
             '\n' => text.push_str("\\n"),

@@ -28,7 +28,7 @@ pub(super) struct TimeRange {
 pub(super) fn export_request(
     snapshot: &MetricsSnapshot,
     resource: &[(String, String)],
-    span: TimeRange,
+    time_range: TimeRange,
 ) -> ExportMetricsServiceRequest {
     let attributes = resource.iter().map(|(key, value)| attribute(key, value));
     let metrics = snapshot.families().iter();
@@ -44,7 +44,9 @@ pub(super) fn export_request(
                     name: "keswick".to_owned(),
                     ..InstrumentationScope::default()
                 }),
-                metrics: metrics.filter_map(|family| metric(family, span)).collect(),
+                metrics: metrics
+                    .filter_map(|family| convert_family(family, time_range))
+                    .collect(),
                 schema_url: String::new(),
             }],
             schema_url: String::new(),
@@ -54,13 +56,13 @@ pub(super) fn export_request(
 
 /// Converts a metric family. Returns `None` for summaries and untyped metrics, which this node
 /// doesn't have.
-fn metric(family: &MetricFamily, span: TimeRange) -> Option<Metric> {
+fn convert_family(family: &MetricFamily, time_range: TimeRange) -> Option<Metric> {
     let metrics = family.get_metric().iter();
     let temporality = AggregationTemporality::Cumulative.into();
     let data = match family.get_field_type() {
         MetricType::COUNTER => Data::Sum(Sum {
             data_points: metrics
-                .map(|metric| number(metric, metric.get_counter().get_value(), span))
+                .map(|metric| number_point(metric, metric.get_counter().get_value(), time_range))
                 .collect(),
             aggregation_temporality: temporality,
             is_monotonic: true,
@@ -69,16 +71,21 @@ fn metric(family: &MetricFamily, span: TimeRange) -> Option<Metric> {
             data_points: metrics
                 // A gauge has no start time.
                 .map(|metric| {
-                    number(
+                    number_point(
                         metric,
                         metric.get_gauge().get_value(),
-                        TimeRange { start: 0, ..span },
+                        TimeRange {
+                            start: 0,
+                            ..time_range
+                        },
                     )
                 })
                 .collect(),
         }),
         MetricType::HISTOGRAM => Data::Histogram(Histogram {
-            data_points: metrics.map(|metric| histogram(metric, span)).collect(),
+            data_points: metrics
+                .map(|metric| histogram_point(metric, time_range))
+                .collect(),
             aggregation_temporality: temporality,
         }),
         MetricType::SUMMARY | MetricType::UNTYPED => return None,
@@ -92,11 +99,11 @@ fn metric(family: &MetricFamily, span: TimeRange) -> Option<Metric> {
     })
 }
 
-fn number(metric: &proto::Metric, value: f64, span: TimeRange) -> NumberDataPoint {
+fn number_point(metric: &proto::Metric, value: f64, time_range: TimeRange) -> NumberDataPoint {
     NumberDataPoint {
         attributes: labels(metric),
-        start_time_unix_nano: span.start,
-        time_unix_nano: span.end,
+        start_time_unix_nano: time_range.start,
+        time_unix_nano: time_range.end,
         value: Some(number_data_point::Value::AsDouble(value)),
         ..NumberDataPoint::default()
     }
@@ -104,7 +111,7 @@ fn number(metric: &proto::Metric, value: f64, span: TimeRange) -> NumberDataPoin
 
 /// Converts a histogram. OTLP bucket counts are not cumulative, and include one for values above
 /// the last bound.
-fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
+fn histogram_point(metric: &proto::Metric, time_range: TimeRange) -> HistogramDataPoint {
     let histogram = metric.get_histogram();
     let count = histogram.get_sample_count();
     let finite = histogram
@@ -114,18 +121,18 @@ fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
 
     let mut bounds = Vec::new();
     let mut counts = Vec::new();
-    let mut below = 0;
+    let mut previous_total = 0;
     for bucket in finite {
         bounds.push(bucket.upper_bound());
-        counts.push(bucket.cumulative_count().saturating_sub(below));
-        below = bucket.cumulative_count();
+        counts.push(bucket.cumulative_count().saturating_sub(previous_total));
+        previous_total = bucket.cumulative_count();
     }
-    counts.push(count.saturating_sub(below));
+    counts.push(count.saturating_sub(previous_total));
 
     HistogramDataPoint {
         attributes: labels(metric),
-        start_time_unix_nano: span.start,
-        time_unix_nano: span.end,
+        start_time_unix_nano: time_range.start,
+        time_unix_nano: time_range.end,
         count,
         sum: Some(histogram.get_sample_sum()),
         bucket_counts: counts,

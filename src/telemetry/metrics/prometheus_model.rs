@@ -59,12 +59,12 @@ impl MetricFamilyBuilder {
             return;
         }
 
-        let mut made = MetricFamily::default();
-        made.set_name(name.to_owned());
-        made.set_help(help.to_owned());
-        made.set_field_type(kind);
-        made.set_metric(family.metrics);
-        self.0.push(made);
+        let mut metric_family = MetricFamily::default();
+        metric_family.set_name(name.to_owned());
+        metric_family.set_help(help.to_owned());
+        metric_family.set_field_type(kind);
+        metric_family.set_metric(family.metrics);
+        self.0.push(metric_family);
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Family {
 impl Family {
     /// Adds a counter or gauge sample.
     pub(crate) fn add(&mut self, labels: Labels<'_>, value: f64) {
-        let mut metric = labelled(labels);
+        let mut metric = metric_with_labels(labels);
         if self.kind == MetricType::COUNTER {
             let mut counter = Counter::default();
             counter.set_value(value);
@@ -114,13 +114,13 @@ impl Family {
         histogram.set_sample_sum(view.sum());
         histogram.set_sample_count(view.count());
 
-        let mut metric = labelled(labels);
+        let mut metric = metric_with_labels(labels);
         metric.set_histogram(histogram);
         self.metrics.push(metric);
     }
 }
 
-fn labelled(labels: Labels<'_>) -> Metric {
+fn metric_with_labels(labels: Labels<'_>) -> Metric {
     let pairs = labels.iter().map(|(name, value)| {
         let mut pair = LabelPair::default();
         pair.set_name((*name).to_owned());

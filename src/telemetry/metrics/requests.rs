@@ -94,13 +94,13 @@ impl RequestMetrics {
     }
 
     pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
-        let mut all = HistogramView::empty(&LATENCY);
+        let mut all_times = HistogramView::empty(&LATENCY);
         let mut totals = [0; CLASSES.len()];
         for route in self.routes.iter().filter(|route| route.route.counted) {
             for (time, total) in route.times.iter().zip(&mut totals) {
                 let view = time.view();
                 *total += view.count();
-                all.add(&view);
+                all_times.add(&view);
             }
         }
 
@@ -108,8 +108,13 @@ impl RequestMetrics {
             "kes_http_response_time",
             "Histogram of request response times spawning from 10ms to 10s.",
             |family| {
-                let known = |(bound, _): &(f64, u64)| RESPONSE_TIME_BUCKETS.contains(bound);
-                family.add_buckets(&[], &all, all.cumulative().filter(known));
+                let is_minio_kes_bucket =
+                    |(bound, _): &(f64, u64)| RESPONSE_TIME_BUCKETS.contains(bound);
+                family.add_buckets(
+                    &[],
+                    &all_times,
+                    all_times.cumulative().filter(is_minio_kes_bucket),
+                );
             },
         );
         families.counters(

@@ -27,7 +27,7 @@ impl ResourceStats {
         self.folders.insert(kind, (free_bytes, low_bytes));
     }
 
-    /// Adds a folder whose check does not end. `kind` becomes a label.
+    /// Adds a folder whose check hangs. `kind` becomes a label.
     pub fn add_unresponsive_folder(&mut self, kind: String) {
         self.unresponsive_folders.push(kind);
     }

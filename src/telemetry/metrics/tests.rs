@@ -21,7 +21,7 @@ fn metrics() -> Metrics {
     Metrics::new(Uptime::start(), ROUTES.into_iter())
 }
 
-/// Returns metrics and figures in which every family has a value.
+/// Returns metrics and statistics in which every family has a value.
 pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     let metrics = metrics().with_span_counters(SpanCounters::default());
     metrics.set_max_counted_keys(1);
@@ -84,7 +84,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     let mut resources = ResourceStats::default();
     resources.add_certificate("client".to_owned(), 1, true);
     resources.add_folder("audit".to_owned(), 1, 2);
-    let figures = NodeStats {
+    let stats = NodeStats {
         resources,
         phase: Phase::Sealed,
         recent_crashes: 1,
@@ -111,23 +111,23 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
         audit_file_queue: Some(1),
         cluster: Some(cluster),
     };
-    (metrics, figures)
+    (metrics, stats)
 }
 
-fn text(metrics: &Metrics, format: Format, figures: &NodeStats) -> String {
-    metrics.snapshot(figures).render(format).expect("text")
+fn text(metrics: &Metrics, format: Format, stats: &NodeStats) -> String {
+    metrics.snapshot(stats).render(format).expect("text")
 }
 
 fn has_line(text: &str, line: &str) -> bool {
-    text.lines().any(|have| have == line)
+    text.lines().any(|actual| actual == line)
 }
 
 #[test]
 fn labelled_counters_appear_with_their_first_count() {
     let metrics = metrics();
-    let figures = NodeStats::default();
+    let stats = NodeStats::default();
 
-    let before = text(&metrics, Format::Basic, &figures);
+    let before = text(&metrics, Format::Basic, &stats);
     assert!(!before.contains("kes_http_request_success{"), "{before}");
     assert!(has_line(
         &before,
@@ -145,11 +145,11 @@ fn labelled_counters_appear_with_their_first_count() {
     // MinIO KES doesn't count this route.
     metrics.record_response(1, 200, Duration::from_millis(20));
 
-    let figures = NodeStats {
+    let stats = NodeStats {
         error_events: 3,
-        ..figures
+        ..stats
     };
-    let after = text(&metrics, Format::Basic, &figures);
+    let after = text(&metrics, Format::Basic, &stats);
     for line in [
         "kes_http_request_active 0",
         "kes_http_request_success{code=\"200\"} 1",
@@ -168,8 +168,8 @@ fn labelled_counters_appear_with_their_first_count() {
 
 #[test]
 fn routes_have_their_own_times() {
-    let (metrics, figures) = populated_metrics();
-    let text = text(&metrics, Format::Text, &figures);
+    let (metrics, stats) = populated_metrics();
+    let text = text(&metrics, Format::Text, &stats);
     for line in [
         "kes_request_seconds_bucket{route=\"/v1/key/decrypt/\",code=\"2xx\",le=\"0.00005\"} 0",
         "kes_request_seconds_bucket{route=\"/v1/key/decrypt/\",code=\"2xx\",le=\"0.0001\"} 1",
@@ -185,15 +185,15 @@ fn routes_have_their_own_times() {
 }
 
 /// Parses the families by name, each with its type and its label names.
-fn families(text: &str) -> BTreeMap<String, (String, Vec<String>)> {
+fn parse_families(text: &str) -> BTreeMap<String, (String, Vec<String>)> {
     let mut families: BTreeMap<String, (String, Vec<String>)> = BTreeMap::new();
     let mut current = String::new();
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').expect("a type");
             name.clone_into(&mut current);
-            let former = families.insert(name.to_owned(), (kind.to_owned(), Vec::new()));
-            assert!(former.is_none(), "{name} twice");
+            let previous = families.insert(name.to_owned(), (kind.to_owned(), Vec::new()));
+            assert!(previous.is_none(), "{name} twice");
         } else if !line.starts_with('#') {
             let labels = line.split_once('{').map_or("", |(_, labels)| labels);
             let labels = labels.rsplit_once('}').map_or("", |(labels, _)| labels);
@@ -212,14 +212,14 @@ fn families(text: &str) -> BTreeMap<String, (String, Vec<String>)> {
 /// The MinIO KES client rejects unknown families with several metrics.
 #[test]
 fn the_default_format_has_one_metric_per_family() {
-    let (metrics, figures) = populated_metrics();
-    let all = families(&text(&metrics, Format::Text, &figures));
-    let basic = families(&text(&metrics, Format::Basic, &figures));
+    let (metrics, stats) = populated_metrics();
+    let all = parse_families(&text(&metrics, Format::Text, &stats));
+    let basic = parse_families(&text(&metrics, Format::Basic, &stats));
     for (name, (_, labels)) in &all {
-        let known = name.starts_with("kes_http_request_") && labels[..] == ["code"];
+        let is_minio_kes_family = name.starts_with("kes_http_request_") && labels[..] == ["code"];
         assert_eq!(
             basic.contains_key(name),
-            labels.is_empty() || known,
+            labels.is_empty() || is_minio_kes_family,
             "{name}"
         );
     }
@@ -230,7 +230,7 @@ fn the_default_format_has_one_metric_per_family() {
 /// The table in the documentation lists exactly the families that exist.
 #[test]
 fn the_documentation_has_every_family() {
-    let (metrics, figures) = populated_metrics();
+    let (metrics, stats) = populated_metrics();
     let document = include_str!("../../docs/reference/metrics.md");
     let mut documented = BTreeMap::new();
     for row in document.lines().filter(|line| line.starts_with("| `kes_")) {
@@ -243,21 +243,21 @@ fn the_documentation_has_every_family() {
             .map(str::to_owned);
         documented.insert(name, (cells[1].to_owned(), labels.collect::<Vec<_>>()));
     }
-    let there = families(&text(&metrics, Format::Text, &figures));
-    for (name, family) in &there {
+    let exported = parse_families(&text(&metrics, Format::Text, &stats));
+    for (name, family) in &exported {
         assert_eq!(documented.get(name), Some(family), "{name}");
     }
     for name in documented.keys() {
-        assert!(there.contains_key(name), "{name} does not exist");
+        assert!(exported.contains_key(name), "{name} does not exist");
     }
 }
 
 /// Dashboards query a series by name, regardless of the format that Prometheus scraped.
 #[test]
 fn text_and_openmetrics_have_the_same_series() {
-    let (metrics, figures) = populated_metrics();
+    let (metrics, stats) = populated_metrics();
     let series = |format| {
-        let text = text(&metrics, format, &figures);
+        let text = text(&metrics, format, &stats);
         let mut series: Vec<String> = text
             .lines()
             .filter(|line| !line.starts_with('#'))

@@ -56,9 +56,9 @@ impl TlsMetrics {
         }
     }
 
-    pub(super) fn record_handshake(&self, how: HandshakeOutcome, time: Duration) {
-        self.handshakes[how as usize].fetch_add(1, Ordering::Relaxed);
-        if how == HandshakeOutcome::Ok {
+    pub(super) fn record_handshake(&self, outcome: HandshakeOutcome, time: Duration) {
+        self.handshakes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        if outcome == HandshakeOutcome::Ok {
             self.times.observe_time(time);
         }
     }
@@ -81,7 +81,8 @@ impl TlsMetrics {
     }
 
     pub(super) fn expiry(&self) -> Option<i64> {
-        Some(self.expiry.load(Ordering::Relaxed)).filter(|expiry| *expiry != NO_TIME)
+        let expiry = self.expiry.load(Ordering::Relaxed);
+        (expiry != NO_TIME).then_some(expiry)
     }
 
     /// Adds the TLS metrics. `others` are the names and expiry times of the node's other
@@ -113,8 +114,8 @@ impl TlsMetrics {
             "kes_tls_certificate_expiry_timestamp_seconds",
             "When a certificate that this node depends on expires, in seconds since 1970.",
             |family| {
-                let own = self.expiry().map(|expiry| ("server", expiry));
-                for (certificate, expiry) in own.iter().chain(others) {
+                let server_expiry = self.expiry().map(|expiry| ("server", expiry));
+                for (certificate, expiry) in server_expiry.iter().chain(others) {
                     family.add(&[("certificate", certificate)], *expiry as f64);
                 }
             },

@@ -12,20 +12,21 @@ const EXPORT_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Rate limiter for log messages about failed exports. Logs the first failure, then at most one per
 /// interval.
 pub(crate) struct ExportFailureLog {
-    what: &'static str,
+    data_name: &'static str,
     warnings: LogThrottle,
-    last: Option<Instant>,
+    last_failure: Option<Instant>,
     /// Number of items that failed to export since the last log message.
     items: usize,
 }
 
 impl ExportFailureLog {
-    /// Creates the rate limiter. `what` names the exported data in log messages, such as "traces".
-    pub(crate) fn new(what: &'static str) -> Self {
+    /// Creates the rate limiter. `data_name` names the exported data in log messages, such as
+    /// "traces".
+    pub(crate) fn new(data_name: &'static str) -> Self {
         Self {
-            what,
+            data_name,
             warnings: LogThrottle::default(),
-            last: None,
+            last_failure: None,
             items: 0,
         }
     }
@@ -33,12 +34,12 @@ impl ExportFailureLog {
     /// Records a failed export of `items` items, and logs it if the rate limit allows.
     pub(crate) fn record_failure(&mut self, items: usize, reason: &str, endpoint: &str) {
         self.items += items;
-        self.last = Some(Instant::now());
+        self.last_failure = Some(Instant::now());
 
         if self.warnings.allow(EXPORT_FAILURE_LOG_INTERVAL) {
-            let what = self.what;
+            let data_name = self.data_name;
             let items = self.items;
-            tracing::warn!(endpoint, items, "failed to export {what}: {reason}");
+            tracing::warn!(endpoint, items, "failed to export {data_name}: {reason}");
             self.items = 0;
         }
     }
@@ -46,9 +47,9 @@ impl ExportFailureLog {
     /// Records a successful export. Logs the recovery only after a whole interval without failures,
     /// because the receiver may be flapping.
     pub(crate) fn record_success(&mut self) {
-        if self.last.is_some_and(has_log_interval_elapsed) {
-            tracing::info!("{} are exported again", self.what);
-            *self = Self::new(self.what);
+        if self.last_failure.is_some_and(has_log_interval_elapsed) {
+            tracing::info!("{} are exported again", self.data_name);
+            *self = Self::new(self.data_name);
         }
     }
 }
@@ -85,11 +86,11 @@ mod tests {
             });
         });
 
-        let [first, second, over] = lines.as_slice() else {
+        let [first, second, recovery] = lines.as_slice() else {
             panic!("{lines:?}");
         };
         assert!(first.contains("items=1 "), "{first}");
         assert!(second.contains("items=60 "), "{second}");
-        assert!(over.contains("traces are exported again"), "{over}");
+        assert!(recovery.contains("traces are exported again"), "{recovery}");
     }
 }

@@ -38,11 +38,11 @@ enum Transport {
 impl MetricsClient {
     /// Creates a client without connecting. Must be called within a Tokio runtime.
     pub(crate) fn new(settings: &ExportSettings) -> Result<Self, ExportSettingsError> {
-        let failed = |reason| ExportSettingsError::new(settings, reason);
         Ok(Self {
             endpoint: settings.endpoint.clone(),
-            headers: headers(settings).map_err(failed)?,
-            transport: renewing_client(settings, transport)?,
+            headers: headers(settings)
+                .map_err(|reason| ExportSettingsError::new(settings, reason))?,
+            transport: renewing_client(settings, build_transport)?,
         })
     }
 
@@ -52,12 +52,12 @@ impl MetricsClient {
 
     /// Sends metrics to the receiver. Fails with a reason if any of them are not accepted.
     pub(crate) async fn send(&self, message: ExportMetricsServiceRequest) -> Result<(), String> {
-        let answer = match self.transport.current() {
+        let response = match self.transport.current() {
             Transport::Grpc(client) => self.send_grpc(client, message).await?,
             Transport::Http(client) => self.send_http(&client, &message).await?,
         };
 
-        match answer.partial_success {
+        match response.partial_success {
             Some(partial) if partial.rejected_data_points > 0 => Err(format!(
                 "{} values were rejected: {}",
                 partial.rejected_data_points, partial.error_message
@@ -85,7 +85,7 @@ impl MetricsClient {
         client: &reqwest::Client,
         message: &ExportMetricsServiceRequest,
     ) -> Result<ExportMetricsServiceResponse, String> {
-        let sent = client
+        let request = client
             .post(&self.endpoint)
             .headers(self.headers.clone())
             .header(
@@ -94,17 +94,17 @@ impl MetricsClient {
             )
             .body(message.encode_to_vec())
             .send();
-        let mut answer = sent.await.map_err(|error| reason_of(&error))?;
-        if !answer.status().is_success() {
-            return Err(format!("HTTP status {}", answer.status()));
+        let mut response = request.await.map_err(|error| reason_of(&error))?;
+        if !response.status().is_success() {
+            return Err(format!("HTTP status {}", response.status()));
         }
 
         let mut body = Vec::new();
-        while let Some(piece) = answer.chunk().await.map_err(|error| reason_of(&error))? {
-            if body.len() + piece.len() > EXPORT_RESPONSE_BYTES_MAX {
+        while let Some(chunk) = response.chunk().await.map_err(|error| reason_of(&error))? {
+            if body.len() + chunk.len() > EXPORT_RESPONSE_BYTES_MAX {
                 return Err("the answer is too long".to_owned());
             }
-            body.extend_from_slice(&piece);
+            body.extend_from_slice(&chunk);
         }
 
         // Tolerate a body that can't be decoded: some receivers accept the metrics but don't
@@ -113,7 +113,7 @@ impl MetricsClient {
     }
 }
 
-fn transport(settings: &ExportSettings) -> Result<Transport, String> {
+fn build_transport(settings: &ExportSettings) -> Result<Transport, String> {
     match settings.protocol {
         Protocol::Grpc => grpc_channel(settings).map(|channel| {
             let client = MetricsServiceClient::new(channel);

@@ -42,19 +42,11 @@ impl PartialEq for ExportSettings {
             });
 
         has_same_headers
-            && (
-                &self.endpoint,
-                self.protocol,
-                &self.ca,
-                self.timeout,
-                &self.resource,
-            ) == (
-                &other.endpoint,
-                other.protocol,
-                &other.ca,
-                other.timeout,
-                &other.resource,
-            )
+            && self.endpoint == other.endpoint
+            && self.protocol == other.protocol
+            && self.ca == other.ca
+            && self.timeout == other.timeout
+            && self.resource == other.resource
     }
 }
 

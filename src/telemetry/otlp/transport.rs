@@ -1,7 +1,6 @@
 //! Builds the headers, gRPC channel and HTTP client for connections to an OTLP receiver.
 
 use std::io;
-use std::path::PathBuf;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use hyper_util::rt::TokioIo;
@@ -35,22 +34,24 @@ pub(crate) fn renewing_client<T: Clone + 'static>(
     settings: &ExportSettings,
     build: fn(&ExportSettings) -> Result<T, String>,
 ) -> Result<Reloaded<T>, ExportSettingsError> {
-    let owned = settings.clone();
-    Reloaded::new(Vec::from_iter(settings.ca.clone()), move || build(&owned))
-        .map_err(|reason| ExportSettingsError::new(settings, reason))
+    let owned_settings = settings.clone();
+    Reloaded::new(Vec::from_iter(settings.ca.clone()), move || {
+        build(&owned_settings)
+    })
+    .map_err(|reason| ExportSettingsError::new(settings, reason))
 }
 
 /// Reads the configured CA certificates. Returns `None` if the system's are trusted.
 fn ca_certificates(settings: &ExportSettings) -> Result<Option<Vec<u8>>, String> {
-    let read = |path: &PathBuf| match std::fs::read(path) {
-        Ok(pem) => Ok(decoding::utf8(&pem).to_vec()),
-        Err(error) => Err(os_error::describe("open", path, &error)),
+    let Some(path) = &settings.ca else {
+        return Ok(None);
     };
-    settings.ca.as_ref().map(read).transpose()
+    let pem = std::fs::read(path).map_err(|error| os_error::describe("open", path, &error))?;
+    Ok(Some(decoding::utf8(&pem).to_vec()))
 }
 
 /// Returns the TLS configuration for gRPC, or `None` if the endpoint is not `https`.
-fn tls(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, String> {
+fn tls_config(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, String> {
     if !settings.endpoint.starts_with("https:") {
         return Ok(None);
     }
@@ -67,7 +68,7 @@ pub(crate) fn grpc_channel(settings: &ExportSettings) -> Result<Channel, String>
         .map_err(|error| error.to_string())?
         .connect_timeout(settings.timeout)
         .timeout(settings.timeout);
-    if let Some(tls) = tls(settings)? {
+    if let Some(tls) = tls_config(settings)? {
         endpoint = endpoint
             .tls_config(tls)
             .map_err(|error| error.to_string())?;

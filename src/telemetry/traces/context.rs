@@ -30,19 +30,19 @@ pub fn context_of(span: &Span) -> Option<TraceContext> {
 
     let context = span.context();
     let span = context.span();
-    let place = span.span_context();
+    let span_context = span.span_context();
     Some(TraceContext {
-        trace: TraceId::from_bytes(place.trace_id().to_bytes())?,
-        span: SpanId::from_bytes(place.span_id().to_bytes())?,
-        is_sampled: place.is_sampled(),
+        trace: TraceId::from_bytes(span_context.trace_id().to_bytes())?,
+        span: SpanId::from_bytes(span_context.span_id().to_bytes())?,
+        is_sampled: span_context.is_sampled(),
     })
 }
 
-fn remote_context(place: TraceContext) -> Context {
+fn remote_context(parent: TraceContext) -> Context {
     Context::new().with_remote_span_context(SpanContext::new(
-        trace::TraceId::from_bytes(place.trace.to_bytes()),
-        trace::SpanId::from_bytes(place.span.to_bytes()),
-        TraceFlags::default().with_sampled(place.is_sampled),
+        trace::TraceId::from_bytes(parent.trace.to_bytes()),
+        trace::SpanId::from_bytes(parent.span.to_bytes()),
+        TraceFlags::default().with_sampled(parent.is_sampled),
         true,
         TraceState::NONE,
     ))

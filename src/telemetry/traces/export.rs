@@ -62,7 +62,7 @@ pub(super) struct Queue {
     /// Unset while tracing is off.
     sender: Arc<OnceLock<mpsc::Sender<SpanData>>>,
     /// Wakes the export task when a full batch is queued, instead of for every span.
-    enough: Arc<Notify>,
+    batch_ready: Arc<Notify>,
     counters: SpanCounters,
 }
 
@@ -80,7 +80,7 @@ impl SpanProcessor for Queue {
             Some(sender) => {
                 let is_queued = sender.try_send(span).is_ok();
                 if TRACE_QUEUE_SPANS - sender.capacity() >= TRACE_BATCH_SPANS {
-                    self.enough.notify_one();
+                    self.batch_ready.notify_one();
                 }
                 is_queued
             }
@@ -102,60 +102,61 @@ impl SpanProcessor for Queue {
 
 /// Handle to the task that exports spans.
 pub(super) struct Worker {
-    stopping: watch::Sender<bool>,
+    stop_sender: watch::Sender<bool>,
     stopped: watch::Receiver<bool>,
 }
 
 impl Worker {
-    /// Starts the export task on `runtime`, with `limit` as the per-export timeout. Does nothing if
-    /// the queue already has a task.
+    /// Starts the export task on `runtime`. Does nothing if the queue already has a task.
     pub(super) fn start(
         queue: &Queue,
         exporter: Exporter,
-        limit: Duration,
+        export_timeout: Duration,
         runtime: &Handle,
     ) -> Self {
         let (sender, spans) = mpsc::channel(TRACE_QUEUE_SPANS);
-        let (stopping, stop) = watch::channel(false);
-        let (done, stopped) = watch::channel(false);
+        let (stop_sender, stop) = watch::channel(false);
+        let (stopped_sender, stopped) = watch::channel(false);
 
         // Don't start a second task: no spans would reach it.
         if queue.sender.set(sender).is_ok() {
             let export = Export {
                 spans,
-                enough: Arc::clone(&queue.enough),
+                batch_ready: Arc::clone(&queue.batch_ready),
                 batch: Vec::new(),
                 exporter,
-                limit,
+                export_timeout,
                 counters: queue.counters.clone(),
                 failures: ExportFailureLog::new("traces"),
             };
             task::spawn_on(runtime, async move {
                 export.run(stop).await;
-                done.send_replace(true);
+                stopped_sender.send_replace(true);
             });
         }
 
-        Self { stopping, stopped }
+        Self {
+            stop_sender,
+            stopped,
+        }
     }
 
     /// Exports the remaining spans and stops, waiting at most [`EXPORT_FLUSH_TIMEOUT`].
     pub(super) async fn stop(&self) {
-        self.stopping.send_replace(true);
+        self.stop_sender.send_replace(true);
         let mut stopped = self.stopped.clone();
-        let ended = stopped.wait_for(|stopped| *stopped);
         // Ignore a timeout: the remaining spans are lost.
-        let _ = timeout(EXPORT_FLUSH_TIMEOUT, ended).await;
+        let _ = timeout(EXPORT_FLUSH_TIMEOUT, stopped.wait_for(|stopped| *stopped)).await;
     }
 }
 
 struct Export {
     spans: mpsc::Receiver<SpanData>,
-    enough: Arc<Notify>,
+    batch_ready: Arc<Notify>,
     /// Spans taken from the queue and not exported yet.
     batch: Vec<SpanData>,
     exporter: Exporter,
-    limit: Duration,
+    export_timeout: Duration,
     counters: SpanCounters,
     failures: ExportFailureLog,
 }
@@ -173,18 +174,18 @@ impl Export {
             self.export().await;
         }
 
-        // Spans that end from now on are dropped.
+        // Export the remaining spans. Those that end from now on are dropped.
         self.spans.close();
         loop {
-            let room = TRACE_BATCH_SPANS.saturating_sub(self.batch.len());
-            let more = match room {
+            let free_slots = TRACE_BATCH_SPANS.saturating_sub(self.batch.len());
+            let received_count = match free_slots {
                 0 => 0,
-                room => self.spans.recv_many(&mut self.batch, room).await,
+                free_slots => self.spans.recv_many(&mut self.batch, free_slots).await,
             };
             if self.batch.is_empty() {
                 return;
             }
-            if more == 0 || self.batch.len() == TRACE_BATCH_SPANS {
+            if received_count == 0 || self.batch.len() == TRACE_BATCH_SPANS {
                 self.export().await;
             }
         }
@@ -203,7 +204,9 @@ impl Export {
         let mut is_due = false;
         while self.batch.len() < TRACE_BATCH_SPANS && !is_due {
             // A notification may be stale, so the batch may not be full afterwards.
-            is_due = timeout_at(deadline, self.enough.notified()).await.is_err();
+            is_due = timeout_at(deadline, self.batch_ready.notified())
+                .await
+                .is_err();
             while self.batch.len() < TRACE_BATCH_SPANS
                 && let Ok(span) = self.spans.try_recv()
             {
@@ -220,14 +223,14 @@ impl Export {
             return;
         }
 
-        let exporter = self.exporter.0.current();
-        let exported = match timeout(self.limit, exporter.export(batch)).await {
+        let exporter = self.exporter.client.current();
+        let result = match timeout(self.export_timeout, exporter.export(batch)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no answer within {:?}", self.limit)),
+            Err(_elapsed) => Err(format!("no answer within {:?}", self.export_timeout)),
         };
 
-        match exported {
+        match result {
             Ok(()) => {
                 let spans = u64::try_from(spans).unwrap_or(u64::MAX);
                 self.counters.exported.inc_by(spans);
@@ -236,7 +239,7 @@ impl Export {
             Err(reason) => {
                 self.counters.drop_spans(spans);
                 self.failures
-                    .record_failure(spans, &reason, &self.exporter.1);
+                    .record_failure(spans, &reason, &self.exporter.endpoint);
             }
         }
     }

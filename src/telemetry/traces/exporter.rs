@@ -18,20 +18,23 @@ use crate::otlp::{
 };
 
 /// A span exporter, and its endpoint for log messages.
-pub(super) struct Exporter(pub(super) Reloaded<Arc<SpanExporter>>, pub(super) String);
+pub(super) struct Exporter {
+    pub(super) client: Reloaded<Arc<SpanExporter>>,
+    pub(super) endpoint: String,
+}
 
 /// Builds an exporter without connecting. Must be called within a Tokio runtime.
 pub(super) fn build(settings: &ExportSettings) -> Result<Exporter, ExportSettingsError> {
-    Ok(Exporter(
-        renewing_client(settings, span_exporter)?,
-        settings.endpoint.clone(),
-    ))
+    Ok(Exporter {
+        client: renewing_client(settings, span_exporter)?,
+        endpoint: settings.endpoint.clone(),
+    })
 }
 
 fn span_exporter(settings: &ExportSettings) -> Result<Arc<SpanExporter>, String> {
     let mut exporter = match settings.protocol {
-        Protocol::Grpc => grpc(settings),
-        Protocol::Http => http(settings),
+        Protocol::Grpc => grpc_exporter(settings),
+        Protocol::Http => http_exporter(settings),
     }?;
 
     let attributes = settings
@@ -47,7 +50,7 @@ fn span_exporter(settings: &ExportSettings) -> Result<Arc<SpanExporter>, String>
     Ok(Arc::new(exporter))
 }
 
-fn grpc(settings: &ExportSettings) -> Result<SpanExporter, String> {
+fn grpc_exporter(settings: &ExportSettings) -> Result<SpanExporter, String> {
     SpanExporter::builder()
         .with_tonic()
         .with_channel(grpc_channel(settings)?)
@@ -58,7 +61,7 @@ fn grpc(settings: &ExportSettings) -> Result<SpanExporter, String> {
         .map_err(|error| error.to_string())
 }
 
-fn http(settings: &ExportSettings) -> Result<SpanExporter, String> {
+fn http_exporter(settings: &ExportSettings) -> Result<SpanExporter, String> {
     let headers = settings
         .headers
         .iter()

@@ -210,11 +210,13 @@ impl TracingState {
 
 /// Continues a trace from another node or an earlier step.
 ///
-/// The closure `open` creates the span, and `place` is its parent context. Returns a disabled span
+/// The closure `open` creates the span, which becomes a child of `parent`. Returns a disabled span
 /// if tracing is off, or if the parent is missing or not sampled.
-pub fn resume(place: Option<TraceContext>, open: impl FnOnce() -> Span) -> Span {
-    match place.filter(|place| place.is_sampled) {
-        Some(place) if is_enabled() => context::start(open(), place.trace, Some(place)),
+pub fn resume(parent: Option<TraceContext>, open: impl FnOnce() -> Span) -> Span {
+    match parent {
+        Some(parent) if parent.is_sampled && is_enabled() => {
+            context::start(open(), parent.trace, Some(parent))
+        }
         _ => Span::none(),
     }
 }
@@ -227,5 +229,8 @@ pub fn is_enabled() -> bool {
 /// Returns the trace context of the current span for outgoing calls, or `None` if the span is not
 /// recorded.
 pub fn current_trace_context() -> Option<TraceContext> {
-    is_enabled().then(|| context_of(&Span::current())).flatten()
+    if !is_enabled() {
+        return None;
+    }
+    context_of(&Span::current())
 }

@@ -6,7 +6,7 @@ use keswick_base::trace::{RequestTrace, TraceId};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sampling {
     /// Traces whose [`rank`] is below this threshold are sampled.
-    below: u64,
+    threshold: u64,
     /// Whether the caller's sampling decision, if there is one, takes precedence.
     follows_caller: bool,
 }
@@ -35,9 +35,9 @@ impl Sampling {
             clippy::cast_precision_loss,
             reason = "between 0 and 2^63"
         )]
-        let below = (ratio * RANKS as f64) as u64;
+        let threshold = (ratio * RANKS as f64) as u64;
         Some(Self {
-            below,
+            threshold,
             follows_caller,
         })
     }
@@ -46,7 +46,7 @@ impl Sampling {
     pub fn should_sample(self, request: &RequestTrace) -> bool {
         match request.parent {
             Some(caller) if self.follows_caller => caller.is_sampled,
-            _ => rank(request.trace) < self.below,
+            _ => rank(request.trace) < self.threshold,
         }
     }
 }
@@ -57,38 +57,38 @@ mod tests {
 
     #[test]
     fn the_configured_ratio_of_requests_is_sampled() {
-        let taken = |ratio| {
+        let sampled_count = |ratio| {
             let sampling = Sampling::new(ratio, true).expect("a ratio");
             (0..10_000)
                 .map(|_| RequestTrace::begin(None))
                 .filter(|request| sampling.should_sample(request))
                 .count()
         };
-        assert_eq!((taken(0.0), taken(1.0)), (0, 10_000));
+        assert_eq!((sampled_count(0.0), sampled_count(1.0)), (0, 10_000));
         // The range allows about ten standard deviations.
-        assert!((9..=200).contains(&taken(0.01)));
-        for none in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
-            assert_eq!(Sampling::new(none, true), None, "{none}");
+        assert!((9..=200).contains(&sampled_count(0.01)));
+        for invalid in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
+            assert_eq!(Sampling::new(invalid, true), None, "{invalid}");
         }
     }
 
     #[test]
     fn the_sampling_decision_of_the_caller_applies_only_if_configured() {
-        let called = |flags: &str| {
+        let request_with_flags = |flags: &str| {
             let header = format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}");
             RequestTrace::begin(Some(&header))
         };
-        for (ratio, follows, flags, expected) in [
+        for (ratio, follows_caller, flags, expected) in [
             (0.0, true, "01", true),
             (1.0, true, "00", false),
             (0.0, false, "01", false),
             (1.0, false, "00", true),
         ] {
-            let sampling = Sampling::new(ratio, follows).expect("a ratio");
+            let sampling = Sampling::new(ratio, follows_caller).expect("a ratio");
             assert_eq!(
-                sampling.should_sample(&called(flags)),
+                sampling.should_sample(&request_with_flags(flags)),
                 expected,
-                "{ratio} {follows} {flags}"
+                "{ratio} {follows_caller} {flags}"
             );
         }
     }

@@ -6,24 +6,24 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use super::*;
 use crate::error_log::testing::run_with_subscriber;
 
-const CALLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+const SAMPLED_HEADER: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 #[test]
 fn spans_are_in_the_trace_of_their_request() {
     let traces = TracingState::default();
     let subscriber = tracing_subscriber::registry().with(traces.layer());
     run_with_subscriber(subscriber, || {
-        for header in [None, Some(CALLED)] {
+        for header in [None, Some(SAMPLED_HEADER)] {
             let request = RequestTrace::begin(header);
             let span = context::start(entry_span!("request"), request.trace, request.parent);
-            let place = context_of(&span).expect("a recorded span");
-            assert_eq!(place.trace, request.trace);
-            assert!(place.is_sampled);
+            let parent = context_of(&span).expect("a recorded span");
+            assert_eq!(parent.trace, request.trace);
+            assert!(parent.is_sampled);
             let _entered = span.enter();
-            assert_eq!(current_trace_context(), Some(place));
-            let below = context_of(&child_span!("step")).expect("a recorded span");
-            assert_eq!(below.trace, request.trace);
-            assert_ne!(below.span, place.span);
+            assert_eq!(current_trace_context(), Some(parent));
+            let child = context_of(&child_span!("step")).expect("a recorded span");
+            assert_eq!(child.trace, request.trace);
+            assert_ne!(child.span, parent.span);
         }
     });
 }
@@ -33,15 +33,15 @@ fn an_unrecorded_span_has_no_child_spans() {
     let traces = TracingState::default();
     let subscriber = tracing_subscriber::registry().with(traces.layer());
     run_with_subscriber(subscriber, || {
-        let built = || panic!("a span is built");
-        let request = RequestTrace::begin(Some(CALLED));
+        let must_not_open = || panic!("a span is built");
+        let request = RequestTrace::begin(Some(SAMPLED_HEADER));
         assert!(
-            traces.begin(&request, built).is_disabled(),
+            traces.begin(&request, must_not_open).is_disabled(),
             "traces are off"
         );
-        let unsampled = TraceContext::parse(&CALLED.replace("-01", "-00"));
-        assert!(resume(unsampled, built).is_disabled());
-        assert!(resume(None, built).is_disabled());
+        let unsampled = TraceContext::parse(&SAMPLED_HEADER.replace("-01", "-00"));
+        assert!(resume(unsampled, must_not_open).is_disabled());
+        assert!(resume(None, must_not_open).is_disabled());
         assert!(child_span!("step").is_disabled());
         assert_eq!(current_trace_context(), None);
     });

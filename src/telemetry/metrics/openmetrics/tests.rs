@@ -17,15 +17,15 @@ struct Family {
 }
 
 fn is_name(name: &str) -> bool {
-    let mut letters = name.chars();
-    letters
+    let mut characters = name.chars();
+    characters
         .next()
         .is_some_and(|first| first.is_ascii_alphabetic() || first == '_')
-        && letters.all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
+        && characters.all(|character| character.is_ascii_alphanumeric() || character == '_')
 }
 
 /// Parses `name{label="value",…} number`.
-fn read_sample(line: &str) -> (String, Labels, f64) {
+fn parse_sample(line: &str) -> (String, Labels, f64) {
     let end = line.find(['{', ' ']).expect("the end of a name");
     let (name, mut rest) = line.split_at(end);
     assert!(is_name(name), "{line}");
@@ -36,11 +36,11 @@ fn read_sample(line: &str) -> (String, Labels, f64) {
             let (label, after) = rest.split_once("=\"").expect("a label");
             assert!(is_name(label), "{line}");
             let mut value = String::new();
-            let mut letters = after.char_indices();
+            let mut characters = after.char_indices();
             let end = loop {
-                match letters.next().expect("the end of a value") {
-                    (at, '"') => break at + 1,
-                    (_, '\\') => match letters.next().expect("an escape").1 {
+                match characters.next().expect("the end of a value") {
+                    (index, '"') => break index + 1,
+                    (_, '\\') => match characters.next().expect("an escape").1 {
                         'n' => value.push('\n'),
                         other @ ('\\' | '"') => value.push(other),
                         other => panic!("\\{other} in {line}"),
@@ -61,20 +61,20 @@ fn read_sample(line: &str) -> (String, Labels, f64) {
     (name.to_owned(), labels, value.expect("a number"))
 }
 
-fn read(text: &str) -> BTreeMap<String, Family> {
+fn parse_families(text: &str) -> BTreeMap<String, Family> {
     let body = text.strip_suffix("# EOF\n").expect("the end of the text");
     let mut families: BTreeMap<String, Family> = BTreeMap::new();
     let mut current = String::new();
     for line in body.lines() {
         if let Some(comment) = line.strip_prefix("# ") {
             let (keyword, rest) = comment.split_once(' ').expect("a keyword");
-            let (name, what) = rest.split_once(' ').expect("a name");
+            let (name, value) = rest.split_once(' ').expect("a name");
             if keyword == "TYPE" {
-                let known = ["counter", "gauge", "histogram", "unknown"];
-                assert!(is_name(name) && known.contains(&what), "{line}");
+                let known_types = ["counter", "gauge", "histogram", "unknown"];
+                assert!(is_name(name) && known_types.contains(&value), "{line}");
                 name.clone_into(&mut current);
                 let family = Family {
-                    kind: what.to_owned(),
+                    kind: value.to_owned(),
                     ..Family::default()
                 };
                 assert!(
@@ -84,12 +84,12 @@ fn read(text: &str) -> BTreeMap<String, Family> {
             } else {
                 assert!(["HELP", "UNIT"].contains(&keyword), "{line}");
                 assert_eq!(name, current);
-                let is_unit = keyword != "UNIT" || name.ends_with(&format!("_{what}"));
-                assert!(is_unit, "{line}");
+                let has_valid_unit = keyword != "UNIT" || name.ends_with(&format!("_{value}"));
+                assert!(has_valid_unit, "{line}");
             }
         } else {
             let family = families.get_mut(&current).expect("a family");
-            family.samples.push(read_sample(line));
+            family.samples.push(parse_sample(line));
         }
     }
     families
@@ -133,12 +133,12 @@ fn check_histogram(name: &str, family: &Family) {
 
 #[test]
 fn a_strict_parser_accepts_the_whole_output() {
-    let (metrics, figures) = super::super::tests::populated_metrics();
+    let (metrics, stats) = super::super::tests::populated_metrics();
     let text = metrics
-        .snapshot(&figures)
+        .snapshot(&stats)
         .render(Format::OpenMetrics)
         .expect("text");
-    let families = read(&text);
+    let families = parse_families(&text);
     assert!(families.len() > 50, "{}", families.len());
 
     let mut names = BTreeSet::new();
