@@ -164,10 +164,11 @@ impl<'a> EnvironmentFile<'a> {
             .join(" ");
 
         let variables = self.variables();
-        let (mut exports, mut default_key) = (String::new(), String::new());
+        let mut exports = String::new();
+        let mut default_key = String::new();
         for (index, (name, value)) in variables.iter().enumerate() {
-            let earlier = variables[..index].iter().find(|(_, other)| other == value);
-            let word = match (value, earlier) {
+            let same_value = variables[..index].iter().find(|(_, other)| other == value);
+            let word = match (value, same_value) {
                 (Value::Unset, _) => {
                     exports += &format!("unset {name}\n");
                     continue;
@@ -177,6 +178,7 @@ impl<'a> EnvironmentFile<'a> {
                     default_key = format!("export {name}=\"${{{name}:-{key}}}\"\n");
                     continue;
                 }
+                // Refer to an earlier variable that has the same value.
                 (_, Some((source, _))) => format!("\"${source}\""),
                 (Value::Text(text), None) => shell_word(text),
                 (Value::File(file), None) => format!("\"$kes_directory/{file}\""),
@@ -229,12 +231,13 @@ unset {conflicts}
         let conflicts = VariableSet::ALL
             .map(VariableSet::conflicting_names)
             .concat();
-        let is_own = |name: &str| variables.contains(&name) || conflicts.contains(&name);
+        let is_generated_variable =
+            |name: &str| variables.contains(&name) || conflicts.contains(&name);
 
         match (Assignment::parse(line), line.strip_prefix("unset ")) {
             _ if line.contains("kes_directory") || line.contains("Load them with: . ./env") => true,
             (Some(assignment), _) => variables.contains(&assignment.name),
-            (None, Some(names)) => names.split_whitespace().all(is_own),
+            (None, Some(names)) => names.split_whitespace().all(is_generated_variable),
             (None, None) => false,
         }
     }
@@ -245,8 +248,9 @@ unset {conflicts}
     }
 }
 
-/// Changes the environment file `text`, so that it keeps the API key of the shell if its own
-/// `key_file` has been locked away. Returns an edited or already changed file as it is.
+/// Changes the environment file `text`, so that it keeps the API key that the shell already has if
+/// `key_file` is missing. Returns the text unchanged if the user has edited those lines, or if the
+/// change was made before.
 pub fn with_optional_key(text: &str, key_file: &str) -> String {
     let has_key = format!("[ -f \"$kes_directory/{key_file}\" ]");
     let has_certificates = format!("[ -f \"$kes_directory/{SERVER_CERTIFICATES}\" ]");

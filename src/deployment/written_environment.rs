@@ -42,12 +42,15 @@ impl<'a> Assignment<'a> {
 
     /// Returns the value without quotes, and without a comment or command that follows it.
     pub fn value(self) -> &'a str {
-        let ends: &[&str] = match self.rest.get(..1) {
+        let terminators: &[&str] = match self.rest.get(..1) {
             Some("'") => &["' ", "'\t", "';"],
             Some("\"") => &["\" ", "\"\t", "\";"],
             _ => &[" #", "\t#", ";"],
         };
-        let end = ends.iter().filter_map(|end| self.rest.find(end)).min();
+        let end = terminators
+            .iter()
+            .filter_map(|end| self.rest.find(end))
+            .min();
 
         let value = &self.rest[..end.unwrap_or(self.rest.len())];
         value.trim().trim_matches(['\'', '"'])
@@ -108,8 +111,8 @@ impl WrittenEnvironment {
         let (generated, rest) = text.split_once(LAST_GENERATED_LINE).unwrap_or((text, ""));
         let appended = rest.split_once('\n').unwrap_or_default().1;
 
-        let own = |part: &str| Self(SecretString::new(part.to_owned()));
-        (own(generated), own(appended))
+        let to_environment = |part: &str| Self(SecretString::new(part.to_owned()));
+        (to_environment(generated), to_environment(appended))
     }
 
     /// Returns the URLs of the servers.

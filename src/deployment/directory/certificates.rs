@@ -27,7 +27,8 @@ use crate::environment_file::SERVER_CERTIFICATES;
 /// directory.
 pub const AUTHORITY_FILE: &str = "authority.key";
 
-/// Name of the file of an authority that signs nothing yet, because clients may not trust it.
+/// Name of the file with the next authority, which signs nothing yet because clients may not trust
+/// it.
 pub const NEXT_AUTHORITY_FILE: &str = "next-authority.key";
 
 /// Name of the TLS key in the directory of a node.
@@ -45,9 +46,12 @@ pub const LONG_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 /// A certificate in DER.
 pub type Certificate = CertificateDer<'static>;
 
-/// Creates an authority for 30 years.
+/// Creates an authority that is valid for 30 years.
 pub fn new_authority() -> Result<Authority, DeploymentError> {
-    Ok(Authority::generate(Duration::from_secs(30 * 31_557_600))?)
+    const SECONDS_PER_YEAR: u64 = 31_557_600;
+    Ok(Authority::generate(Duration::from_secs(
+        30 * SECONDS_PER_YEAR,
+    ))?)
 }
 
 /// Reads the authority in the file `path`. Returns `None` if there is no such file.
@@ -109,31 +113,36 @@ pub fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), De
 /// of its names without a `host`. Ignores the dates, because an expired certificate can be
 /// renewed, and the local clock may be wrong.
 pub fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
-    let verify = || {
-        let (own, issuers) = chain.split_first()?;
-        let host = match host {
-            Some(host) => host.to_owned(),
-            None => ServerNames::of(own)
-                .ok()?
-                .to_list()
-                .pop()?
-                .replace('*', "any"),
-        };
+    try_verify(trusted, chain, host).is_some()
+}
 
-        let period = certificate::validity(own).ok()?;
-        let seconds = Timestamp::now()
-            .seconds
-            .max(*period.start())
-            .min(*period.end());
-        let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds.unsigned_abs()));
-
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier = TrustedServerVerifier::new(trusted.to_vec(), Vec::new(), &provider).ok()?;
-        verifier
-            .verify_server_cert(own, issuers, &ServerName::try_from(host).ok()?, &[], time)
-            .ok()
+/// Implements [`verifies`]. Returns `None` if the chain is malformed or rejected.
+fn try_verify(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> Option<()> {
+    let (leaf, issuers) = chain.split_first()?;
+    let host = match host {
+        Some(host) => host.to_owned(),
+        None => {
+            // Take one of the certificate's own names, and fill in a wildcard.
+            let name = ServerNames::of(leaf).ok()?.to_list().pop()?;
+            name.replace('*', "any")
+        }
     };
-    verify().is_some()
+    let server_name = ServerName::try_from(host).ok()?;
+
+    // Verify at the time within the validity period that is closest to now.
+    let period = certificate::validity(leaf).ok()?;
+    let seconds = Timestamp::now()
+        .seconds
+        .max(*period.start())
+        .min(*period.end());
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds.unsigned_abs()));
+
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = TrustedServerVerifier::new(trusted.to_vec(), Vec::new(), &provider).ok()?;
+    verifier
+        .verify_server_cert(leaf, issuers, &server_name, &[], time)
+        .ok()?;
+    Some(())
 }
 
 /// Returns the chain that each of the `servers`, given by host and port, presents. Blocks.
@@ -168,27 +177,32 @@ pub fn names_of(certificate: &Certificate) -> Vec<String> {
     ServerNames::of(certificate).unwrap_or_default().to_list()
 }
 
-/// Returns whether `authority` is one of ours that the server with `chain` has left behind, for a
-/// later one or for the operator's own CA. Both must be among the `trusted` certificates.
+/// Returns whether `authority` was created by this program, and the server with `chain` has moved
+/// on to a later authority or to the operator's own CA. Both must be among the `trusted`
+/// certificates.
 pub fn is_superseded(
     authority: &Certificate,
     chain: &[Certificate],
     trusted: &[Certificate],
 ) -> bool {
-    // A new authority is appended. Its date and its place must agree, because a wrong clock may
-    // have set the date. A date in the future shows nothing.
+    // A new authority is appended to the file. Require both a later position and a start date that
+    // is not earlier, because a wrong clock may have set the date. A date in the future counts as
+    // unknown.
     let start = |der: &Certificate| {
         let start = *certificate::validity(der).ok()?.start();
         (start <= Timestamp::now().seconds).then_some(start)
     };
-    let place = |der: &Certificate| trusted.iter().position(|other| other == der);
-    let is_before = |other| start(authority) <= start(other) && place(authority) < place(other);
+    let position = |der: &Certificate| trusted.iter().position(|other| other == der);
+    let is_older_than =
+        |other| start(authority) <= start(other) && position(authority) < position(other);
 
-    let in_use = trusted
+    let current_issuer = trusted
         .iter()
         .find(|der| **der != chain[0] && verifies(std::slice::from_ref(der), chain, None));
     is_own_authority(authority)
-        && in_use.is_some_and(|in_use| !has_keswick_issuer(in_use) || is_before(in_use))
+        && current_issuer.is_some_and(|current_issuer| {
+            !has_keswick_issuer(current_issuer) || is_older_than(current_issuer)
+        })
 }
 
 /// Returns whether `authority` has signed `certificate`.
@@ -226,13 +240,13 @@ pub fn new_key_pair(
     let (key, chain) = match authority {
         None => {
             let key = CertificateKey::generate()?;
-            let own = certificate::self_signed_by(&key, &request)?;
-            (key, vec![own])
+            let leaf = certificate::self_signed_by(&key, &request)?;
+            (key, vec![leaf])
         }
         Some(authority) => {
             check_lifetime(authority, warnings)?;
-            let (key, own) = authority.issue(&request)?;
-            (key, vec![own, authority.certificate().clone()])
+            let (key, leaf) = authority.issue(&request)?;
+            (key, vec![leaf, authority.certificate().clone()])
         }
     };
 
@@ -258,9 +272,12 @@ fn check_lifetime(
 
     let advice = "replace it with 'kes cert renew --new-authority'";
     let seconds_left = end.seconds - now.seconds;
-    let problem = match seconds_left {
-        ..=0 => Some(format!("expired at {end}")),
-        _ => (now.seconds < start.seconds).then(|| format!("is not valid before {start}")),
+    let problem = if seconds_left <= 0 {
+        Some(format!("expired at {end}"))
+    } else if now.seconds < start.seconds {
+        Some(format!("is not valid before {start}"))
+    } else {
+        None
     };
     if let Some(problem) = problem {
         return Err(DeploymentError::Refused(format!(

@@ -1,5 +1,6 @@
-//! Compares a directory with its running cluster. Each command refuses the differences that it
-//! would spread, and `kes diagnose` reports all of them. What can't be compared is no difference.
+//! Compares a directory of `kes init` with its running cluster. A command refuses to run if it
+//! would spread a difference to the nodes, and `kes diagnose` reports all differences. Anything
+//! that can't be compared counts as equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -43,7 +44,7 @@ pub enum Subject {
     Authority,
     /// A node presents a certificate of an authority that clients no longer trust.
     DroppedAuthority,
-    /// `servers.crt` has an authority that all nodes have left behind.
+    /// `servers.crt` has an authority that no node uses any more.
     UnusedAuthority,
     /// `cluster.id` is not saved.
     MissingId,
@@ -109,7 +110,7 @@ impl Comparison {
         nodes: &[NodeConfig],
         cluster: Result<RunningCluster, UnknownCluster>,
     ) -> Self {
-        let presented = probe(nodes, cluster.as_ref().ok());
+        let presented = fetch_chains(nodes, cluster.as_ref().ok());
         let mut differences = BTreeMap::<_, BTreeSet<_>>::new();
         let mut add = |name: &str, difference| {
             differences
@@ -118,21 +119,25 @@ impl Comparison {
                 .insert(name.to_owned());
         };
 
+        // Compare the files and the certificate of each node in the directory.
         for node in nodes {
-            let of_files = match &cluster {
+            let file_differences = match &cluster {
                 Ok(cluster) => compare_files(node, cluster),
-                Err(UnknownCluster::Denied(_)) => Vec::from_iter(rejected_admin(directory, node)),
+                Err(UnknownCluster::Denied(_)) => {
+                    Vec::from_iter(check_rejected_admin(directory, node))
+                }
                 Err(_) => Vec::new(),
             };
             let chain = presented
                 .get(&node.name())
                 .and_then(|chain| chain.as_ref().ok());
-            let of_chain = chain.and_then(|chain| compare_chain(directory, node, chain));
-            for difference in of_files.into_iter().chain(of_chain) {
+            let chain_difference = chain.and_then(|chain| compare_chain(directory, node, chain));
+            for difference in file_differences.into_iter().chain(chain_difference) {
                 add(&node.name(), difference);
             }
         }
 
+        // Find the members that the directory lacks.
         if let Ok(cluster) = &cluster {
             let removed = NodeConfig::read_removed(directory);
             for member in &cluster.status.members {
@@ -157,14 +162,15 @@ impl Comparison {
             }
         }
 
+        // Find the authorities that are still trusted, but that no node uses.
         let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
         for authority in &trusted {
-            let mut chains = presented.values();
-            if chains.all(|chain| {
+            let is_unused = presented.values().all(|chain| {
                 chain
                     .as_ref()
                     .is_ok_and(|chain| is_superseded(authority, chain, &trusted))
-            }) {
+            });
+            if is_unused {
                 let text = format!("still trusts {}, which no node uses", subject(authority));
                 differences.insert((Subject::UnusedAuthority, text), BTreeSet::new());
             }
@@ -185,9 +191,13 @@ impl Comparison {
             .is_empty()
     }
 
-    /// Fails if there are differences that `is_spread` selects by their subject and node.
-    pub fn refuse(&self, is_spread: impl Fn(Subject, &str) -> bool) -> Result<(), DeploymentError> {
-        match &self.describe(is_spread)[..] {
+    /// Fails if the command would spread a difference. `would_spread` decides that from the
+    /// subject of a difference and the name of an affected node.
+    pub fn refuse(
+        &self,
+        would_spread: impl Fn(Subject, &str) -> bool,
+    ) -> Result<(), DeploymentError> {
+        match &self.describe(would_spread)[..] {
             [] => Ok(()),
             lines => Err(refused(&lines.join("\n"))),
         }
@@ -213,8 +223,7 @@ impl Comparison {
     }
 
     fn describe(&self, is_selected: impl Fn(Subject, &str) -> bool) -> Vec<String> {
-        let lines = self
-            .differences
+        self.differences
             .iter()
             .filter_map(|((subject, text), nodes)| {
                 let nodes = nodes
@@ -230,8 +239,8 @@ impl Comparison {
                         subject.remedy()
                     )
                 })
-            });
-        lines.collect()
+            })
+            .collect()
     }
 
     /// Returns the differences as findings of `kes diagnose`.
@@ -252,7 +261,7 @@ impl Comparison {
 }
 
 /// Returns the chain that each node presents. Doesn't wait for members that `cluster` can't reach.
-fn probe(
+fn fetch_chains(
     nodes: &[NodeConfig],
     cluster: Option<&RunningCluster>,
 ) -> BTreeMap<String, Result<Vec<Certificate>, String>> {
@@ -260,15 +269,17 @@ fn probe(
     let mut servers = BTreeMap::new();
     for node in nodes {
         let name = node.name();
-        match (
-            node.node(),
-            cluster.and_then(|cluster| cluster.status.member(&name)),
-        ) {
+        let member = cluster.and_then(|cluster| cluster.status.member(&name));
+        match (node.node(), member) {
             (_, Some(member)) if !member.reachable => {
-                drop(results.insert(name, Err(member.error.clone())));
+                results.insert(name, Err(member.error.clone()));
             }
-            (Err(error), _) => drop(results.insert(name, Err(error.to_string()))),
-            (Ok(place), _) => drop(servers.insert(name, (place.host, place.port))),
+            (Err(error), _) => {
+                results.insert(name, Err(error.to_string()));
+            }
+            (Ok(location), _) => {
+                servers.insert(name, (location.host, location.port));
+            }
         }
     }
 
@@ -281,16 +292,17 @@ fn probe(
 
 /// Returns a difference if the directory has the key of the admin of `node`, which the cluster has
 /// just rejected.
-fn rejected_admin(directory: &Path, node: &NodeConfig) -> Option<(Subject, String)> {
+fn check_rejected_admin(directory: &Path, node: &NodeConfig) -> Option<(Subject, String)> {
     let key = read_api_key(&directory.join(ADMIN_KEY_FILE)).ok()?;
-    (!node.is_local() && key.identity().as_str() == node.get("admin.identity")?).then(|| {
-        (
-            Subject::Admin,
-            "has an `admin.identity` that the cluster rejects".to_owned(),
-        )
-    })
+    if node.is_local() || key.identity().as_str() != node.get("admin.identity")? {
+        return None;
+    }
+    let text = "has an `admin.identity` that the cluster rejects";
+    Some((Subject::Admin, text.to_owned()))
 }
 
+/// Compares the `chain` that `node` presents with the authorities and the node's certificate in
+/// `directory`. Returns the first difference, if there is one.
 fn compare_chain(
     directory: &Path,
     node: &NodeConfig,
@@ -321,10 +333,10 @@ fn compare_chain(
         return Some((Subject::Authority, text));
     }
 
-    let kept = read_certificates(&node.directory.join(CERTIFICATE_FILE)).ok()?;
-    let kept = names_of(kept.first().filter(|der| has_keswick_issuer(der))?);
+    let stored_chain = read_certificates(&node.directory.join(CERTIFICATE_FILE)).ok()?;
+    let stored_names = names_of(stored_chain.first().filter(|der| has_keswick_issuer(der))?);
     let mut missing = names_of(&chain[0]);
-    missing.retain(|name| !kept.contains(name));
+    missing.retain(|name| !stored_names.contains(name));
     let text = format!(
         "lacks names that the node's certificate has: {}",
         missing.join(", ")
@@ -332,15 +344,16 @@ fn compare_chain(
     (!missing.is_empty()).then_some((Subject::ServedName, text))
 }
 
+/// Returns the differences between the files of `node` and the running `cluster`.
 fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, String)> {
     let status = &cluster.status;
     let name = node.name();
     let own_report = cluster.reports.get(&name);
     let is_member = status.member(&name).is_some();
 
-    let mut found = Vec::new();
+    let mut differences = Vec::new();
     if !is_member && !status.takeover_excluded.contains(&name) {
-        found.push((
+        differences.push((
             Subject::NotMember,
             "has a node that is not a member".to_owned(),
         ));
@@ -352,18 +365,19 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, S
     if is_member && (!node.has("cluster.id") || host_lacks_id && !node.is_local()) {
         let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would \
                     form an empty cluster";
-        found.push((Subject::MissingId, text.to_owned()));
+        differences.push((Subject::MissingId, text.to_owned()));
     }
 
+    // A local member runs from these very files, so its settings need no comparison.
     if is_member && node.is_local() {
-        return found;
+        return differences;
     }
 
     if let Some(id) = node
         .get("cluster.id")
         .filter(|id| !id.eq_ignore_ascii_case(&status.cluster_id))
     {
-        found.push((
+        differences.push((
             Subject::Setting,
             format!(
                 "has `cluster.id` {id}, but the cluster has {}",
@@ -373,10 +387,11 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, S
     }
     if node.has("keystore") != status.keys_elsewhere && !node.has("cluster.migrate") {
         let text = "disagrees with the cluster on whether the keys are in a `keystore`";
-        found.push((Subject::Setting, text.to_owned()));
+        differences.push((Subject::Setting, text.to_owned()));
     }
 
-    let kept =
+    // If the configuration can't be evaluated, compare only the admin.
+    let config =
         KeptConfig::evaluate(node.text.expose(), &node.directory).unwrap_or_else(|| KeptConfig {
             settings: node
                 .get("admin.identity")
@@ -385,53 +400,51 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, S
                 .collect(),
             ..KeptConfig::default()
         });
-    let active = &status.root_key.key_id;
-    let lacks_root_key = kept
-        .root_keys
-        .as_ref()
-        .is_some_and(|keys| keys.iter().all(|key| key.id().to_string() != *active));
+    let active_key_id = &status.root_key.key_id;
+    let lacks_root_key = config.root_keys.as_ref().is_some_and(|keys| {
+        keys.iter()
+            .all(|key| key.id().to_string() != *active_key_id)
+    });
     if lacks_root_key {
-        found.push((
+        differences.push((
             Subject::Secret,
-            format!("lacks root key {active}, which new snapshots and nodes need"),
+            format!("lacks root key {active_key_id}, which new snapshots and nodes need"),
         ));
     }
 
     if let Some(report) = own_report.or(cluster.reports.get(&status.node)) {
-        found.extend(compare_settings(&kept, report));
-        found.extend(
-            compare_secrets(&kept, report)
-                .filter(|_| !lacks_root_key)
-                .map(|text| (Subject::Secret, text)),
-        );
+        differences.extend(compare_settings(&config, report));
+        if !lacks_root_key && let Some(text) = compare_secrets(&config, report) {
+            differences.push((Subject::Secret, text));
+        }
     }
-    found
+    differences
 }
 
 fn compare_settings(
-    kept: &KeptConfig,
+    config: &KeptConfig,
     report: &NodeReport,
 ) -> impl Iterator<Item = (Subject, String)> {
-    kept.settings.iter().filter_map(|(setting, own)| {
+    config.settings.iter().filter_map(|(setting, stored)| {
         let running = report
             .settings
             .get(*setting)
-            .filter(|running| *running != own)?;
+            .filter(|running| *running != stored)?;
         let subject = match *setting {
             "admin.identity" => Subject::Admin,
             _ => Subject::Setting,
         };
         Some((
             subject,
-            format!("has `{setting}` {own}, but the cluster uses {running}"),
+            format!("has `{setting}` {stored}, but the cluster uses {running}"),
         ))
     })
 }
 
-/// Describes the first difference between the `kept` secrets and the files of a running node.
-fn compare_secrets(kept: &KeptConfig, report: &NodeReport) -> Option<String> {
+/// Describes the first difference between the secrets in `config` and those of a running node.
+fn compare_secrets(config: &KeptConfig, report: &NodeReport) -> Option<String> {
     let running = report.config.secrets.as_ref()?;
-    let keys = kept.root_keys.as_deref().unwrap_or_default();
+    let keys = config.root_keys.as_deref().unwrap_or_default();
 
     let lists: [(_, Vec<String>, _); 3] = [
         (
@@ -446,16 +459,16 @@ fn compare_secrets(kept: &KeptConfig, report: &NodeReport) -> Option<String> {
         ),
         (
             "other join secrets",
-            kept.join_secrets.clone().unwrap_or_default(),
+            config.join_secrets.clone().unwrap_or_default(),
             &running.join_secrets,
         ),
     ];
-    let (kind, own, running) = lists
-        .into_iter()
-        .find(|(_, own, running)| !own.is_empty() && !running.is_empty() && own != *running)?;
+    let (kind, stored, running) = lists.into_iter().find(|(_, stored, running)| {
+        !stored.is_empty() && !running.is_empty() && stored != *running
+    })?;
     Some(format!(
         "has {kind} ({}) than the cluster ({})",
-        own.join(", "),
+        stored.join(", "),
         running.join(", ")
     ))
 }

@@ -15,21 +15,22 @@ const NAMED_MAX: usize = 10;
 /// configuration. Returns `None` if there are none, or if the members' policies are unknown.
 pub fn extra_rights(node: &NodeConfig, members: &[&NodeConfig]) -> Option<String> {
     let evaluate = |node: &NodeConfig| KeptConfig::evaluate(node.text.expose(), &node.directory);
-    let own = evaluate(node)?;
+    let config = evaluate(node)?;
     let members = members
         .iter()
         .filter_map(|member| evaluate(member))
         .collect::<Vec<_>>();
-    let first = members.first()?;
+    let first_member = members.first()?;
 
-    let proxies = own
+    let extra_proxies = config
         .proxies
         .iter()
         .filter(|proxy| !members.iter().any(|member| member.proxies.contains(*proxy)))
         .map(|proxy| format!("'tls.proxy' has the identity {}", quote(proxy)));
 
-    let own = &own.policy_entries;
-    let granted = own
+    // Each entry is `[policy, kind, text]`, where the text is an identity or a rule.
+    let entries = &config.policy_entries;
+    let extra_grants = entries
         .iter()
         .filter(|entry| {
             entry[1] != "deny"
@@ -42,13 +43,14 @@ pub fn extra_rights(node: &NodeConfig, members: &[&NodeConfig]) -> Option<String
             _ => format!("policy {} allows {}", quote(policy), quote(text)),
         });
 
-    let own_policies = own
+    // A deny rule that all members have, and that the same policy of `node` lacks, is a right too.
+    let own_policies = entries
         .iter()
         .map(|[policy, ..]| policy)
         .collect::<BTreeSet<_>>();
-    let not_denied = first
+    let missing_denials = first_member
         .policy_entries
-        .difference(own)
+        .difference(entries)
         .filter(|entry| {
             entry[1] == "deny"
                 && own_policies.contains(&entry[0])
@@ -58,9 +60,9 @@ pub fn extra_rights(node: &NodeConfig, members: &[&NodeConfig]) -> Option<String
         })
         .map(|[policy, _, rule]| format!("policy {} does not deny {}", quote(policy), quote(rule)));
 
-    let differences = proxies
-        .chain(granted)
-        .chain(not_denied)
+    let differences = extra_proxies
+        .chain(extra_grants)
+        .chain(missing_denials)
         .take(NAMED_MAX)
         .collect::<Vec<_>>();
     (!differences.is_empty()).then(|| {

@@ -58,7 +58,8 @@ pub struct DeployedNode {
 }
 
 impl DeployedNode {
-    /// Returns whether a new node has become the `member` that it should be.
+    /// Returns whether a new node has its intended role. `member` is its status in the cluster, or
+    /// `None` if it is not a member.
     pub fn has_joined(&self, member: Option<&MemberStatus>) -> bool {
         member.is_some_and(|member| member.voter || self.is_learner)
     }
@@ -96,7 +97,8 @@ impl Deployed {
         Ok(())
     }
 
-    /// Keeps only the digests of the removed member `name`, which identify its host if it returns.
+    /// Records the removal of the member `name`. Keeps only the digests of its files, which
+    /// identify its host if the member is added again.
     pub fn record_removal(&mut self, name: &str) {
         if let Some(node) = self.nodes.get_mut(name) {
             *node = DeployedNode {

@@ -32,8 +32,9 @@ pub fn playbook_command(directory: &str, name: &str) -> String {
     format!("ansible-playbook -i {directory}/{INVENTORY_FILE} {PLAYBOOKS}/{name}.yml")
 }
 
-/// Gives each node of `directory` an entry, except the `removed` one. Creates a missing inventory.
-/// The host of a former member stays out, because only the operator decides where secrets go.
+/// Gives each node of `directory` an entry in the inventory, except the `removed` one. Creates a
+/// missing inventory. The host of a former member is not added again, because only the operator
+/// decides where secrets go.
 ///
 /// Returns a warning if that fails.
 #[must_use]
@@ -46,7 +47,8 @@ pub fn add(directory: &Path, name: &str) -> Option<String> {
     write_or_warn(directory, None, Some(name))
 }
 
-/// A failure is only a warning, because the playbooks reject an outdated inventory.
+/// Updates the inventory. A failure is only a warning, because the playbooks reject an outdated
+/// inventory.
 fn write_or_warn(directory: &Path, removed: Option<&str>, added: Option<&str>) -> Option<String> {
     let path = directory.join(INVENTORY_FILE);
     let error = write(directory, &path, removed, added).err()?;
@@ -66,28 +68,32 @@ fn write(
     for config in NodeConfig::read_all(directory)? {
         match config.node() {
             Ok(node) if node.home.is_none() => hosts.push((config.name(), node.host)),
+            // Only a directory whose nodes are all services on separate hosts has an inventory.
             _ => return Ok(()),
         }
     }
 
-    let old = files::exists(path)?
-        .then(|| files::read_text(path))
-        .transpose()?;
-    let text = old.clone().unwrap_or_else(|| {
+    let old = if files::exists(path)? {
+        Some(files::read_text(path)?)
+    } else {
+        None
+    };
+    let mut text = old.clone().unwrap_or_else(|| {
         let entries = hosts.iter().map(|(name, host)| entry("    ", name, host));
         SecretString::new(HEADER.to_owned() + &entries.collect::<String>())
     });
 
-    let text = hosts
-        .iter()
-        .try_fold(text, |text, (name, host)| match removed {
-            Some(removed) if removed == name => {
-                edit::comment_out(text.expose(), &HOSTS, name, &marker(name))
-            }
-            _ if added != Some(name) && text.expose().contains(&marker(name)) => Ok(text),
-            _ => with_host(text, name, host),
-        });
-    let text = text.map_err(|error| DeploymentError::Refused(error.to_string()))?;
+    for (name, host) in &hosts {
+        let was_removed = text.expose().contains(&removal_marker(name));
+        let result = if removed == Some(name.as_str()) {
+            edit::comment_out(text.expose(), &HOSTS, name, &removal_marker(name))
+        } else if was_removed && added != Some(name.as_str()) {
+            continue;
+        } else {
+            with_host(text, name, host)
+        };
+        text = result.map_err(|error| DeploymentError::Refused(error.to_string()))?;
+    }
 
     if old.is_none_or(|old| old.expose() != text.expose()) {
         files::replace_or_create(path, text.expose())?;
@@ -95,6 +101,7 @@ fn write(
     Ok(())
 }
 
+/// Returns the inventory `text` with an entry for the node `name`. An existing entry is unchanged.
 fn with_host(text: SecretString, name: &str, host: &str) -> Result<SecretString, EditError> {
     const PLACEHOLDER: &str = "(new host)";
 
@@ -106,13 +113,15 @@ fn with_host(text: SecretString, name: &str, host: &str) -> Result<SecretString,
     }
 
     // A former member on the same host gets the operator's variables back.
-    let restored = SecretString::new(text.expose().replace(&marker(name), ""));
+    let restored = SecretString::new(text.expose().replace(&removal_marker(name), ""));
     let variables = edit::settings(restored.expose(), &[HOSTS[0], HOSTS[1], name]);
     if variables.is_ok_and(|variables| variables.iter().any(|(_, value)| value == host)) {
         return Ok(restored);
     }
 
-    let text = SecretString::new(text.expose().replace(&marker(name), "# "));
+    // Leave any former entry as a plain comment. `edit::set` writes only single values, so set a
+    // placeholder, and replace its line with the entry.
+    let text = SecretString::new(text.expose().replace(&removal_marker(name), "# "));
     let text = edit::set(text.expose(), &HOSTS, name, PLACEHOLDER)?;
     let lines = text
         .expose()
@@ -133,6 +142,6 @@ fn entry(indent: &str, name: &str, host: &str) -> String {
 }
 
 /// Returns the start of the comments with the entry of the removed member `name`.
-fn marker(name: &str) -> String {
+fn removal_marker(name: &str) -> String {
     format!("#removed-{name}# ")
 }

@@ -45,8 +45,8 @@ pub fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, Deplo
     Ok(certificates)
 }
 
-/// Gives `node` a new key pair for its former names and the `added_names`. Returns what the user
-/// must know.
+/// Gives `node` a new key pair for its former names and the `added_names`, and keeps a copy of the
+/// old pair. Returns a message for the user.
 pub fn renew(
     directory: &Path,
     node: &NodeConfig,
@@ -77,7 +77,8 @@ pub fn renew(
             files::read_text(&key_file)?,
         ),
     ];
-    files::create_tree((!folder.is_dir()).then_some(folder).as_slice(), &copies)?;
+    let missing_folder = (!folder.is_dir()).then_some(folder);
+    files::create_tree(missing_folder.as_slice(), &copies)?;
 
     files::rewrite_all(&[
         (&certificate_file, &encode_certificates(&chain)),
@@ -103,18 +104,18 @@ pub fn is_from_dropped_authority(
         return false;
     }
 
-    let former = node.node().and_then(|place| former(directory, &place.name));
-    former
+    let former_pairs = node.node().and_then(|node| former(directory, &node.name));
+    former_pairs
         .into_iter()
         .flatten()
         .map(|(_, path)| path)
         .chain([node.directory.join(CERTIFICATE_FILE)])
         .flat_map(|path| read_certificates(&path))
-        .any(|own| own.last() == chain.last())
+        .any(|stored_chain| stored_chain.last() == chain.last())
 }
 
 /// Renews the key pair of a `node` that is added again, if clients would reject it under one of
-/// the `names`. Returns what the user must know, or `None` if the pair stays.
+/// the `names`. Returns a message for the user, or `None` if the pair stays.
 pub fn renew_if_rejected(
     directory: &Path,
     node: &NodeConfig,
@@ -130,17 +131,17 @@ pub fn renew_if_rejected(
     let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES))?;
     let is_trusted = verifies(&trusted, &chain, None);
     let has_expired = not_after(&chain[0]).is_ok_and(|end| end < Timestamp::now().seconds);
-    let own_names = names_of(&chain[0]);
-    let has_missed_name =
-        node.is_marked_as_removed() && names.iter().any(|name| !own_names.contains(name));
-    let stays = if has_keswick_issuer(&chain[0]) {
-        is_trusted && !has_expired && !has_missed_name
+    let current_names = names_of(&chain[0]);
+    let lacks_name =
+        node.is_marked_as_removed() && names.iter().any(|name| !current_names.contains(name));
+    let keeps_key_pair = if has_keswick_issuer(&chain[0]) {
+        is_trusted && !has_expired && !lacks_name
     } else {
         // The operator may have put an own certificate into the folder of a new node.
         is_trusted || !node.is_marked_as_removed()
     };
 
-    if stays {
+    if keeps_key_pair {
         return Ok(None);
     }
     let authority = trusted_authority(directory)?.ok_or_else(|| {

@@ -44,7 +44,8 @@ pub fn plan(layout: &Layout<'_>, directory: &str) -> Result<Vec<PlannedNode>, St
     plan_with_port(layout, directory, layout.port.unwrap_or(DEFAULT_PORT))
 }
 
-/// Returns the nodes like [`plan`], but takes from the `former` nodes what `layout` leaves open.
+/// Returns the nodes like [`plan`], but takes the values that `layout` doesn't specify from the
+/// `former` nodes.
 pub fn plan_like(
     layout: &Layout<'_>,
     directory: &str,
@@ -90,7 +91,7 @@ fn plan_with_port(
             })
             .collect::<Vec<_>>()
     } else {
-        services(layout, port)?
+        plan_services(layout, port)?
     };
 
     match nodes.len() {
@@ -100,7 +101,7 @@ fn plan_with_port(
     }
 }
 
-fn services(layout: &Layout<'_>, port: u16) -> Result<Vec<PlannedNode>, String> {
+fn plan_services(layout: &Layout<'_>, port: u16) -> Result<Vec<PlannedNode>, String> {
     let mut seen = HashSet::new();
     let hosts = layout
         .hosts
@@ -169,9 +170,9 @@ impl PlannedNode {
 
     /// Returns the node's configuration file.
     pub fn config(&self, members: &[Self], admin: &Identity, has_audit: bool) -> String {
-        let path = |name: &str, of_service: &str| match &self.home {
+        let path = |name: &str, service_path: &str| match &self.home {
             Some(home) => quote(&format!("{home}/{name}")),
-            None => of_service.to_owned(),
+            None => service_path.to_owned(),
         };
         let members = members.iter().map(|member| {
             format!(

@@ -50,27 +50,32 @@ pub fn list_without_host(
     Ok(())
 }
 
-/// Returns the members that `directory` marks as removed, or `None` if no such member is known.
+/// Returns the nodes that `directory` marks as removed, but that are members of the running
+/// cluster. Returns `None` or an empty list if no such node is known.
 pub async fn find_returned(directory: &Path, user: UserCredentials) -> Option<Vec<NodeConfig>> {
-    let mut marked = NodeConfig::read_removed(directory);
-    marked.first()?;
+    let mut removed_nodes = NodeConfig::read_removed(directory);
+    if removed_nodes.is_empty() {
+        return None;
+    }
 
     let mut nodes = NodeConfig::read_all(directory).ok()?;
     let cluster = RunningCluster::of_directory(directory, &nodes, user, Verification::Required)
         .await
         .ok()?;
-    marked.retain(|node| cluster.status.has_quorum() && cluster.has_member(node));
-    marked.first()?;
+    removed_nodes.retain(|node| cluster.status.has_quorum() && cluster.has_member(node));
+    if removed_nodes.is_empty() {
+        return None;
+    }
 
     // A follower may not know of a recent removal yet. The leader's response can only rule nodes
     // out, so it needs no verification, which the certificate of a returned member could fail.
-    nodes.extend(marked.clone());
+    nodes.extend(removed_nodes.clone());
     nodes.retain(|node| node.name() == cluster.status.leader);
     let leader = RunningCluster::of_directory(directory, &nodes, user, Verification::Skipped)
         .await
         .ok()?;
-    marked.retain(|node| leader.has_member(node));
-    Some(marked)
+    removed_nodes.retain(|node| leader.has_member(node));
+    Some(removed_nodes)
 }
 
 /// Removes `node` from the lists of `directory`. `remaining` are the members of the cluster.
@@ -109,6 +114,7 @@ fn edit_others(
     others.iter().try_for_each(NodeConfig::save)
 }
 
+/// Adds the URL of `node` to `KES_SERVER` in `admin.env` if `is_listed`, and otherwise removes it.
 fn edit_servers(
     directory: &Path,
     node: &NodeConfig,

@@ -35,7 +35,8 @@ pub const CONFIG_FILE: &str = "config.yml";
 /// Directory of the files of a node that runs as a service.
 pub const SERVICE_HOME: &str = "/etc/kes";
 
-/// Start of the comments with the settings that create keys. A restore needs an empty cluster.
+/// Prefix that comments out the settings that create keys, until a snapshot has been restored. A
+/// restore needs an empty cluster.
 pub const POSTPONED_MARKER: &str = "#after-restore# ";
 
 /// Name of the file that marks the directory of a removed member.

@@ -25,7 +25,7 @@ pub struct NodeConfig {
 }
 
 /// Splits the path of a setting into its sections and its key.
-fn split(setting: &str) -> (Vec<&str>, &str) {
+fn split_setting(setting: &str) -> (Vec<&str>, &str) {
     let mut section = setting.split('.').collect::<Vec<_>>();
     let key = section.pop().unwrap_or_default();
     (section, key)
@@ -60,7 +60,10 @@ impl NodeConfig {
     pub fn find(directory: &Path, name: &str) -> Result<Option<Self>, DeploymentError> {
         let folder = directory.join(name);
         let exists = is_valid_name(name) && folder.join(CONFIG_FILE).is_file();
-        exists.then(|| Self::read(folder)).transpose()
+        if !exists {
+            return Ok(None);
+        }
+        Self::read(folder).map(Some)
     }
 
     /// Reads the configuration in the `directory` of one node.
@@ -115,8 +118,8 @@ impl NodeConfig {
         reads("tls.cert", CERTIFICATE_FILE) && reads("tls.key", KEY_FILE)
     }
 
-    /// Returns each absolute path in the configuration after its setting, apart from the audit log
-    /// and the rules of policies.
+    /// Returns the name and the value of each setting that is an absolute path, except for the
+    /// audit log and the rules of policies.
     pub fn named_files(&self) -> Result<Vec<(String, PathBuf)>, DeploymentError> {
         let mut paths =
             edit::absolute_paths(self.text.expose()).map_err(|error| self.refused(&error))?;
@@ -140,8 +143,8 @@ impl NodeConfig {
         &mut self,
         is_member: impl Fn(&str) -> bool,
     ) -> Result<(), DeploymentError> {
-        let listed = edit::keys(self.text.expose(), &["cluster", "members"]);
-        for name in listed.map_err(|error| self.refused(&error))? {
+        let listed_names = edit::keys(self.text.expose(), &["cluster", "members"]);
+        for name in listed_names.map_err(|error| self.refused(&error))? {
             if !is_member(&name) {
                 self.comment_out(&format!("cluster.members.{name}"), "# ")?;
             }
@@ -152,10 +155,13 @@ impl NodeConfig {
     /// Adds the `members` that `cluster.members` lacks. Without them, the node could form a second
     /// cluster after the loss of its disk.
     pub fn add_missing_members(&mut self, members: &[MemberStatus]) -> Result<(), DeploymentError> {
-        let listed = edit::keys(self.text.expose(), &["cluster", "members"])
+        let listed_names = edit::keys(self.text.expose(), &["cluster", "members"])
             .map_err(|error| self.refused(&error))?;
         for member in members {
-            if !listed.is_empty() && !listed.contains(&member.name) && is_valid_name(&member.name) {
+            if !listed_names.is_empty()
+                && !listed_names.contains(&member.name)
+                && is_valid_name(&member.name)
+            {
                 self.set(&format!("cluster.members.{}", member.name), &member.address)?;
             }
         }
@@ -165,7 +171,7 @@ impl NodeConfig {
     /// Returns the value of `setting`, or `None` if it is missing or names a variable that is not
     /// set.
     pub fn get(&self, setting: &str) -> Option<String> {
-        let (section, key) = split(setting);
+        let (section, key) = split_setting(setting);
         let settings = edit::settings(self.text.expose(), &section).ok()?;
         let (_, value) = settings.into_iter().find(|(name, _)| name == key)?;
         match env::reference(&value) {
@@ -176,14 +182,14 @@ impl NodeConfig {
 
     /// Returns whether the configuration has `setting`, which may be a section.
     pub fn has(&self, setting: &str) -> bool {
-        let (section, key) = split(setting);
+        let (section, key) = split_setting(setting);
         edit::keys(self.text.expose(), &section)
             .is_ok_and(|keys| keys.iter().any(|other| other == key))
     }
 
     /// Changes or adds a `setting` such as `cluster.id`, without saving the file.
     pub fn set(&mut self, setting: &str, value: &str) -> Result<(), DeploymentError> {
-        let (section, key) = split(setting);
+        let (section, key) = split_setting(setting);
         self.text = edit::set(self.text.expose(), &section, key, value)
             .map_err(|error| self.refused(&error))?;
         Ok(())
@@ -191,7 +197,7 @@ impl NodeConfig {
 
     /// Turns `setting` into comments that start with `marker`.
     pub fn comment_out(&mut self, setting: &str, marker: &str) -> Result<(), DeploymentError> {
-        let (section, key) = split(setting);
+        let (section, key) = split_setting(setting);
         self.text = edit::comment_out(self.text.expose(), &section, key, marker)
             .map_err(|error| self.refused(&error))?;
         Ok(())
@@ -204,8 +210,10 @@ impl NodeConfig {
         self.set("cluster.name", &node.name)?;
         self.set("cluster.address", &format!("{interface}:{}", node.port + 1))?;
         self.set("cluster.advertise", &node.address(node.port + 1))?;
-        self.get("cluster.api")
-            .map_or(Ok(()), |_| self.set("cluster.api", &node.url()))
+        if self.get("cluster.api").is_some() {
+            self.set("cluster.api", &node.url())?;
+        }
+        Ok(())
     }
 
     /// Returns where the node runs. Its `home` is spelled as in the configuration, even if the
@@ -221,6 +229,7 @@ impl NodeConfig {
                 .ok_or_else(|| self.refused(&format!("'{setting}' has no usable port")))
         };
 
+        // A local node keeps its data or its certificate in a folder that has the node's name.
         let name = self.directory.file_name().unwrap_or_default();
         let folders = ["cluster.path", "tls.cert"]
             .map(|setting| Some(Path::new(&self.get(setting)?).parent()?.to_owned()));

@@ -15,7 +15,10 @@ const FOLDER: &str = "root-keys";
 /// Stores each key of `file` durably in `directory`.
 pub fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> {
     for (key, line) in file.keys() {
-        let kind = key.wrapped().map_or("plain", |_| "protected");
+        let kind = match key.wrapped() {
+            Some(_) => "protected",
+            None => "plain",
+        };
         let text = SecretString::new([line, "\n"].concat());
         files::archive(
             &directory.join(FOLDER),
@@ -26,7 +29,7 @@ pub fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> 
     Ok(())
 }
 
-/// Returns the readable files of the archive, each after its path.
+/// Returns the path and the content of each readable file in the archive.
 pub fn read(directory: &Path) -> Vec<(PathBuf, RootKeyFile)> {
     fs::read_dir(directory.join(FOLDER))
         .into_iter()

@@ -84,7 +84,8 @@ pub fn clients(
 }
 
 impl RunningCluster {
-    /// Queries the `nodes` at the addresses that their `directory` has.
+    /// Queries the `nodes` at the addresses that their `directory` has. Tries the next credentials
+    /// only if the cluster rejects the previous ones.
     pub async fn of_directory(
         directory: &Path,
         nodes: &[NodeConfig],
@@ -119,18 +120,19 @@ impl RunningCluster {
     /// Queries the servers of `client`, whichever cluster they are.
     pub async fn of_client(client: &Client) -> Result<Self, UnknownCluster> {
         let (client, status) = match timeout(QUERY_TIMEOUT, client.find_member()).await {
-            Ok(Ok((client, status))) if status.is_from_member() => Ok((client, status)),
-            Ok(Ok((_, status))) => Err(format!(
-                "{} is not a member. {}",
-                status.node, status.problem
-            )),
+            Ok(Ok(member)) => member,
             Ok(Err(error @ ClientError::Api { status: 403, .. })) => {
                 return Err(UnknownCluster::Denied(error));
             }
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("timed out".to_owned()),
+            Ok(Err(error)) => return Err(UnknownCluster::Unreachable(error.to_string())),
+            Err(_) => return Err(UnknownCluster::Unreachable("timed out".to_owned())),
+        };
+        if !status.is_from_member() {
+            return Err(UnknownCluster::Unreachable(format!(
+                "{} is not a member. {}",
+                status.node, status.problem
+            )));
         }
-        .map_err(UnknownCluster::Unreachable)?;
 
         // Ignore the error: older releases have no survey, and the comparison names what is
         // unknown.
@@ -161,7 +163,7 @@ impl RunningCluster {
         let member = self.status.member(&node.name());
         member.is_some_and(|member| {
             node.cluster_address()
-                .is_none_or(|own| own == member.address)
+                .is_none_or(|address| address == member.address)
         })
     }
 
@@ -188,11 +190,14 @@ impl RunningCluster {
             return true;
         }
 
-        let mut used = self.former_root_keys();
-        used.push(self.status.root_key.key_id.clone());
+        let mut cluster_key_ids = self.former_root_keys();
+        cluster_key_ids.push(self.status.root_key.key_id.clone());
 
-        let kept = KeptConfig::evaluate(node.text.expose(), &node.directory).unwrap_or_default();
-        kept.root_keys
-            .is_none_or(|keys| keys.iter().any(|key| used.contains(&key.id().to_string())))
+        let config = KeptConfig::evaluate(node.text.expose(), &node.directory).unwrap_or_default();
+        // Root keys that can't be read count as a match.
+        config.root_keys.is_none_or(|keys| {
+            keys.iter()
+                .any(|key| cluster_key_ids.contains(&key.id().to_string()))
+        })
     }
 }

@@ -19,24 +19,31 @@ pub(super) fn check_join_secrets(
     hosts: &[Host<'_>],
     cluster: &RunningCluster,
 ) -> Result<(), DeploymentError> {
-    let loaded = |host: &Host<'_>| {
+    let loaded_secrets = |host: &Host<'_>| {
         let facts = cluster.reports.get(&host.name)?.cluster.as_ref()?;
         Some(facts.secrets.as_ref()?.join_secrets.loaded.clone())
     };
-    let wanted = |host: &Host<'_>| {
-        let config = Some(host.config).filter(|_| !host.changes().is_empty())?;
-        KeptConfig::evaluate(config.text.expose(), &config.directory)?.join_secrets
+    let new_secrets = |host: &Host<'_>| {
+        if host.changes().is_empty() {
+            return None;
+        }
+        KeptConfig::evaluate(host.config.text.expose(), &host.config.directory)?.join_secrets
     };
-    let accepts =
-        |one: &[String], other: &[String]| other.first().is_none_or(|id| one.contains(id));
+    // A node presents its first join secret, and accepts all of its own.
+    let accepts = |own_ids: &[String], peer_ids: &[String]| {
+        peer_ids.first().is_none_or(|id| own_ids.contains(id))
+    };
 
     for host in hosts {
-        let Some(new) = wanted(host).filter(|new| Some(new) != loaded(host).as_ref()) else {
+        let Some(new) = new_secrets(host) else {
             continue;
         };
+        if loaded_secrets(host).as_ref() == Some(&new) {
+            continue;
+        }
 
         for other in hosts.iter().filter(|other| other.name != host.name) {
-            let mut lists = loaded(other).into_iter().chain(wanted(other));
+            let mut lists = loaded_secrets(other).into_iter().chain(new_secrets(other));
             if !lists.all(|list| accepts(&new, &list) && accepts(&list, &new)) {
                 return Err(refused(&format!(
                     "its new join secrets would cut {} off from {}; give all nodes the same file, \
@@ -59,10 +66,12 @@ pub(super) fn check_certificates(
 
     let mut has_new_issuer = false;
     for host in hosts {
-        let chains = chain(&host.installed).zip(chain(&host.wanted));
-        let Some((old, new)) = chains.filter(|(old, new)| old != new) else {
+        let (Some(old), Some(new)) = (chain(&host.installed), chain(&host.wanted)) else {
             continue;
         };
+        if old == new {
+            continue;
+        }
 
         let mut issuers = read_certificates(&directory.join(SERVER_CERTIFICATES))?;
         issuers.retain(|issuer| verifies(slice::from_ref(issuer), &new, None));

@@ -1,4 +1,5 @@
-//! The state of one host beside the files of its node, and the formats of the role's two scripts.
+//! Compares the files on one host with those of its node in the directory. Also parses the output
+//! of the Ansible role's script `inspect.sh`, and encodes the input of its script `write.sh`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -62,7 +63,7 @@ impl<'a> Host<'a> {
         report: &str,
     ) -> Result<Self, DeploymentError> {
         let name = config.name();
-        let has = |word| report.lines().any(|line| line == word);
+        let has_line = |word| report.lines().any(|line| line == word);
         let parse_file = |line: &str| {
             let (content, file) = line.split_once(' ')?;
             Some((
@@ -76,7 +77,8 @@ impl<'a> Host<'a> {
             .filter_map(|line| line.strip_prefix("file:"))
             .map(parse_file)
             .collect::<Option<_>>()
-            .filter(|_| has("end"));
+            // A report without its last line is incomplete.
+            .filter(|_| has_line("end"));
         Ok(Self {
             installed: installed.ok_or_else(|| {
                 refused(&format!(
@@ -85,10 +87,10 @@ impl<'a> Host<'a> {
                 ))
             })?,
             wanted: read_folder(config)?,
-            has_package: has("package"),
-            is_running: has("running"),
+            has_package: has_line("package"),
+            is_running: has_line("running"),
             serves_nothing: false,
-            has_data: has("data"),
+            has_data: has_line("data"),
             name,
             config,
             record,
@@ -124,7 +126,8 @@ impl<'a> Host<'a> {
             .collect()
     }
 
-    /// Returns the changes that would destroy something that this directory has not deployed.
+    /// Returns the names of the files whose change would destroy content that this directory has
+    /// not deployed.
     pub(super) fn conflicts(&self) -> Vec<&str> {
         let is_known = |file: &str| match self.record.files.get(file) {
             Some(digests) => digests.contains(&digest(&self.installed, file)),
@@ -202,8 +205,10 @@ impl<'a> Host<'a> {
             .files
             .iter()
             .all(|(file, digests)| digests.contains(&digest(&self.installed, file)));
-        let is_own = !self.record.was_removed || (is_unchanged && !self.is_blank());
-        self.is_unused() || self.changes().is_empty() || (is_own && !self.record.files.is_empty())
+        let belongs_to_node = !self.record.was_removed || (is_unchanged && !self.is_blank());
+        self.is_unused()
+            || self.changes().is_empty()
+            || (belongs_to_node && !self.record.files.is_empty())
     }
 
     /// Returns whether `file` may change while it is unknown whether the node is a member. The
@@ -211,11 +216,12 @@ impl<'a> Host<'a> {
     pub(super) fn is_repair_file(&self, file: &str) -> bool {
         let content = self.wanted.get(file).or(self.installed.get(file));
         let has_only_certificates = content.is_some_and(|content| {
-            let labels = content
+            let pem_starts = content
                 .expose()
                 .windows(PEM_START.len())
                 .filter(|text| *text == PEM_START);
-            pem::certificates(content.expose()).is_ok_and(|all| all.len() == labels.count())
+            pem::certificates(content.expose())
+                .is_ok_and(|certificates| certificates.len() == pem_starts.count())
         });
         has_only_certificates || [CONFIG_FILE, KEY_FILE, CERTIFICATE_FILE].contains(&file)
     }

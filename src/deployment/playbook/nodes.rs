@@ -1,4 +1,5 @@
-//! The nodes of a directory: their clients, their own reports, and the record of their files.
+//! Queries the nodes of a directory for a playbook, and records the results in the directory: which
+//! files a node uses, and the ID of the cluster.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Decides what a playbook changes on each host, and in which order, or refuses before any change.
+//! Plans what a playbook changes on each host, and in which order. If a change would be unsafe, the
+//! whole plan is refused before anything is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -82,10 +83,10 @@ pub async fn run(nodes: &Nodes<'_>, request: &[u8]) -> Result<Plan, DeploymentEr
 
     let mut hosts = read_hosts(nodes, &request)?;
     let cluster = nodes.cluster().await;
-    if !cluster
+    let is_healthy = cluster
         .as_ref()
-        .is_ok_and(|cluster| cluster.status.health == ClusterHealth::Healthy)
-    {
+        .is_ok_and(|cluster| cluster.status.health == ClusterHealth::Healthy);
+    if !is_healthy {
         for host in hosts.iter_mut().filter(|host| host.is_running) {
             host.serves_nothing = nodes.serves_nothing(host.config).await;
         }
@@ -93,8 +94,8 @@ pub async fn run(nodes: &Nodes<'_>, request: &[u8]) -> Result<Plan, DeploymentEr
     decide(nodes, &request, hosts, cluster)
 }
 
-/// Returns the plan for `request`. Unless it is a check, the directory then knows the planned
-/// files, and has archived their root keys.
+/// Returns the plan for `request`. Unless the request is a check or an upgrade, also records the
+/// planned files in the directory, and archives their root keys.
 fn decide(
     nodes: &Nodes<'_>,
     request: &Request,
@@ -107,14 +108,17 @@ fn decide(
         .map(RunningCluster::former_root_keys)
         .unwrap_or_default();
 
-    // Only 'kes_keep=hosts' helps with such a host, so don't report it as a conflict.
+    // Reject a new node whose host is already in use. Only 'kes_keep=hosts' helps with such a host,
+    // so don't report it as a conflict.
     if request.keep != "hosts"
         && let Ok(running) = &cluster
     {
-        let mut others = hosts
+        let mut non_members = hosts
             .iter()
             .filter(|host| running.status.member(&host.name).is_none());
-        if let Some(host) = others.find(|host| host.record.is_new && !host.is_free_for_new_node()) {
+        if let Some(host) =
+            non_members.find(|host| host.record.is_new && !host.is_free_for_new_node())
+        {
             return Err(refused(&used_host_problem(&host.name)));
         }
     }
@@ -220,8 +224,8 @@ fn read_hosts<'a>(
         .collect()
 }
 
-/// Fails if a host has files that the directory doesn't know, unless `keep` chooses a side. Returns
-/// the contents of the other side, by `NODE.FILE`.
+/// Fails if a host has files that the directory doesn't know, unless `keep` chooses the side that
+/// wins. Returns the contents that lose and are replaced, by `NODE.FILE`.
 fn resolve_conflicts(
     hosts: &mut [Host<'_>],
     keep: &str,
@@ -229,7 +233,7 @@ fn resolve_conflicts(
     let mut replaced = BTreeMap::new();
     let mut conflicts = Vec::new();
     for host in hosts {
-        let (files, losing) = match keep {
+        let (files, losing_files) = match keep {
             "" => {
                 conflicts.extend(
                     host.conflicts()
@@ -244,7 +248,10 @@ fn resolve_conflicts(
             _ => return Err(refused("'kes_keep' must be 'hosts' or 'directory'")),
         };
         replaced.extend(files.iter().filter_map(|file| {
-            Some((format!("{}.{file}", host.name), losing.get(*file)?.clone()))
+            Some((
+                format!("{}.{file}", host.name),
+                losing_files.get(*file)?.clone(),
+            ))
         }));
 
         if keep == "hosts" {
@@ -269,15 +276,15 @@ fn describe_conflict(host: &Host<'_>, file: &str) -> String {
     let detail = match (host.installed.get(file), host.wanted.get(file)) {
         (None, _) => "is missing".to_owned(),
         (_, None) => "has changed".to_owned(),
-        (Some(one), Some(other)) => {
-            let same = one
+        (Some(installed), Some(wanted)) => {
+            let common_prefix = installed
                 .expose()
                 .iter()
-                .zip(other.expose())
-                .take_while(|(one, other)| one == other);
+                .zip(wanted.expose())
+                .take_while(|(old, new)| old == new);
             format!(
                 "differs from line {} on",
-                1 + same.filter(|(byte, _)| **byte == b'\n').count()
+                1 + common_prefix.filter(|(byte, _)| **byte == b'\n').count()
             )
         }
     };
@@ -300,9 +307,9 @@ fn take_installed_files(host: &mut Host<'_>) -> Result<(), DeploymentError> {
     }
 
     // A file that the host has lost stays in the directory, and is deployed again.
-    let named = named_files(&config)?;
+    let file_names = named_files(&config)?;
     host.wanted.extend(host.installed.clone());
-    host.wanted.retain(|file, _| named.contains(file));
+    host.wanted.retain(|file, _| file_names.contains(file));
     host.record.files.clear();
     Ok(())
 }
@@ -373,13 +380,18 @@ fn check_members(
         let name = &host.name;
         let problem = match cluster {
             Ok(status) if status.member(name).is_some() => {
-                host.record.is_new &= !host.record.has_joined(status.member(name));
+                if host.record.has_joined(status.member(name)) {
+                    host.record.is_new = false;
+                }
                 continue;
             }
             Err(UnknownCluster::Other) => "the hosts run another cluster".to_owned(),
             Err(_) if has_no_data => {
-                // With an ID, the nodes wait for their volumes, and keep their roles.
-                host.record.is_new |= !host.config.has("cluster.id");
+                // No host has data, so this is a new cluster unless it has an ID. With an ID, the
+                // nodes wait for their volumes, and keep their roles.
+                if !host.config.has("cluster.id") {
+                    host.record.is_new = true;
+                }
                 continue;
             }
             _ if host.record.is_new && host.is_free_for_new_node() => continue,
@@ -400,6 +412,8 @@ fn check_members(
     Ok(())
 }
 
+/// Checks that the request names a package if one is needed, and that an upgrade has nothing else
+/// to do.
 fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), DeploymentError> {
     let package = &request.package;
     if request.job == Job::Upgrade
@@ -426,7 +440,7 @@ fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Deployment
     Ok(())
 }
 
-/// Checks that all hosts are healthy members, and have no change pending but of their root keys.
+/// Checks that all hosts are healthy members, and that only their root key files may change.
 fn check_all_healthy<'a>(
     hosts: &[Host<'_>],
     cluster: &'a Result<ClusterStatus, UnknownCluster>,
@@ -456,7 +470,7 @@ fn check_all_healthy<'a>(
     Ok(status)
 }
 
-/// Makes everything durable in `directory` that a host is about to get or lose.
+/// Stores in `directory` every file that a host is about to get or lose, and records the changes.
 fn write_directory(
     directory: &Path,
     hosts: &mut [Host<'_>],
@@ -488,8 +502,10 @@ fn write_directory(
 impl HostPlan {
     fn new(host: &Host<'_>, job: Job) -> Self {
         let changes = host.changes();
-        let mut summary =
-            Vec::from_iter((!host.has_package).then(|| "install the package".to_owned()));
+        let mut summary = Vec::new();
+        if !host.has_package {
+            summary.push("install the package".to_owned());
+        }
         summary.extend(changes.iter().map(|file| {
             if host.wanted.contains_key(*file) {
                 format!("write {file}")
@@ -503,7 +519,9 @@ impl HostPlan {
         } else if !changes.is_empty() || host.record.is_unfinished {
             summary.push("reload, and restart if a setting needs that".to_owned());
         }
-        summary.retain(|_| job != Job::Upgrade);
+        if job == Job::Upgrade {
+            summary.clear();
+        }
 
         Self {
             summary,

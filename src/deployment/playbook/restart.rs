@@ -16,12 +16,12 @@ const PHASES_WITHOUT_SERVICE: [Phase; 7] = [
     Phase::Unrecorded,
 ];
 
-/// What a node must show after its restart in order to keep its new files.
+/// Kind of restart, which decides what the node must do afterwards in order to keep its new files.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Restart {
-    /// The node serves again.
+    /// The node must serve again.
     Rolling,
-    /// The node responds. It may need other repaired nodes in order to serve.
+    /// The node must only respond. It may need other repaired nodes in order to serve.
     Repair,
 }
 
@@ -31,7 +31,7 @@ pub struct Candidate<'a> {
     pub name: String,
     /// Result of [`serves_nothing`]; `false` if the node has not responded.
     pub serves_nothing: bool,
-    /// Value of `kes_restart_serving`.
+    /// Whether the operator allows a restart that may interrupt clients (`kes_restart_serving`).
     pub may_interrupt: bool,
     /// Names of the hosts that the operator has named as dead.
     pub dead: &'a [String],
@@ -92,8 +92,8 @@ fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
 /// Returns whether a node's own `report` shows that it serves no key, and holds no entered key
 /// share. `split_keys` is the number of its root keys that have shares.
 pub fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
-    let is_in = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
-    PHASES_WITHOUT_SERVICE.iter().any(is_in) && report.has_no_key_shares(split_keys)
+    let is_in_phase = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
+    PHASES_WITHOUT_SERVICE.iter().any(is_in_phase) && report.has_no_key_shares(split_keys)
 }
 
 /// Describes the members besides `except` that can't serve requests, or returns `None` if all can.
@@ -127,7 +127,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the status of voters that are named by their index, and reachable if it has `+`.
+    /// Returns a status with one voter for each character of `voters`. A voter is named by its
+    /// index, and is reachable if its character is `+`.
     fn status(voters: &str) -> ClusterStatus {
         let members = voters.char_indices().map(|(index, state)| MemberStatus {
             name: index.to_string(),
@@ -150,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_restart_never_costs_the_quorum_and_interrupts_clients_only_on_request() {
-        // `d` is a voter that the operator has named as dead.
+        // `d` is a voter that the operator has named as dead. Without voters, the status is
+        // unknown. `idle` means that the node serves nothing, and `allowed` that it may interrupt.
         for (voters, facts, expected) in [
             ("+", "", "Rolling"),
             ("+++", "", "Rolling"),
@@ -178,10 +180,12 @@ mod tests {
             };
 
             let status = status(voters);
-            let known = (!voters.is_empty())
-                .then_some(&status)
-                .ok_or_else(String::new);
-            let decision = format!("{:?}", candidate.decide(known));
+            let reported_status = if voters.is_empty() {
+                Err(String::new())
+            } else {
+                Ok(&status)
+            };
+            let decision = format!("{:?}", candidate.decide(reported_status));
             assert!(decision.contains(expected), "{voters} {facts}: {decision}");
         }
     }
@@ -210,10 +214,10 @@ mod tests {
             );
         }
 
-        for (entered, split_keys, expected) in [(0, 1, true), (0, 2, false), (1, 1, false)] {
+        for (entered_shares, split_keys, expected) in [(0, 1, true), (0, 2, false), (1, 1, false)] {
             let report = NodeReport {
                 not_ready: [(Phase::Sealed.as_str().to_owned(), String::new())].into(),
-                entered_key_shares: Some(vec![entered]),
+                entered_key_shares: Some(vec![entered_shares]),
                 ..NodeReport::default()
             };
             assert_eq!(serves_nothing(&report, split_keys), expected);

@@ -27,18 +27,19 @@ pub(super) enum RotationStage {
 
 /// Parses the root key file of `host` among `files`. Returns `None` if there is none.
 fn parse(host: &Host<'_>, files: &Files) -> Result<Option<RootKeyFile>, DeploymentError> {
-    let content = host.root_key_file().and_then(|file| files.get(&file));
-    content
-        .map(|content| RootKeyFile::parse(&host.name, content.expose()))
-        .transpose()
+    let Some(content) = host.root_key_file().and_then(|file| files.get(&file)) else {
+        return Ok(None);
+    };
+    RootKeyFile::parse(&host.name, content.expose())
+        .map(Some)
         .map_err(|error| refused(&error.to_string()))
 }
 
 /// Returns all root key files that `host` has and that the directory manages, under any name.
 fn installed_files(host: &Host<'_>) -> Vec<RootKeyFile> {
-    let own = host.root_key_file();
+    let current_name = host.root_key_file();
     let files = host.installed.iter().filter(|(file, _)| {
-        Some(*file) == own.as_ref()
+        Some(*file) == current_name.as_ref()
             || host.record.files.contains_key(*file) && !host.wanted.contains_key(*file)
     });
     files
@@ -78,14 +79,15 @@ pub(super) fn check_changes(
         let has_changed = host
             .root_key_file()
             .is_some_and(|file| host.changes().contains(&&*file));
-        let Some(keys) = parse(host, &host.wanted)?
-            .filter(|_| has_changed)
-            .map(|file| file.protections())
-        else {
-            continue;
+        let keys = match parse(host, &host.wanted)? {
+            Some(file) if has_changed => file.protections(),
+            _ => continue,
         };
 
         let first = keys[0].id();
+        let some_host_lacks_first = installed
+            .iter()
+            .any(|keys| keys.iter().all(|key| key.id() != first));
         let problem = match status.map(|status| &status.root_key.key_id) {
             _ if is_protected && keys.iter().any(is_plain) => {
                 "a plain root key, but the hosts have protected ones".to_owned()
@@ -96,11 +98,7 @@ pub(super) fn check_changes(
                      rotate-root-key.yml"
                 )
             }
-            Some(_)
-                if installed
-                    .iter()
-                    .any(|keys| keys.iter().all(|key| key.id() != first)) =>
-            {
+            Some(_) if some_host_lacks_first => {
                 format!(
                     "root key {first} as its first one, before all hosts have that key; deploy it \
                      as the second line first"
@@ -126,7 +124,7 @@ pub(super) fn archive(directory: &Path, hosts: &[Host<'_>]) -> Result<(), Deploy
     Ok(())
 }
 
-/// Names the archived files with the plain text of a key that the `hosts` protect.
+/// Returns a note for each archived file with the plain text of a key that the `hosts` protect.
 pub(super) fn notes(directory: &Path, hosts: &[Host<'_>]) -> Vec<String> {
     let protected = hosts
         .iter()
@@ -170,17 +168,18 @@ pub(super) fn shares_note(hosts: &[Host<'_>]) -> Option<String> {
     })
 }
 
-/// Says if the new files leave a rotation unfinished, or may undo one because no cluster runs.
+/// Returns a note if the new files leave a rotation unfinished, or may undo one because no cluster
+/// runs.
 pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<String> {
     hosts.iter().find_map(|host| {
         let wanted = parse(host, &host.wanted).ok()??.protections();
-        let used = installed_keys(host).first()?.id();
+        let current_id = installed_keys(host).first()?.id();
 
-        if !has_cluster && wanted.iter().all(|key| key.id() != used) {
+        if !has_cluster && wanted.iter().all(|key| key.id() != current_id) {
             return Some(format!(
-                "the hosts change from root key {used} to {}. If that is a former key, rotate \
-                 again after the restore. Newer snapshots need {used}, which is kept in \
-                 'root-keys'",
+                "the hosts change from root key {current_id} to {}. If that is a former key, \
+                 rotate again after the restore. Newer snapshots need {current_id}, which is kept \
+                 in 'root-keys'",
                 wanted[0].id()
             ));
         }
@@ -196,6 +195,7 @@ pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<Str
 }
 
 /// Gives each host the root key file of `stage`, unless an interrupted run has come further.
+/// `former` has the IDs of the root keys that earlier rotations have replaced.
 pub(super) fn advance(
     hosts: &mut [Host<'_>],
     stage: RotationStage,

@@ -56,13 +56,13 @@ fn config(name: &str) -> String {
 
 /// What `inspect.sh` finds on a host.
 #[derive(Default)]
-struct Inspected {
+struct InspectedHost {
     /// Some of the words `package`, `running` and `data`.
     state: &'static str,
     files: BTreeMap<String, String>,
 }
 
-impl Inspected {
+impl InspectedHost {
     fn report(&self) -> SecretText {
         let mut lines = self.state.split(' ').map(str::to_owned).collect::<Vec<_>>();
         for (file, content) in &self.files {
@@ -89,7 +89,7 @@ impl Inspected {
 /// A directory, its three hosts, and what their cluster reports.
 struct Deployment {
     directory: TempDir,
-    hosts: [Inspected; 3],
+    hosts: [InspectedHost; 3],
     request: Request,
     status: ClusterStatus,
     secrets: SecretFacts,
@@ -109,7 +109,7 @@ impl Deployment {
             reachable: true,
             ..MemberStatus::default()
         };
-        let mut this = Self {
+        let mut deployment = Self {
             hosts: Default::default(),
             request: Request {
                 job: Job::Deploy,
@@ -132,15 +132,15 @@ impl Deployment {
             directory,
         };
 
-        this.activate('a');
-        this.secrets.join_secrets.loaded = vec!["root-key".to_owned()];
-        this.write("kes.deb", "");
+        deployment.activate('a');
+        deployment.secrets.join_secrets.loaded = vec!["root-key".to_owned()];
+        deployment.write("kes.deb", "");
         for (index, keys) in root_key_files.split(' ').enumerate() {
-            this.hosts[index].state = "package running data";
-            this.deploy(index, CONFIG_FILE, &config(NAMES[index]));
-            this.deploy(index, "root.key", &key_file(keys));
+            deployment.hosts[index].state = "package running data";
+            deployment.deploy(index, CONFIG_FILE, &config(NAMES[index]));
+            deployment.deploy(index, "root.key", &key_file(keys));
         }
-        this
+        deployment
     }
 
     fn activate(&mut self, letter: char) {
@@ -202,9 +202,12 @@ impl Deployment {
 
     /// Returns the plan, or the refusal. Checks that a refusal or `--check` changes no file.
     fn plan(&mut self) -> Result<Plan, String> {
-        let reports = self.hosts.iter().map(Inspected::report);
+        let reports = self.hosts.iter().map(InspectedHost::report);
         self.request.hosts = NAMES.map(str::to_owned).into_iter().zip(reports).collect();
-        let cluster = self.unknown.take().map_or(Ok(self.running_cluster()), Err);
+        let cluster = match self.unknown.take() {
+            Some(reason) => Err(reason),
+            None => Ok(self.running_cluster()),
+        };
         let directory = self.directory.path();
         let nodes = Nodes {
             directory,
@@ -247,13 +250,14 @@ fn contents(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     }
 }
 
-/// Checks that the plan's description has the text of a row after its change to a healthy cluster.
+/// For each row, applies its change to a healthy cluster, and checks that the description of the
+/// plan contains the row's text.
 #[track_caller]
 fn check_table(rows: &[(Change, &str)]) {
     for (change, expected) in rows {
         let mut deployment = Deployment::new("a a a");
         change(&mut deployment);
-        let described = deployment.describe_plan();
-        assert!(described.contains(expected), "{expected}: {described}");
+        let description = deployment.describe_plan();
+        assert!(description.contains(expected), "{expected}: {description}");
     }
 }

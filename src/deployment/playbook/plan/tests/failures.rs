@@ -41,8 +41,8 @@ fn a_dead_host_is_left_out_unless_all_hosts_are_needed() {
         let mut cluster = Deployment::new("a a a");
         cluster.dead.push("node3".to_owned());
         change(&mut cluster);
-        let described = cluster.describe_plan();
-        assert!(described.contains(expected), "{expected}: {described}");
+        let description = cluster.describe_plan();
+        assert!(description.contains(expected), "{expected}: {description}");
     }
 }
 

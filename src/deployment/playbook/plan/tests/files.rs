@@ -49,21 +49,29 @@ fn only_named_files_are_deployed_and_only_known_ones_replaced() {
 
 #[test]
 fn the_side_that_loses_a_conflict_is_archived() {
-    for (keep, kept, replaced) in [("hosts", "# by hand", ""), ("directory", "", "# by hand")] {
+    for (keep, winning_suffix, losing_suffix) in
+        [("hosts", "# by hand", ""), ("directory", "", "# by hand")]
+    {
         let mut cluster = Deployment::new("a a a");
         edit_on_host(&mut cluster);
         cluster.request.keep = keep.to_owned();
 
         let plan = cluster.plan().unwrap();
         cluster.hosts[1].apply(&plan.hosts["node2"].write);
-        assert_eq!(cluster.hosts[1].files[CONFIG_FILE], config("node2") + kept);
-        assert_eq!(cluster.read("node2/config.yml"), config("node2") + kept);
+        assert_eq!(
+            cluster.hosts[1].files[CONFIG_FILE],
+            config("node2") + winning_suffix
+        );
+        assert_eq!(
+            cluster.read("node2/config.yml"),
+            config("node2") + winning_suffix
+        );
 
         let archived = contents(&cluster.directory.path().join(REPLACED_FOLDER));
         assert!(
             archived
                 .into_values()
-                .eq([(config("node2") + replaced).into_bytes()])
+                .eq([(config("node2") + losing_suffix).into_bytes()])
         );
     }
 }
@@ -89,7 +97,7 @@ fn clients_must_trust_a_new_certificate() {
         encode_certificates(&chain)
     };
 
-    for (issuer, end) in [
+    for (issuer, expected_end) in [
         (&current, "if a setting needs that]"),
         (&next, "will be locked out"),
         (&foreign, "to all clients first. Nothing was changed"),
@@ -99,8 +107,8 @@ fn clients_must_trust_a_new_certificate() {
         cluster.deploy(0, CERTIFICATE_FILE, &issue(&current));
         cluster.write("node1/server.crt", &issue(issuer));
 
-        let described = cluster.describe_plan();
-        assert!(described.ends_with(end), "{described}");
+        let description = cluster.describe_plan();
+        assert!(description.ends_with(expected_end), "{description}");
     }
 }
 
@@ -109,6 +117,7 @@ fn a_join_secret_is_used_only_after_all_nodes_accept_it() {
     let secrets = [(); 2].map(|()| JoinSecret::generate().unwrap().to_text());
     let [old, new] = secrets.each_ref().map(SecretString::expose);
 
+    // Each row has the loaded secrets, the new secrets, and whether that change is safe.
     let rows: [(&[&str], &[&str], bool); 6] = [
         (&[old], &[old, new], true),
         (&[old, new], &[new, old], true),
@@ -124,8 +133,9 @@ fn a_join_secret_is_used_only_after_all_nodes_accept_it() {
             cluster.deploy(index, CONFIG_FILE, &text);
             cluster.deploy(index, "join.secret", &loaded.join("\n"));
 
-            let kept = KeptConfig::evaluate(&text, &cluster.directory.path().join(name)).unwrap();
-            cluster.secrets.join_secrets.loaded = kept.join_secrets.unwrap();
+            let evaluated =
+                KeptConfig::evaluate(&text, &cluster.directory.path().join(name)).unwrap();
+            cluster.secrets.join_secrets.loaded = evaluated.join_secrets.unwrap();
             cluster.write(&format!("{name}/join.secret"), &wanted.join("\n"));
         }
 
@@ -134,7 +144,7 @@ fn a_join_secret_is_used_only_after_all_nodes_accept_it() {
         } else {
             "would cut node1 off"
         };
-        let described = cluster.describe_plan();
-        assert!(described.contains(expected), "row {row}: {described}");
+        let description = cluster.describe_plan();
+        assert!(description.contains(expected), "row {row}: {description}");
     }
 }

@@ -10,16 +10,19 @@ fn remove_third(cluster: &mut Deployment) {
 /// Makes `node3` a node of `kes cluster add --files-only`, with an empty host.
 fn add_third(cluster: &mut Deployment) {
     remove_third(cluster);
-    cluster.hosts[2] = Inspected::default();
+    cluster.hosts[2] = InspectedHost::default();
     let new = DeployedNode {
         is_new: true,
         ..DeployedNode::default()
     };
-    Deployed::edit(cluster.directory.path(), |all| *all.node("node3") = new).unwrap();
+    Deployed::edit(cluster.directory.path(), |deployed| {
+        *deployed.node("node3") = new;
+    })
+    .unwrap();
 }
 
 #[test]
-fn failed_members_come_first_and_the_leader_before_only_new_nodes() {
+fn the_order_is_failed_members_then_followers_then_the_leader_then_new_nodes() {
     check_table(&[
         (|_| (), "node2 [] node3 [] node1 []"),
         (
@@ -74,7 +77,7 @@ fn secrets_go_only_to_members_and_to_unused_hosts() {
         (
             |cluster| {
                 cluster.make_unreachable();
-                cluster.hosts[2] = Inspected::default();
+                cluster.hosts[2] = InspectedHost::default();
             },
             "refused: node3 gets no secrets",
         ),

@@ -122,10 +122,10 @@ fn an_edited_root_key_file_is_deployed_only_if_that_is_safe() {
         deployment.plan().unwrap();
 
         deployment.write("node1/root.key", &key_file(edited));
-        let described = deployment.describe_plan();
+        let description = deployment.describe_plan();
         assert!(
-            described.contains(expected),
-            "{installed}, {edited}: {described}"
+            description.contains(expected),
+            "{installed}, {edited}: {description}"
         );
     }
 }
