@@ -54,7 +54,8 @@ pub struct State {
     /// Start time by the system's clock and by Tokio's, so that the times in responses follow a
     /// paused clock.
     started: (Timestamp, tokio::time::Instant),
-    busy: BTreeMap<String, usize>,
+    /// Number of remaining `ObjectIsBeingDeleted` failures for each secret.
+    busy_counts: BTreeMap<String, usize>,
     wrapped: WrappedSecrets,
 }
 
@@ -67,7 +68,7 @@ pub fn error_response(status: u16, code: &str, inner: Option<&str>) -> FakeRespo
 }
 
 /// Returns the string field `name` of the request body, or an empty string if it is missing.
-fn text(request: &FakeRequest, name: &str) -> String {
+fn body_field(request: &FakeRequest, name: &str) -> String {
     request.json()[name].as_str().unwrap_or_default().to_owned()
 }
 
@@ -92,7 +93,7 @@ impl Default for State {
             other_quota: Quota::default(),
             deletions: Delay::default(),
             started: (Timestamp::now(), tokio::time::Instant::now()),
-            busy: BTreeMap::new(),
+            busy_counts: BTreeMap::new(),
             wrapped: WrappedSecrets::default(),
         }
     }
@@ -133,7 +134,7 @@ impl State {
         }
 
         let lacks_algorithm =
-            request.path.ends_with("wrapkey") && text(request, "alg") != "RSA-OAEP-256";
+            request.path.ends_with("wrapkey") && body_field(request, "alg") != "RSA-OAEP-256";
         if request.parameter("api-version") != Some("7.5")
             || !request.has_content_type("application/json")
             || lacks_algorithm
@@ -167,11 +168,11 @@ impl State {
             }
             ("POST", ["keys", name, version, "wrapkey"]) => {
                 let key = format!("{name}/{version}");
-                let wrapped = self.wrapped.wrap(&key, text(request, "value"));
+                let wrapped = self.wrapped.wrap(&key, body_field(request, "value"));
                 FakeResponse::json(200, &json!({ "value": URL_SAFE_NO_PAD.encode(wrapped) }))
             }
             ("POST", ["keys", name, version, "unwrapkey"]) => {
-                let wrapped = URL_SAFE_NO_PAD.decode(text(request, "value"));
+                let wrapped = URL_SAFE_NO_PAD.decode(body_field(request, "value"));
                 let key = format!("{name}/{version}");
                 match self.wrapped.unwrap(&key, &wrapped.unwrap_or_default()) {
                     Some(value) => FakeResponse::json(200, &json!({ "value": value })),
@@ -188,14 +189,14 @@ impl State {
         let scope = format!("{base}/.default")
             .replace(':', "%3A")
             .replace('/', "%2F");
-        let is_good = body.contains("client_secret=geheim%26%2B&")
+        let is_authenticated = body.contains("client_secret=geheim%26%2B&")
             || body.ends_with("client_secret=geheim%26%2B")
             || body.ends_with("client_assertion=assertion");
         let is_complete = request.has_content_type("application/x-www-form-urlencoded")
             && body.contains("grant_type=client_credentials")
             && body.contains("client_id=");
-        if is_good && is_complete && body.contains(&format!("scope={scope}")) {
-            self.token("expires_in", &json!(self.token_life.as_secs()))
+        if is_authenticated && is_complete && body.contains(&format!("scope={scope}")) {
+            self.issue_token("expires_in", &json!(self.token_life.as_secs()))
         } else {
             FakeResponse::json(
                 401,
@@ -209,7 +210,7 @@ impl State {
     fn managed_identity_login(&mut self, request: &FakeRequest) -> FakeResponse {
         self.log_ins.push(request.clone());
         let life = self.token_life.as_secs();
-        let is_good = if request.path.starts_with("/msi") {
+        let is_authenticated = if request.path.starts_with("/msi") {
             request.header("x-identity-header") == Some("header")
         } else {
             request.header("metadata") == Some("true")
@@ -218,7 +219,7 @@ impl State {
             .parameter("api-version")
             .and(request.parameter("resource"))
             .is_some();
-        if !is_good || !is_complete || request.parameter("client_id") == Some("unknown") {
+        if !is_authenticated || !is_complete || request.parameter("client_id") == Some("unknown") {
             return FakeResponse::json(
                 400,
                 &json!({ "error": "invalid_request", "error_description": "Identity not found" }),
@@ -227,21 +228,21 @@ impl State {
 
         if request.path.starts_with("/msi") {
             // This endpoint reports only `expires_on`, in seconds since the Unix epoch.
-            let end = Timestamp::now().as_second().cast_unsigned() + life;
-            self.token("expires_on", &json!(end.to_string()))
+            let expiry = Timestamp::now().as_second().cast_unsigned() + life;
+            self.issue_token("expires_on", &json!(expiry.to_string()))
         } else {
-            self.token("expires_in", &json!(life.to_string()))
+            self.issue_token("expires_in", &json!(life.to_string()))
         }
     }
 
-    /// Issues a token. The response has the expiry `end` in the field `name`.
-    fn token(&mut self, name: &str, end: &Value) -> FakeResponse {
+    /// Issues a token. The response has the expiry `expiry` in the field `name`.
+    fn issue_token(&mut self, name: &str, expiry: &Value) -> FakeResponse {
         let token = format!("token-{}", self.log_ins.len());
-        let good_until = Instant::now() + self.token_life;
-        self.tokens.insert(token.clone(), good_until);
+        let expires_at = Instant::now() + self.token_life;
+        self.tokens.insert(token.clone(), expires_at);
         FakeResponse::json(
             200,
-            &json!({ "token_type": "Bearer", "access_token": token, name: end }),
+            &json!({ "token_type": "Bearer", "access_token": token, name: expiry }),
         )
     }
 
@@ -251,7 +252,7 @@ impl State {
             .and_then(|value| value.strip_prefix("Bearer "));
         token
             .and_then(|token| self.tokens.get(token))
-            .is_some_and(|until| Instant::now() < *until)
+            .is_some_and(|expires_at| Instant::now() < *expires_at)
     }
 
     /// Responds with one page of at most 25 `items`.
@@ -267,9 +268,9 @@ impl State {
             .map_or(0, |skip| skip.parse().expect("a number"));
         let mut items = items.skip(skip);
         let page: Vec<Value> = items.by_ref().take(25).map(to_json).collect();
-        let more = items.next().is_some();
+        let has_more = items.next().is_some();
         let host = self.link_host.as_deref().unwrap_or(base);
-        let next = more.then(|| {
+        let next = has_more.then(|| {
             format!(
                 "{host}{}?api-version=7.5&skiptoken={}",
                 request.path,
@@ -300,14 +301,15 @@ impl State {
         self.page(request, live, to_json, base)
     }
 
-    fn live(&self, name: &str) -> Option<&Versions> {
+    /// Returns the versions of a secret, or `None` if it is missing or deleted.
+    fn live_versions(&self, name: &str) -> Option<&Versions> {
         self.secrets
             .get(name)
             .filter(|_| !self.deleted.contains(name))
     }
 
     fn versions(&self, request: &FakeRequest, name: &str, base: &str) -> FakeResponse {
-        let versions = self.live(name).into_iter().flatten();
+        let versions = self.live_versions(name).into_iter().flatten();
         let to_json = |(id, version): (&String, &Version)| {
             json!({
                 "id": format!("{base}/secrets/{name}/{id}"),
@@ -319,14 +321,14 @@ impl State {
     }
 
     fn read(&self, name: &str, version: Option<&str>, base: &str) -> FakeResponse {
-        let versions = self.live(name);
-        let found = versions.and_then(|versions| match version {
+        let versions = self.live_versions(name);
+        let entry = versions.and_then(|versions| match version {
             Some(version) => versions.get_key_value(version),
             None => versions
                 .iter()
                 .max_by_key(|(_, v)| v.attributes["created"].as_i64()),
         });
-        let Some((id, stored)) = found else {
+        let Some((id, stored)) = entry else {
             return not_found_response();
         };
         FakeResponse::json(
@@ -380,7 +382,7 @@ impl State {
     }
 
     fn replace_tags(&mut self, request: &FakeRequest, name: &str) -> FakeResponse {
-        if self.live(name).is_none() {
+        if self.live_versions(name).is_none() {
             return not_found_response();
         }
         self.tags
@@ -399,20 +401,23 @@ impl State {
     }
 
     fn delete(&mut self, name: &str, now: Timestamp) -> FakeResponse {
-        if self.live(name).is_none() {
+        if self.live_versions(name).is_none() {
             return not_found_response();
         }
         self.deleted.insert(name.to_owned());
         self.deleted_at.insert(name.to_owned(), now.as_second());
         self.deletions.begin(name);
-        self.busy.insert(name.to_owned(), self.deletion_timeout);
+        self.busy_counts
+            .insert(name.to_owned(), self.deletion_timeout);
         FakeResponse::json(200, &json!({ "recoveryId": "x" }))
     }
 
+    /// Returns whether the deletion of a secret is still in progress. Uses up one of the failures
+    /// in `busy_counts`.
     fn is_busy(&mut self, name: &str) -> bool {
-        match self.busy.get_mut(name) {
-            Some(left) if *left > 0 => {
-                *left -= 1;
+        match self.busy_counts.get_mut(name) {
+            Some(remaining_failures) if *remaining_failures > 0 => {
+                *remaining_failures -= 1;
                 true
             }
             _ => self.deletions.is_pending(name),
@@ -432,7 +437,8 @@ impl State {
         self.deleted.remove(name);
         self.secrets.remove(name);
         self.tags.remove(name);
-        self.busy.insert(name.to_owned(), self.deletion_timeout);
+        self.busy_counts
+            .insert(name.to_owned(), self.deletion_timeout);
         FakeResponse::empty(204)
     }
 }

@@ -98,9 +98,10 @@ impl Bao {
     }
 
     fn with_storage(directory: Arc<dyn Directory>, node: &str, storage: &str) -> Self {
-        let (port, cluster) = (free_port(), free_port());
+        let (port, cluster_port) = (free_port(), free_port());
         let addresses = format!(
-            "api_addr = \"http://127.0.0.1:{port}\"\ncluster_addr = \"http://127.0.0.1:{cluster}\""
+            "api_addr = \"http://127.0.0.1:{port}\"\n\
+             cluster_addr = \"http://127.0.0.1:{cluster_port}\""
         );
         Self {
             program: std::env::var_os("KES_TEST_OPENBAO")
@@ -110,12 +111,12 @@ impl Bao {
             directory,
             config: format!(
                 "{storage}\n{addresses}\n{}",
-                listener(port, cluster, "tls_disable = true")
+                listener(port, cluster_port, "tls_disable = true")
             ),
             node: node.to_owned(),
             child: None,
             port,
-            cluster_port: cluster,
+            cluster_port,
             unseal_key: String::new(),
             token: String::new(),
         }
@@ -125,8 +126,10 @@ impl Bao {
     /// own cluster port.
     pub fn route_cluster_traffic(&mut self, proxy: impl FnOnce(u16) -> u16) {
         let setting = |port| format!("cluster_addr = \"http://127.0.0.1:{port}\"");
-        let own = self.cluster_port;
-        self.config = self.config.replace(&setting(own), &setting(proxy(own)));
+        let own_port = self.cluster_port;
+        self.config = self
+            .config
+            .replace(&setting(own_port), &setting(proxy(own_port)));
     }
 
     /// Starts and unseals a prepared server as the first of its cluster.
@@ -240,8 +243,8 @@ impl Bao {
 
     /// Returns whether this server is the active one of its cluster.
     pub fn is_active(&self) -> bool {
-        let answer = self.try_root_request("GET", "sys/leader", &json!(null));
-        let leader = answer.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
+        let response = self.try_root_request("GET", "sys/leader", &json!(null));
+        let leader = response.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
         leader.is_some_and(|leader| leader["is_self"] == true)
     }
 
@@ -271,7 +274,7 @@ impl Bao {
     pub fn mount(&self, path: &str, version: &str) {
         let options = json!({ "type": "kv", "options": { "version": version } });
         self.put(&format!("sys/mounts/{path}"), &options);
-        let listed = if version == "2" {
+        let list_path = if version == "2" {
             format!("{path}/metadata")
         } else {
             path.to_owned()
@@ -279,7 +282,7 @@ impl Bao {
         // Version 2 of the engine initializes in the background.
         wait_for("the engine", WAIT_TIMEOUT, || {
             let (status, _) =
-                self.try_root_request("GET", &format!("{listed}?list=true"), &json!(null))?;
+                self.try_root_request("GET", &format!("{list_path}?list=true"), &json!(null))?;
             (status == 404).then_some(())
         });
     }
@@ -293,7 +296,7 @@ impl Bao {
         let id = self.root_request("GET", "auth/approle/role/kes/role-id", &json!(null));
         let secret = self.put("auth/approle/role/kes/secret-id", &json!({}));
         let text =
-            |answer: &Value, key: &str| answer["data"][key].as_str().expect("text").to_owned();
+            |response: &Value, key: &str| response["data"][key].as_str().expect("text").to_owned();
         (text(&id, "role_id"), text(&secret, "secret_id"))
     }
 
@@ -317,16 +320,17 @@ impl Bao {
     /// Sends a request with the root token. Panics unless it succeeds.
     pub fn root_request(&self, method: &str, path: &str, body: &Value) -> Value {
         // On a busy machine, the active node of a cluster can miss its lease of half a second.
-        let election = ["leadership lost", "not active", "not the leader"];
-        let (status, answer) = wait_for("an active node", WAIT_TIMEOUT, || {
-            let (status, answer) = self
+        let election_errors = ["leadership lost", "not active", "not the leader"];
+        let (status, response) = wait_for("an active node", WAIT_TIMEOUT, || {
+            let (status, response) = self
                 .try_root_request(method, path, body)
-                .expect("an answer");
-            let is_election = status >= 500 && election.iter().any(|text| answer.contains(text));
-            (!is_election).then_some((status, answer))
+                .expect("a response");
+            let is_election =
+                status >= 500 && election_errors.iter().any(|text| response.contains(text));
+            (!is_election).then_some((status, response))
         });
-        assert!(status < 300, "{method} {path}: {status} {answer}");
-        serde_json::from_str(&answer).unwrap_or_default()
+        assert!(status < 300, "{method} {path}: {status} {response}");
+        serde_json::from_str(&response).unwrap_or_default()
     }
 
     /// Sends a request and returns the status and body, or `None` if there is no response. Uses
@@ -356,9 +360,9 @@ impl Bao {
         );
         stream.write_all(request.as_bytes()).ok()?;
 
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?.parse().ok()?;
         Some((status, body.to_owned()))
     }

@@ -62,10 +62,10 @@ impl Service for State {
 
         let body = request.json();
         if operation == format!("Login/{VAULT}/") {
-            let is_good = body["username"] == USER && body["password"] == PASSWORD;
+            let is_authenticated = body["username"] == USER && body["password"] == PASSWORD;
             self.log_ins += 1;
-            return if is_good {
-                self.token()
+            return if is_authenticated {
+                self.issue_token()
             } else {
                 error_response(401, "Invalid username or password")
             };
@@ -75,7 +75,7 @@ impl Service for State {
         if self
             .tokens
             .get(token)
-            .is_none_or(|until| *until <= Instant::now())
+            .is_none_or(|expires_at| *expires_at <= Instant::now())
         {
             return error_response(401, "Invalid session");
         }
@@ -97,13 +97,13 @@ impl State {
     fn renew(&mut self) -> FakeResponse {
         self.renewals += 1;
         if self.may_renew {
-            self.token()
+            self.issue_token()
         } else {
             error_response(403, "not renewable")
         }
     }
 
-    fn token(&mut self) -> FakeResponse {
+    fn issue_token(&mut self) -> FakeResponse {
         let token = format!("token-{}", self.log_ins + self.renewals);
         self.tokens
             .insert(token.clone(), Instant::now() + self.token_life);
@@ -127,8 +127,8 @@ impl State {
             self.expiry_times
                 .insert(name.clone(), "2027-01-01T00:00:00Z");
         }
-        let end = self.expiry_times.get(&name);
-        FakeResponse::json(200, &json!({ "secret_id": "x", "expires_at": end }))
+        let expires_at = self.expiry_times.get(&name);
+        FakeResponse::json(200, &json!({ "secret_id": "x", "expires_at": expires_at }))
     }
 
     fn checkout(&self, name: &str) -> FakeResponse {
@@ -137,8 +137,11 @@ impl State {
                 error_response(403, "Secret has expired")
             }
             Some(data) => {
-                let end = self.expiry_times.get(name);
-                FakeResponse::json(200, &json!({ "secret_data": data, "expires_at": end }))
+                let expires_at = self.expiry_times.get(name);
+                FakeResponse::json(
+                    200,
+                    &json!({ "secret_data": data, "expires_at": expires_at }),
+                )
             }
             None => error_response(404, "Secret not found"),
         }

@@ -18,9 +18,9 @@ pub struct State {
 
 /// Builds an error response. SDKMS returns errors as plain text.
 pub fn error_response(status: u16, message: &str) -> FakeResponse {
-    let mut answer = FakeResponse::empty(status).header("Content-Type", "text/plain");
-    answer.body = message.as_bytes().to_vec();
-    answer
+    let mut response = FakeResponse::empty(status).header("Content-Type", "text/plain");
+    response.body = message.as_bytes().to_vec();
+    response
 }
 
 impl Default for State {
@@ -72,8 +72,8 @@ impl State {
         FakeResponse::json(201, &json!({ "kid": "x" }))
     }
 
-    fn export(&self, asked: &Value) -> FakeResponse {
-        let name = asked["name"].as_str().unwrap_or_default();
+    fn export(&self, body: &Value) -> FakeResponse {
+        let name = body["name"].as_str().unwrap_or_default();
         match self.objects.get(name) {
             None => error_response(404, "sobject does not exist"),
             Some(object) => FakeResponse::json(

@@ -37,12 +37,12 @@ pub struct State {
     /// Whether deletions only take effect at [`Self::finish_deletions`].
     pub deletes_late: bool,
     /// Names whose deletion has not taken effect yet.
-    undeleted: Vec<String>,
+    pending_deletions: Vec<String>,
     /// Kinds of calls that fail with `PERMISSION_DENIED`.
     pub forbidden: Vec<&'static str>,
     /// Tokens that were issued and not revoked.
     tokens: Vec<String>,
-    issued: usize,
+    issued_tokens: usize,
     /// Lifetime of a token in seconds.
     pub token_life: u64,
     /// Token requests received so far.
@@ -99,11 +99,11 @@ fn is_issued_by_account(token: &str) -> bool {
     claims["iss"] == ACCOUNT
 }
 
-fn not_found_response(what: &str) -> FakeResponse {
+fn not_found_response(resource_name: &str) -> FakeResponse {
     error(
         404,
         "NOT_FOUND",
-        &format!("{what} not found or has no versions."),
+        &format!("{resource_name} not found or has no versions."),
     )
 }
 
@@ -113,10 +113,10 @@ impl Default for State {
             secrets: BTreeMap::new(),
             unlisted: Vec::new(),
             deletes_late: false,
-            undeleted: Vec::new(),
+            pending_deletions: Vec::new(),
             forbidden: Vec::new(),
             tokens: Vec::new(),
-            issued: 0,
+            issued_tokens: 0,
             token_life: 3600,
             log_ins: Vec::new(),
             writes: Vec::new(),
@@ -136,7 +136,7 @@ impl Default for State {
 impl Service for State {
     fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
         if !is_api_call(request) {
-            return self.token(request);
+            return self.issue_token(request);
         }
         let token = request.header("authorization").unwrap_or_default();
         let token = token.strip_prefix("Bearer ").unwrap_or_default().to_owned();
@@ -145,10 +145,10 @@ impl Service for State {
         self.shown.push(token);
         self.quota_project = request.header("x-goog-user-project").map(str::to_owned);
         if !is_known {
-            let said = "Request had invalid authentication credentials.";
-            return error(401, "UNAUTHENTICATED", said);
+            let message = "Request had invalid authentication credentials.";
+            return error(401, "UNAUTHENTICATED", message);
         }
-        self.call(request).header("Date", NOW)
+        self.handle_api_call(request).header("Date", NOW)
     }
 }
 
@@ -169,7 +169,7 @@ impl State {
 
     /// Applies all delayed deletions.
     pub fn finish_deletions(&mut self) {
-        for name in self.undeleted.drain(..) {
+        for name in self.pending_deletions.drain(..) {
             self.secrets.remove(&name);
         }
     }
@@ -195,7 +195,7 @@ impl State {
     }
 
     /// Handles a request to any of the token endpoints.
-    fn token(&mut self, request: &FakeRequest) -> FakeResponse {
+    fn issue_token(&mut self, request: &FakeRequest) -> FakeResponse {
         if !request.path.contains("token") && !request.path.contains("Token") {
             return FakeResponse::empty(404);
         }
@@ -205,8 +205,8 @@ impl State {
             return FakeResponse::empty(403);
         }
         self.log_ins.push(request.clone());
-        self.issued += 1;
-        let token = format!("ya29.token-{}", self.issued);
+        self.issued_tokens += 1;
+        let token = format!("ya29.token-{}", self.issued_tokens);
         self.tokens.push(token.clone());
         if request.path.ends_with(":generateAccessToken") {
             let body = json!({ "accessToken": token, "expireTime": "2999-01-01T00:00:00Z" });
@@ -236,7 +236,7 @@ impl State {
         }
     }
 
-    fn call(&mut self, request: &FakeRequest) -> FakeResponse {
+    fn handle_api_call(&mut self, request: &FakeRequest) -> FakeResponse {
         if !request.has_content_type("application/json") {
             return error(400, "INVALID_ARGUMENT", "Invalid JSON payload received.");
         }
@@ -271,8 +271,8 @@ impl State {
         };
 
         if self.forbidden.contains(&kind) {
-            let said = format!("Permission '{kind}' denied for resource.");
-            return error(403, "PERMISSION_DENIED", &said);
+            let message = format!("Permission '{kind}' denied for resource.");
+            return error(403, "PERMISSION_DENIED", &message);
         }
 
         let quota = match kind {
@@ -294,7 +294,7 @@ impl State {
                 None => not_found_response(&resource(name)),
             },
             _ if self.deletes_late && self.secrets.contains_key(name) => {
-                self.undeleted.push(name.to_owned());
+                self.pending_deletions.push(name.to_owned());
                 FakeResponse::json(200, &json!({}))
             }
             _ => match self.secrets.remove(name) {
@@ -315,13 +315,13 @@ impl State {
         self.writes.push(request.json());
         let name = request.parameter("secretId").expect("a name").to_owned();
         if self.secrets.contains_key(&name) {
-            let said = format!("{} already exists.", resource(&name));
-            return error(409, "ALREADY_EXISTS", &said);
+            let message = format!("{} already exists.", resource(&name));
+            return error(409, "ALREADY_EXISTS", &message);
         }
-        let answer = secret_metadata_response(&name, &Secret::default());
+        let response = secret_metadata_response(&name, &Secret::default());
         self.listing_lag.begin(&name);
         self.secrets.insert(name, Secret::default());
-        answer
+        response
     }
 
     fn add(&mut self, name: &str, body: &Value) -> FakeResponse {
@@ -344,8 +344,8 @@ impl State {
         match secret.and_then(|secret| secret.versions.get(number - 1)) {
             None => not_found_response(&resource(name)),
             Some(None) => {
-                let said = format!("{}/versions/1 is in DISABLED state.", resource(name));
-                error(400, "FAILED_PRECONDITION", &said)
+                let message = format!("{}/versions/1 is in DISABLED state.", resource(name));
+                error(400, "FAILED_PRECONDITION", &message)
             }
             Some(Some(data)) => {
                 let name = format!("{}/versions/{number}", resource(name));
@@ -357,12 +357,12 @@ impl State {
     /// Lists secrets. The real service doesn't sort by name and may return an empty page before
     /// further pages, so the order is reversed and the first page is always empty.
     fn list(&self, request: &FakeRequest) -> FakeResponse {
-        let number = |name| request.parameter(name).filter(|text| !text.is_empty());
-        let Some(mark) = number("pageToken") else {
+        let parameter = |name| request.parameter(name).filter(|text| !text.is_empty());
+        let Some(page_token) = parameter("pageToken") else {
             return FakeResponse::json(200, &json!({ "nextPageToken": "0" }));
         };
-        let start: usize = mark.parse().expect("a mark");
-        let count: usize = number("pageSize").map_or(100, |size| size.parse().expect("a size"));
+        let start: usize = page_token.parse().expect("a page token");
+        let count: usize = parameter("pageSize").map_or(100, |size| size.parse().expect("a size"));
         let is_listed = |name: &&String| {
             !self.unlisted.contains(&name.as_str()) && !self.listing_lag.is_pending(name)
         };

@@ -49,8 +49,8 @@ impl Service for State {
             _ => {}
         }
         let token = request.header("authorization").unwrap_or_default();
-        let until = self.tokens.get(token.trim_start_matches("Bearer "));
-        if until.is_none_or(|until| *until <= Instant::now()) {
+        let expires_at = self.tokens.get(token.trim_start_matches("Bearer "));
+        if expires_at.is_none_or(|expires_at| *expires_at <= Instant::now()) {
             return error_response(401, "NCERRUnauthorized: Unauthorized");
         }
         let by_name = request.parameter("type") == Some("name");
@@ -66,10 +66,10 @@ impl Service for State {
 
 impl State {
     fn log_in(&mut self, body: Value) -> FakeResponse {
-        let is_good =
+        let is_authenticated =
             body["grant_type"] == "refresh_token" && body["refresh_token"] == REFRESH_TOKEN;
         self.log_ins.push(body);
-        if !is_good {
+        if !is_authenticated {
             return error_response(401, "NCERRInvalidCredentials: Invalid credentials");
         }
         let token = format!("jwt-{}", self.log_ins.len());
@@ -112,8 +112,11 @@ impl State {
             number("skip").expect("a skip"),
             number("limit").expect("a limit"),
         );
-        let is_selected =
-            |name: &&String| request.parameter("name").is_none_or(|only| only == *name);
+        let is_selected = |name: &&String| {
+            request
+                .parameter("name")
+                .is_none_or(|wanted_name| wanted_name == *name)
+        };
         let resources: Vec<Value> = self
             .secrets
             .keys()

@@ -82,8 +82,8 @@ impl WrappedSecrets {
         let number = std::str::from_utf8(wrapped)
             .ok()?
             .strip_prefix("wrapped ")?;
-        let (by, secret) = self.0.get(number.parse::<usize>().ok()?)?;
-        (by == key).then_some(secret)
+        let (wrapping_key, secret) = self.0.get(number.parse::<usize>().ok()?)?;
+        (wrapping_key == key).then_some(secret)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Limits that several fakes share, and the scaled time in which tests of them run.
+//! Quotas and delays that several fakes share, and a fast clock for the tests that use them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -11,8 +11,9 @@ use socket2::{Domain, Socket, Type};
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
 static NEXT_PORT: LazyLock<AtomicU16> = LazyLock::new(|| {
-    let spread = std::process::id() * 97 % u32::from(PORTS.end - PORTS.start);
-    AtomicU16::new(PORTS.start + u16::try_from(spread).unwrap_or(0))
+    // Start each process at another port, so that parallel test programs rarely collide.
+    let offset = std::process::id() * 97 % u32::from(PORTS.end - PORTS.start);
+    AtomicU16::new(PORTS.start + u16::try_from(offset).unwrap_or(0))
 });
 
 /// Returns a port that is unused and that no other test has been given.

@@ -135,12 +135,13 @@ pub enum Fault {
 type Handler = dyn Fn(&FakeRequest) -> FakeResponse + Send + Sync;
 type Filter = dyn Fn(&FakeRequest) -> bool + Send + Sync;
 
+/// The queued faults of a server, and its record of requests and connections.
 struct Script {
     faults: VecDeque<(Arc<Filter>, Fault)>,
     log: Vec<String>,
     connections: usize,
-    in_progress: usize,
-    most_under_way: usize,
+    in_flight: usize,
+    peak_in_flight: usize,
 }
 
 /// Guard that counts a request as in flight.
@@ -149,15 +150,15 @@ struct InFlightGuard<'a>(&'a Mutex<Script>);
 impl<'a> InFlightGuard<'a> {
     fn begin(script: &'a Mutex<Script>) -> Self {
         let mut locked = lock(script);
-        locked.in_progress += 1;
-        locked.most_under_way = locked.most_under_way.max(locked.in_progress);
+        locked.in_flight += 1;
+        locked.peak_in_flight = locked.peak_in_flight.max(locked.in_flight);
         Self(script)
     }
 }
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        lock(self.0).in_progress -= 1;
+        lock(self.0).in_flight -= 1;
     }
 }
 
@@ -172,7 +173,7 @@ const STOPPED_SERVER_SOCKETS_MAX: usize = 64;
 pub struct FakeServer {
     address: SocketAddr,
     /// Socket that reserves the address, if this server chose the address itself.
-    held: Option<TcpSocket>,
+    reservation: Option<TcpSocket>,
     scheme: &'static str,
     script: Arc<Mutex<Script>>,
     acceptor: AbortHandle,
@@ -194,9 +195,9 @@ impl FakeServer {
     }
 
     fn start_on_free_port(tls: Option<TlsAcceptor>, handler: Arc<Handler>) -> Self {
-        let (held, address) = Self::reserve_address();
+        let (reservation, address) = Self::reserve_address();
         let mut server = Self::start_at(address, tls, handler);
-        server.held = Some(held);
+        server.reservation = Some(reservation);
         server
     }
 
@@ -216,17 +217,17 @@ impl FakeServer {
             faults: VecDeque::new(),
             log: Vec::new(),
             connections: 0,
-            in_progress: 0,
-            most_under_way: 0,
+            in_flight: 0,
+            peak_in_flight: 0,
         }));
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let accepting = accept(listener, tls, handler, Arc::clone(&script));
+        let accept_task = accept(listener, tls, handler, Arc::clone(&script));
         Self {
             address,
-            held: None,
+            reservation: None,
             scheme,
             script,
-            acceptor: tokio::spawn(accepting).abort_handle(),
+            acceptor: tokio::spawn(accept_task).abort_handle(),
         }
     }
 
@@ -283,7 +284,7 @@ impl FakeServer {
 
     /// Returns the peak number of concurrent requests.
     pub fn peak_in_flight(&self) -> usize {
-        lock(&self.script).most_under_way
+        lock(&self.script).peak_in_flight
     }
 
     /// Returns the number of accepted connections.
@@ -295,12 +296,12 @@ impl FakeServer {
 impl Drop for FakeServer {
     fn drop(&mut self) {
         self.acceptor.abort();
-        let mut ended = STOPPED_SERVER_SOCKETS
+        let mut sockets = STOPPED_SERVER_SOCKETS
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        ended.extend(self.held.take());
-        if ended.len() > STOPPED_SERVER_SOCKETS_MAX {
-            ended.pop_front();
+        sockets.extend(self.reservation.take());
+        if sockets.len() > STOPPED_SERVER_SOCKETS_MAX {
+            sockets.pop_front();
         }
     }
 }
@@ -404,32 +405,32 @@ async fn serve<S: AsyncRead + AsyncWrite + Resettable + Unpin>(
 ) -> io::Result<()> {
     let mut unread = Vec::new();
     while let Some(request) = read_request(&mut stream, &mut unread).await? {
-        let in_progress = InFlightGuard::begin(script);
+        let guard = InFlightGuard::begin(script);
         let fault = next_fault(script, &request);
         match fault {
-            Some(Fault::Answer(answer)) => {
-                drop(in_progress);
-                write(&mut stream, &answer, usize::MAX).await?;
+            Some(Fault::Answer(response)) => {
+                drop(guard);
+                write(&mut stream, &response, usize::MAX).await?;
                 continue;
             }
             Some(Fault::Hang) => std::future::pending().await,
             Some(Fault::Reset) => return stream.reset(),
             _ => {}
         }
-        let answer = handler(&request);
+        let response = handler(&request);
         match fault {
             Some(Fault::HangAfter) => std::future::pending().await,
             Some(Fault::ResetAfter) => return stream.reset(),
             Some(Fault::Truncate) => {
-                write(&mut stream, &answer, answer.body.len() / 2).await?;
+                write(&mut stream, &response, response.body.len() / 2).await?;
                 return stream.shutdown().await;
             }
             Some(Fault::Delay(time)) => tokio::time::sleep(time).await,
             _ => {}
         }
         // Stop counting the request before the client can see the response and send the next one.
-        drop(in_progress);
-        write(&mut stream, &answer, usize::MAX).await?;
+        drop(guard);
+        write(&mut stream, &response, usize::MAX).await?;
     }
     Ok(())
 }
@@ -442,11 +443,11 @@ fn next_fault(script: &Mutex<Script>, request: &FakeRequest) -> Option<Fault> {
         request.method, request.path, request.query
     );
     script.log.push(line);
-    let at = script
+    let index = script
         .faults
         .iter()
         .position(|(filter, _)| filter(request))?;
-    script.faults.remove(at).map(|(_, fault)| fault)
+    script.faults.remove(index).map(|(_, fault)| fault)
 }
 
 /// Reads the next request. Returns `None` if the client closed the connection.
@@ -455,8 +456,8 @@ async fn read_request(
     unread: &mut Vec<u8>,
 ) -> io::Result<Option<FakeRequest>> {
     let end = loop {
-        match unread.windows(4).position(|four| four == b"\r\n\r\n") {
-            Some(at) => break at + 4,
+        match unread.windows(4).position(|window| window == b"\r\n\r\n") {
+            Some(index) => break index + 4,
             None if stream.read_buf(unread).await? == 0 => return Ok(None),
             None => {}
         }
@@ -494,21 +495,21 @@ async fn read_request(
     Ok(Some(request))
 }
 
-/// Writes `answer`, with no more than `body_max` bytes of its body.
+/// Writes `response`, with no more than `body_max` bytes of its body.
 async fn write(
     stream: &mut (impl AsyncWrite + Unpin),
-    answer: &FakeResponse,
+    response: &FakeResponse,
     body_max: usize,
 ) -> io::Result<()> {
-    let mut bytes = format!("HTTP/1.1 {} Fake\r\n", answer.status).into_bytes();
-    for (name, value) in &answer.headers {
+    let mut bytes = format!("HTTP/1.1 {} Fake\r\n", response.status).into_bytes();
+    for (name, value) in &response.headers {
         bytes.extend(format!("{name}: {value}\r\n").bytes());
     }
-    if answer.status != 204 {
-        bytes.extend(format!("Content-Length: {}\r\n", answer.body.len()).bytes());
+    if response.status != 204 {
+        bytes.extend(format!("Content-Length: {}\r\n", response.body.len()).bytes());
     }
     bytes.extend(b"\r\n");
-    bytes.extend(&answer.body[..answer.body.len().min(body_max)]);
+    bytes.extend(&response.body[..response.body.len().min(body_max)]);
     stream.write_all(&bytes).await?;
     stream.flush().await
 }

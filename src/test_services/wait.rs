@@ -26,7 +26,7 @@ pub fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Option<T>
 pub fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
-        let began = Instant::now();
+        let probe_start = Instant::now();
         if let Some(value) = probe() {
             return Some(value);
         }
@@ -35,7 +35,7 @@ pub fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<
         }
 
         // A probe that starts a process must leave processor time to the server that it waits for.
-        std::thread::sleep(began.elapsed().clamp(PAUSE_MIN, PAUSE_MAX));
+        std::thread::sleep(probe_start.elapsed().clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
