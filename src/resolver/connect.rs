@@ -40,20 +40,20 @@ impl Resolver {
         Ok(stream)
     }
 
-    /// Connects to `host` as soon as it has another address than the `known` ones. The former
-    /// address of a pod drops all packets, so an attempt there ends only by its timeout.
+    /// Connects to `host` as soon as it has an address that is not among `tried_addresses`. The
+    /// former address of a pod drops all packets, so an attempt there ends only by its timeout.
     async fn connect_after_move(
         &self,
         host: &str,
         port: u16,
         security: Security,
-        known: &[SocketAddr],
+        tried_addresses: &[SocketAddr],
     ) -> TcpStream {
         loop {
             tokio::time::sleep(LOOKUP_PAUSE).await;
 
             let mut addresses = self.resolve(host, port, security).await.unwrap_or_default();
-            addresses.retain(|address| !known.contains(address));
+            addresses.retain(|address| !tried_addresses.contains(address));
             if let Ok(stream) = connect_to_any(addresses).await {
                 return stream;
             }
@@ -73,7 +73,7 @@ async fn connect_to_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io::
         attempts.extend(next.map(TcpStream::connect));
         tokio::select! {
             biased;
-            ended = attempts.next() => match ended {
+            result = attempts.next() => match result {
                 Some(Ok(stream)) => return Ok(stream),
                 Some(Err(error)) => failure = error,
                 None => return Err(failure),

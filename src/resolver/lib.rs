@@ -1,9 +1,9 @@
 //! Looks up host names for all outgoing connections, with the system's resolver.
 //!
-//! A silent name server delays each lookup by 5 s, which is longer than most connection timeouts.
-//! So a lookup runs on its own thread until it ends, and its addresses serve TLS connections while
-//! later lookups are slow or fail. Each new connection still starts a lookup, so that a host that
-//! has moved is found at once. Start with [`Resolver`].
+//! A name server that doesn't respond delays each lookup by 5 s, which is longer than most
+//! connection timeouts. Each lookup therefore runs to its end on its own thread. While a later
+//! lookup is slow or fails, TLS connections use the last known addresses. Each new connection still
+//! starts a lookup, so that a host that has moved is found immediately. Start with [`Resolver`].
 
 mod connect;
 mod error;

@@ -11,11 +11,12 @@ use tokio::sync::Notify;
 
 use crate::LookupError;
 
-/// Age of a lookup from which the last addresses serve. It is below the delay of a hedged request.
+/// How long a lookup may run before TLS connections use the last known addresses instead. It is
+/// shorter than the delay of a hedged request.
 const FRESH_ADDRESSES_WAIT: Duration = Duration::from_millis(200);
 
-/// Age of a name's first lookup up to which a prefetch waits. It allows for two silent name
-/// servers.
+/// How long a prefetch waits for the first lookup of a name, counted from the start of that lookup.
+/// It allows for two name servers that don't respond.
 const PREFETCH_WAIT: Duration = Duration::from_secs(12);
 
 /// Duration from which a lookup is reported as slow.
@@ -63,7 +64,7 @@ pub(crate) struct Name {
 #[derive(Default)]
 struct Lookups {
     /// Start of the latest lookup, or `None` before the first one.
-    began: Option<Instant>,
+    started_at: Option<Instant>,
     is_running: bool,
     /// Result of the last successful lookup. Empty if no lookup has succeeded.
     addresses: Vec<SocketAddr>,
@@ -79,9 +80,10 @@ struct Lookups {
 impl Lookups {
     /// Returns the time until the running lookup has this `age`, or zero if no lookup is running.
     fn time_until(&self, age: Duration) -> Duration {
-        self.began
-            .filter(|_| self.is_running)
-            .map_or(Duration::ZERO, |began| age.saturating_sub(began.elapsed()))
+        match self.started_at {
+            Some(started_at) if self.is_running => age.saturating_sub(started_at.elapsed()),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Returns how long a new connection waits for the running lookup.
@@ -95,7 +97,7 @@ impl Lookups {
 
     /// Returns how long a prefetch waits for the running lookup.
     fn prefetch_wait(&self) -> Duration {
-        if self.is_first() {
+        if self.has_no_result() {
             self.time_until(PREFETCH_WAIT)
         } else {
             Duration::ZERO
@@ -120,7 +122,7 @@ impl Lookups {
     }
 
     /// Returns whether no lookup has finished yet.
-    fn is_first(&self) -> bool {
+    fn has_no_result(&self) -> bool {
         self.addresses.is_empty() && self.error.is_none()
     }
 }
@@ -136,10 +138,14 @@ impl Name {
     /// Starts a lookup, unless one is running or has begun within `interval`.
     pub(crate) fn start_lookup(self: &Arc<Self>, lookup: &LookupFn, interval: Duration) {
         let mut state = self.state();
-        if state.is_running || state.began.is_some_and(|at| at.elapsed() < interval) {
+        if state.is_running
+            || state
+                .started_at
+                .is_some_and(|time| time.elapsed() < interval)
+        {
             return;
         }
-        state.began = Some(Instant::now());
+        state.started_at = Some(Instant::now());
         state.is_running = true;
         drop(state);
 
@@ -155,7 +161,10 @@ impl Name {
     fn finish_lookup(&self, result: io::Result<Vec<SocketAddr>>) {
         let mut state = self.state();
         state.is_running = false;
-        state.duration = state.began.map(|at| at.elapsed()).unwrap_or_default();
+        state.duration = state
+            .started_at
+            .map(|time| time.elapsed())
+            .unwrap_or_default();
         state.error = match result {
             Ok(addresses) => {
                 state.replace_addresses(addresses);
@@ -193,8 +202,9 @@ impl Name {
     ) -> Result<Vec<SocketAddr>, LookupError> {
         let state = self.state();
         let limit = state.connection_wait(security);
-        let awaited = state.began;
-        let is_running = |state: &mut Lookups| state.is_running && state.began == awaited;
+        let awaited_start = state.started_at;
+        let is_running =
+            |state: &mut Lookups| state.is_running && state.started_at == awaited_start;
         drop(self.threads.wait_timeout_while(state, limit, is_running));
 
         self.last_addresses(port, security)
@@ -238,7 +248,7 @@ impl Name {
     /// Returns why the current addresses are unknown, or `None` if the last lookup has succeeded.
     pub(crate) fn error(&self) -> Option<LookupError> {
         let state = self.state();
-        if state.is_first() {
+        if state.has_no_result() {
             Some(self.unfinished())
         } else {
             state.error.clone()
@@ -271,8 +281,10 @@ impl Name {
     /// Returns the time since the end of the last lookup, or zero while a lookup is running.
     pub(crate) fn idle_time(&self) -> Duration {
         let state = self.state();
-        let finished = state.began.filter(|_| !state.is_running);
-        finished.map_or(Duration::ZERO, |began| (began + state.duration).elapsed())
+        match state.started_at {
+            Some(started_at) if !state.is_running => (started_at + state.duration).elapsed(),
+            _ => Duration::ZERO,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, Lookups> {

@@ -49,7 +49,7 @@ impl Resolver {
     }
 
     /// Returns the current addresses of `host`, or with TLS its last ones if the lookup is slow or
-    /// fails. The caller limits the time. If it gives up, the lookup still serves the next call.
+    /// fails. The caller limits the time. If it gives up, the next call can use the result.
     ///
     /// # Errors
     ///
@@ -63,7 +63,7 @@ impl Resolver {
         match parse_ip(host) {
             Some(ip) => Ok(vec![SocketAddr::new(ip, port)]),
             None => {
-                self.start(host, Duration::ZERO)?
+                self.start_lookup(host, Duration::ZERO)?
                     .addresses(port, security)
                     .await
             }
@@ -84,7 +84,7 @@ impl Resolver {
         match parse_ip(host) {
             Some(ip) => Ok(vec![SocketAddr::new(ip, port)]),
             None => self
-                .start(host, Duration::ZERO)?
+                .start_lookup(host, Duration::ZERO)?
                 .addresses_blocking(port, security),
         }
     }
@@ -98,7 +98,7 @@ impl Resolver {
         for host in hosts.iter().map(AsRef::as_ref) {
             if parse_ip(host).is_some() {
                 has_address = true;
-            } else if let Ok(name) = self.start(host, PREFETCH_INTERVAL) {
+            } else if let Ok(name) = self.start_lookup(host, PREFETCH_INTERVAL) {
                 lookups.push(async move { name.until_first_result().await });
             }
         }
@@ -123,7 +123,8 @@ impl Resolver {
         }
     }
 
-    /// Describes each recent slow or failed lookup of a name whose last addresses serve.
+    /// Describes each recent slow or failed lookup of a name whose last known addresses stay in
+    /// use.
     pub fn warnings(&self) -> Vec<String> {
         self.names()
             .values()
@@ -133,8 +134,9 @@ impl Resolver {
     }
 
     /// Starts a lookup of `host`, unless one is running or has begun within `interval`.
-    fn start(&self, host: &str, interval: Duration) -> Result<Arc<Name>, LookupError> {
+    fn start_lookup(&self, host: &str, interval: Duration) -> Result<Arc<Name>, LookupError> {
         let mut names = self.names();
+        // If the table is full, drop the name that has been idle for the longest time.
         if names.len() >= NAMES_MAX && !names.contains_key(host) {
             let longest_idle = names
                 .iter()

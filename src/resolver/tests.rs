@@ -19,10 +19,10 @@ type Responses = Sender<io::Result<Vec<SocketAddr>>>;
 
 /// Returns a lookup that blocks until the test sends its result.
 fn scripted_lookup() -> (LookupFn, Responses) {
-    let (responses, received) = channel();
-    let received = Mutex::new(received);
+    let (responses, receiver) = channel();
+    let receiver = Mutex::new(receiver);
     let lookup = move |_: &str| {
-        let response = received.lock().expect("a lock").recv();
+        let response = receiver.lock().expect("a lock").recv();
         response.map_err(io::Error::other)?
     };
     (Arc::new(lookup), responses)
@@ -37,7 +37,8 @@ fn respond(responses: &Responses, hosts: &[u8]) {
     responses.send(Ok(addresses)).expect("sent");
 }
 
-/// Returns a port at which 127.0.0.1 drops all connection requests while the other value lives.
+/// Returns a port at which 127.0.0.1 drops all connection requests until the second value is
+/// dropped.
 async fn silent_port() -> (u16, impl Sized) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(address(1, 0)).expect("a port");
@@ -56,7 +57,7 @@ async fn connected_address(resolver: &Resolver, port: u16) -> io::Result<SocketA
 }
 
 #[tokio::test]
-async fn callers_that_give_up_share_one_lookup_whose_result_serves_later() {
+async fn callers_that_give_up_share_one_lookup_whose_result_later_calls_use() {
     let (lookup, responses) = scripted_lookup();
     let resolver = Resolver::new(Arc::clone(&lookup));
     for _ in 0..100 {
@@ -135,16 +136,16 @@ fn with_tls_a_missing_address_family_stays_the_last_choice() {
     let resolver = Resolver::new(lookup);
     let ipv6 = SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, 7));
 
-    for (found, with_tls) in [
+    for (lookup_result, with_tls) in [
         (vec![address(1, 7), ipv6], vec![address(1, 7), ipv6]),
         (vec![ipv6], vec![ipv6, address(1, 7)]),
         (vec![ipv6], vec![ipv6, address(1, 7)]),
         (vec![address(2, 7)], vec![address(2, 7), ipv6]),
     ] {
         for _ in 0..2 {
-            responses.send(Ok(found.clone())).expect("sent");
+            responses.send(Ok(lookup_result.clone())).expect("sent");
         }
-        assert_eq!(resolver.resolve_blocking("a", 7, Plain), Ok(found));
+        assert_eq!(resolver.resolve_blocking("a", 7, Plain), Ok(lookup_result));
         assert_eq!(resolver.resolve_blocking("a", 7, Tls), Ok(with_tls));
     }
 }
@@ -179,7 +180,7 @@ async fn the_number_of_names_and_threads_is_bounded() {
     let error = resolver
         .resolve("idle", 7, Tls)
         .await
-        .expect_err("it was dropped");
+        .expect_err("no space for the evicted name");
     assert!(error.to_string().contains("too many lookups"), "{error}");
 }
 
@@ -194,8 +195,8 @@ async fn a_silent_or_closed_address_does_not_hide_the_next_one() {
     ] {
         let (lookup, responses) = scripted_lookup();
         respond(&responses, &hosts);
-        let connected = connected_address(&Resolver::new(lookup), port).await;
-        assert_eq!(connected.map_err(|error| error.kind()), expected);
+        let result = connected_address(&Resolver::new(lookup), port).await;
+        assert_eq!(result.map_err(|error| error.kind()), expected);
     }
 }
 
@@ -211,8 +212,8 @@ async fn a_host_that_moves_is_found_during_an_attempt_at_its_former_address() {
         .expect("sent");
     respond(&responses, &[2]);
 
-    let connected = connected_address(&Resolver::new(lookup), port).await;
-    assert_eq!(connected.expect("a connection"), address(2, port));
+    let result = connected_address(&Resolver::new(lookup), port).await;
+    assert_eq!(result.expect("a connection"), address(2, port));
 }
 
 #[test]
