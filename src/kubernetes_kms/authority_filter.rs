@@ -111,20 +111,20 @@ fn fields_with_valid_authority(
     block: &[u8],
 ) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut fields = Vec::new();
-    let mut bytes = 0;
-    let decoded = decoder.decode_with_cb(block, |name, value| {
+    let mut total_bytes = 0;
+    let result = decoder.decode_with_cb(block, |name, value| {
         let value = if *name == *b":authority" {
             b"localhost"
         } else {
             &*value
         };
-        bytes += name.len() + value.len() + FIELD_OVERHEAD_BYTES;
-        if bytes <= HEADERS_BYTES_MAX {
+        total_bytes += name.len() + value.len() + FIELD_OVERHEAD_BYTES;
+        if total_bytes <= HEADERS_BYTES_MAX {
             fields.push((name.to_vec(), value.to_vec()));
         }
     });
 
-    if decoded.is_ok() && bytes <= HEADERS_BYTES_MAX {
+    if result.is_ok() && total_bytes <= HEADERS_BYTES_MAX {
         Ok(fields)
     } else {
         Err(ErrorKind::InvalidData.into())
@@ -211,16 +211,16 @@ mod tests {
                 .await
                 .expect("written");
             }
-            let end = forward_requests(&input[..], &mut output)
+            let error = forward_requests(&input[..], &mut output)
                 .await
-                .expect_err("an end");
+                .expect_err("an error at the end of the input");
             let (mut rest, mut frames) = (&output[PREFACE_BYTES..], Vec::new());
             while !rest.is_empty() {
                 frames.push(Frame::read(&mut rest).await.expect("a frame"));
             }
-            (frames, end.kind())
+            (frames, error.kind())
         };
-        futures_util::FutureExt::now_or_never(run).expect("no waiting")
+        futures_util::FutureExt::now_or_never(run).expect("a result without waiting")
     }
 
     #[test]
@@ -233,13 +233,13 @@ mod tests {
         let second = encoder.encode(fields(b"/run/kms.sock"));
         let padded = [&[2][..], &[0; PRIORITY_BYTES], &first[..3], &[0; 2]].concat();
 
-        let (frames, end) = filter(&[
+        let (frames, error) = filter(&[
             (TYPE_HEADERS, FLAG_PADDED | FLAG_PRIORITY, padded),
             (TYPE_CONTINUATION, FLAG_END_HEADERS, first[3..].to_vec()),
             (TYPE_HEADERS, FLAG_END_HEADERS | FLAG_END_STREAM, second),
             (TYPE_DATA, FLAG_END_STREAM, b"data".to_vec()),
         ]);
-        assert_eq!(end, ErrorKind::UnexpectedEof);
+        assert_eq!(error, ErrorKind::UnexpectedEof);
 
         let flags = frames.iter().map(|frame| frame.flags).collect::<Vec<_>>();
         assert_eq!(
@@ -264,8 +264,8 @@ mod tests {
         let value = [b'v'; 3000];
         // The encoder repeats the field with one byte each time.
         let block = Encoder::new().encode([(&b"x"[..], &value[..]); 100]);
-        let (frames, end) = filter(&[(TYPE_HEADERS, FLAG_END_HEADERS, block)]);
-        assert_eq!((frames.len(), end), (0, ErrorKind::InvalidData));
+        let (frames, error) = filter(&[(TYPE_HEADERS, FLAG_END_HEADERS, block)]);
+        assert_eq!((frames.len(), error), (0, ErrorKind::InvalidData));
     }
 
     proptest! {

@@ -23,7 +23,9 @@ const TIMEOUT: Duration = Duration::from_millis(2400);
 /// How long to wait for a lagging server to catch up with the key version last reported to
 /// Kubernetes. Also limits the check that the other servers can decrypt a ciphertext.
 const LAGGING_SERVER_TIMEOUT: Duration = Duration::from_millis(500);
-const PAUSE: Duration = Duration::from_millis(50);
+
+/// Pause before a lagging server is asked again.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 
 /// Error from a provider operation.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +50,7 @@ pub struct Provider {
     preferred: AtomicUsize,
     key: String,
     /// Key version that was last reported to Kubernetes.
-    told: Mutex<Option<Version>>,
+    last_reported: Mutex<Option<Version>>,
     /// Warning that a reported key version may be lost, until the operator has been notified.
     loss_warning: Mutex<Option<String>>,
 }
@@ -58,7 +60,7 @@ pub struct Provider {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Version {
     /// Creation time of the key, in RFC 3339 format.
-    key: String,
+    key_created_at: String,
     /// Creation time of the version.
     created_at: String,
     number: u32,
@@ -67,7 +69,8 @@ pub(crate) struct Version {
 impl Version {
     /// Returns whether this is `former`, or a later version of the same key.
     fn continues(&self, former: &Self) -> bool {
-        self == former || (self.key == former.key && self.number > former.number)
+        self == former
+            || (self.key_created_at == former.key_created_at && self.number > former.number)
     }
 }
 
@@ -78,7 +81,7 @@ impl Provider {
             servers: client.servers(),
             preferred: AtomicUsize::new(0),
             key: key.to_owned(),
-            told: Mutex::new(None),
+            last_reported: Mutex::new(None),
             loss_warning: Mutex::new(None),
         }
     }
@@ -86,7 +89,7 @@ impl Provider {
     /// Checks that the key can encrypt and decrypt. Returns the Kubernetes key ID of the current
     /// key version.
     pub(crate) async fn check(&self) -> Result<String, ProviderError> {
-        let checked = self.call_with_failover(|server| async {
+        let health_check = self.call_with_failover(|server| async {
             let (ciphertext, version) = self.encrypt_at(server, PROBE).await?;
             let decrypted = server.decrypt(&self.key, &ciphertext, CONTEXT).await?;
             if decrypted.expose() == PROBE {
@@ -96,7 +99,7 @@ impl Provider {
             }
         });
 
-        let version = checked.await?;
+        let version = health_check.await?;
         Ok(self.report_key_id(version))
     }
 
@@ -105,10 +108,9 @@ impl Provider {
         &self,
         plaintext: &[u8],
     ) -> Result<(Vec<u8>, String), ProviderError> {
-        let encrypted = self
+        let (ciphertext, version) = self
             .call_with_failover(|server| self.encrypt_at(server, plaintext))
             .await?;
-        let (ciphertext, version) = encrypted;
         self.ensure_all_servers_decrypt(&ciphertext).await?;
         Ok((ciphertext, self.report_key_id(version)))
     }
@@ -131,16 +133,16 @@ impl Provider {
         F: Future<Output = Result<T, ProviderError>>,
     {
         let count = self.servers.len();
-        let each = TIMEOUT / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+        let timeout_per_server = TIMEOUT / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
         let first = self.preferred.load(Ordering::Relaxed);
 
         let mut problem = ProviderError::TimedOut;
-        for at in (first..first + count).map(|at| at % count) {
-            match timeout(each, call(&self.servers[at])).await {
+        for index in (first..first + count).map(|index| index % count) {
+            match timeout(timeout_per_server, call(&self.servers[index])).await {
                 Ok(Err(error)) if !is_final(&error) => problem = error,
-                Ok(answer) => {
-                    self.preferred.store(at, Ordering::Relaxed);
-                    return answer;
+                Ok(result) => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    return result;
                 }
                 Err(_elapsed) => {}
             }
@@ -153,44 +155,52 @@ impl Provider {
         })
     }
 
+    /// Encrypts `plaintext` on `server`, and returns the ciphertext with its key version. Retries
+    /// for a short time while the server uses an older version than the last reported one.
     async fn encrypt_at(
         &self,
         server: &Client,
         plaintext: &[u8],
     ) -> Result<(Vec<u8>, Version), ProviderError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             let ciphertext = server.encrypt(&self.key, plaintext, CONTEXT).await?;
 
             // Fetch the key metadata after encrypting, so that it includes the version that was
             // used.
-            let known = server.describe_key_with_versions(&self.key).await?;
+            let description = server.describe_key_with_versions(&self.key).await?;
             let number = version_of(&ciphertext);
-            let version = known.versions.iter().find(|known| known.version == number);
-            let created_at = version.map_or(&known.created_at, |version| &version.created_at);
+            let version = description
+                .versions
+                .iter()
+                .find(|version| version.version == number);
+            let created_at = version.map_or(&description.created_at, |version| &version.created_at);
             let version = Version {
                 created_at: created_at.clone(),
                 number,
-                key: known.created_at,
+                key_created_at: description.created_at,
             };
 
-            let is_behind = |told: &Version| told.key == version.key && told.number > number;
+            let is_behind = |last_reported: &Version| {
+                last_reported.key_created_at == version.key_created_at
+                    && last_reported.number > number
+            };
             // Limit the wait: a server may never catch up if it was restored from a snapshot file
             // or is partitioned.
             if !self.last_reported_version().as_ref().is_some_and(is_behind)
-                || began.elapsed() >= LAGGING_SERVER_TIMEOUT
+                || started_at.elapsed() >= LAGGING_SERVER_TIMEOUT
             {
                 return Ok((ciphertext, version));
             }
 
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CATCH_UP_PAUSE).await;
         }
     }
 
     /// Checks that no server refuses to decrypt `ciphertext`. A stale server could otherwise
     /// encrypt with an already deleted key, which would lose data.
     async fn ensure_all_servers_decrypt(&self, ciphertext: &[u8]) -> Result<(), ProviderError> {
-        let asked = self.servers.iter().map(|server| async {
+        let checks = self.servers.iter().map(|server| async {
             let decrypted = timeout(
                 LAGGING_SERVER_TIMEOUT,
                 server.decrypt(&self.key, ciphertext, CONTEXT),
@@ -202,8 +212,8 @@ impl Provider {
             }
         });
 
-        let accepted = futures_util::future::join_all(asked).await;
-        if accepted.contains(&false) {
+        let results = futures_util::future::join_all(checks).await;
+        if results.contains(&false) {
             return Err(ProviderError::Unsettled);
         }
         Ok(())
@@ -212,16 +222,16 @@ impl Provider {
     /// Returns the Kubernetes key ID for a key version, and remembers that version as the last one
     /// reported.
     fn report_key_id(&self, version: Version) -> String {
-        let name = format!("{}/{}/{}", self.key, version.created_at, version.number);
+        let key_id = format!("{}/{}/{}", self.key, version.created_at, version.number);
         let mut reported = self.last_reported_version();
         if let Some(former) = reported
             .as_ref()
             .filter(|former| !version.continues(former))
         {
             let warning = format!(
-                "the key ID went back from {}/{}/{} to {name}. If the former version is lost, only \
-                 the running API servers can read its Secrets: do not restart them, and see 'A key \
-                 version is lost' in connect/kubernetes-secrets.md",
+                "the key ID went back from {}/{}/{} to {key_id}. If the former version is lost, \
+                 only the running API servers can read its Secrets: do not restart them, and see \
+                 'A key version is lost' in connect/kubernetes-secrets.md",
                 self.key, former.created_at, former.number
             );
             *self
@@ -231,7 +241,7 @@ impl Provider {
         }
 
         *reported = Some(version);
-        name
+        key_id
     }
 
     /// Returns a warning, once, if the servers no longer use the last reported key version or a
@@ -244,7 +254,9 @@ impl Provider {
     }
 
     fn last_reported_version(&self) -> MutexGuard<'_, Option<Version>> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_reported
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -40,14 +40,14 @@ type ProblemReporter = Box<dyn Fn(&str) + Send + Sync>;
 
 struct Service {
     provider: Provider,
-    tell: ProblemReporter,
+    notify: ProblemReporter,
     /// Last key error reported to the operator. Empty if the key is usable.
-    told: Mutex<String>,
+    last_key_error: Mutex<String>,
     /// Last reported decryption failure.
-    refused: Mutex<String>,
+    last_decryption_error: Mutex<String>,
 }
 
-/// Serves the Kubernetes KMS API on `socket` until `stop` completes. Calls `tell` with a message
+/// Serves the Kubernetes KMS API on `socket` until `stop` completes. Calls `notify` with a message
 /// for the operator when an error appears, changes or clears.
 ///
 /// # Errors
@@ -57,13 +57,13 @@ pub async fn serve(
     provider: Provider,
     socket: &Socket,
     stop: impl Future<Output = ()>,
-    tell: impl Fn(&str) + Send + Sync + 'static,
+    notify: impl Fn(&str) + Send + Sync + 'static,
 ) -> Result<(), tonic::transport::Error> {
     let service = Service {
         provider,
-        tell: Box::new(tell),
-        told: Mutex::default(),
-        refused: Mutex::default(),
+        notify: Box::new(notify),
+        last_key_error: Mutex::default(),
+        last_decryption_error: Mutex::default(),
     };
     let connections = unfold(socket.listener(), |listener| async move {
         Some((accept(listener).await, listener))
@@ -93,33 +93,39 @@ impl Service {
         is_check: bool,
     ) -> Result<Response<T>, Status> {
         match &result {
-            Err(error) => self.report_once(&self.told, error.to_string()),
+            Err(error) => self.report_once(&self.last_key_error, error.to_string()),
             Ok(_) if is_check => {
-                let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-                if !std::mem::take(&mut *told).is_empty() {
-                    (self.tell)("the key can be used again");
+                let mut last_key_error = self
+                    .last_key_error
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner);
+                if !std::mem::take(&mut *last_key_error).is_empty() {
+                    (self.notify)("the key can be used again");
                 }
             }
             Ok(_) => {}
         }
 
         if let Some(warning) = self.provider.take_loss_warning() {
-            (self.tell)(&warning);
+            (self.notify)(&warning);
         }
 
-        result.map(Response::new).map_err(|error| status(&error))
+        result
+            .map(Response::new)
+            .map_err(|error| to_grpc_status(&error))
     }
 
-    fn report_once(&self, told: &Mutex<String>, problem: String) {
-        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-        if *told != problem {
-            (self.tell)(&problem);
-            *told = problem;
+    /// Reports `problem` to the operator, unless it equals `last_reported`.
+    fn report_once(&self, last_reported: &Mutex<String>, problem: String) {
+        let mut last_reported = last_reported.lock().unwrap_or_else(PoisonError::into_inner);
+        if *last_reported != problem {
+            (self.notify)(&problem);
+            *last_reported = problem;
         }
     }
 }
 
-fn status(error: &ProviderError) -> Status {
+fn to_grpc_status(error: &ProviderError) -> Status {
     let text = error.to_string();
     match error {
         ProviderError::Client(ClientError::Api { status, .. }) => match status {
@@ -138,9 +144,9 @@ impl KeyManagementService for Service {
     /// Reports the provider's health. An unusable key yields a gRPC error, because the API server
     /// would keep writing if only `healthz` showed the failure.
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let checked = self.provider.check().await;
+        let result = self.provider.check().await;
         self.to_grpc_response(
-            checked.map(|key_id| StatusResponse {
+            result.map(|key_id| StatusResponse {
                 version: VERSION.to_owned(),
                 healthz: HEALTHY.to_owned(),
                 key_id,
@@ -153,9 +159,9 @@ impl KeyManagementService for Service {
         &self,
         request: Request<EncryptRequest>,
     ) -> Result<Response<EncryptResponse>, Status> {
-        let encrypted = self.provider.encrypt(&request.get_ref().plaintext).await;
+        let result = self.provider.encrypt(&request.get_ref().plaintext).await;
         self.to_grpc_response(
-            encrypted.map(|(ciphertext, key_id)| EncryptResponse {
+            result.map(|(ciphertext, key_id)| EncryptResponse {
                 ciphertext: ciphertext.into(),
                 key_id,
                 annotations: HashMap::new(),
@@ -176,8 +182,8 @@ impl KeyManagementService for Service {
                 "failed to decrypt with {}: {error}",
                 escape_for_display(&request.key_id)
             );
-            self.report_once(&self.refused, problem);
-            status(&error)
+            self.report_once(&self.last_decryption_error, problem);
+            to_grpc_status(&error)
         })?;
 
         Ok(Response::new(DecryptResponse {

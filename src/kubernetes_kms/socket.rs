@@ -57,8 +57,8 @@ impl Socket {
     ///
     /// [`SocketError`] if the path is in use or the socket can't be created.
     pub fn bind(path: &Path, access: SocketAccess) -> Result<Self, SocketError> {
-        if let Ok(found) = path.symlink_metadata() {
-            if !found.file_type().is_socket() {
+        if let Ok(metadata) = path.symlink_metadata() {
+            if !metadata.file_type().is_socket() {
                 return Err(SocketError::Occupied(path.to_owned()));
             }
 
@@ -82,9 +82,9 @@ impl Socket {
 
         // Bind under a temporary name, and listen and rename the socket only after its permissions
         // are restricted.
-        let mut hidden = path.as_os_str().to_owned();
-        hidden.push(format!(".{}", std::process::id()));
-        let hidden = PathBuf::from(hidden);
+        let mut temporary = path.as_os_str().to_owned();
+        temporary.push(format!(".{}", std::process::id()));
+        let temporary = PathBuf::from(temporary);
 
         let failed = |action, path: &Path| {
             let path = path.to_owned();
@@ -95,19 +95,20 @@ impl Socket {
             }
         };
         let socket = UnixSocket::new_stream()
-            .and_then(|socket| socket.bind(&hidden).map(|()| socket))
+            .and_then(|socket| socket.bind(&temporary).map(|()| socket))
             .map_err(failed("listen on", path))?;
 
-        let mode = access.mode.unwrap_or(access.group.map_or(0o600, |_| 0o660));
-        let listener = chown(&hidden, None, access.group)
+        let default_mode = if access.group.is_some() { 0o660 } else { 0o600 };
+        let mode = access.mode.unwrap_or(default_mode);
+        let listener = chown(&temporary, None, access.group)
             .map_err(failed("change the group of", path))
             .and_then(|()| {
-                std::fs::set_permissions(&hidden, Permissions::from_mode(mode))
+                std::fs::set_permissions(&temporary, Permissions::from_mode(mode))
                     .and_then(|()| socket.listen(BACKLOG))
-                    .and_then(|listener| std::fs::rename(&hidden, path).map(|()| listener))
+                    .and_then(|listener| std::fs::rename(&temporary, path).map(|()| listener))
                     .map_err(failed("create", path))
             });
-        let listener = listener.inspect_err(|_| drop(std::fs::remove_file(&hidden)))?;
+        let listener = listener.inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
 
         Ok(Self {
             listener,
