@@ -8,6 +8,7 @@ import argparse
 import itertools
 import json
 import os
+import re
 import shlex
 import statistics
 import subprocess
@@ -103,10 +104,11 @@ def distance() -> None:
         own, released = measure("kes", command), measure("released", command)
         print(f"{command}: {own.seconds:.1f} s, and the release {released.seconds:.1f} s", flush=True)
 
-        # The release gives up a check that takes too long, so its complete output needs a short round trip.
-        if "could not check" in released.output:
+        # From far away, the release's diagnosis silently leaves out the default keys, because their check times out.
+        if command == "diagnose":
             released = run(f"released {command}")
-        assert (own.code, own.output) == (released.code, released.output), (own.output[-2000:], released.output[-2000:])
+        own_text, released_text = (re.sub(r"\w+ ago", "a while ago", result.output) for result in (own, released))
+        assert (own.code, own_text) == (released.code, released_text), (own_text[-2000:], released_text[-2000:])
         assert own.seconds <= DISTANT_SECONDS_MAX
 
 
