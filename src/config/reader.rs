@@ -530,5 +530,9 @@ fn may_be_secret(path: &str) -> bool {
         || path.starts_with("cluster.root_key")
         || path.starts_with("cluster.join_secret")
         || path.starts_with("cluster.snapshots.s3")
-        || path == "telemetry.traces.headers"
+        || path.starts_with("migrate.from.")
+        || matches!(
+            path,
+            "telemetry.traces.headers" | "telemetry.metrics.headers"
+        )
 }

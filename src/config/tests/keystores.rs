@@ -410,7 +410,10 @@ fn a_migration_source_is_validated_and_recognized_by_its_fingerprint() {
 
     for (from, problem) in [
         ("    {}\n", "no keystore specified in `migrate.from`"),
-        ("    kes: {endpoint: [e], credentials: {key: k}}\n", ""),
+        (
+            "    kes: {endpoint: [e], credentials: {key: k}}\n",
+            "a central KES server does not export",
+        ),
     ] {
         let error = config(from).err().expect("an error");
         assert!(error.contains(problem), "{error}");

@@ -93,6 +93,21 @@ fn the_smallest_file_has_the_documented_defaults() {
 }
 
 #[test]
+fn a_secret_in_place_of_a_section_is_not_quoted() {
+    for setting in [
+        "telemetry: {traces: {headers: geheim}}",
+        "telemetry: {metrics: {headers: geheim}}",
+        "migrate: {from: {vault: {approle: geheim}}}",
+    ] {
+        let error = error(&valid_file_with(setting));
+        assert!(
+            error.contains("!!str") && !error.contains("geheim"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn the_annotated_sample_parses_to_the_expected_values() {
     let env = |name: &str| match name {
         "KES_ADMIN_ID" => Some(IDENTITY.to_owned()),
