@@ -129,7 +129,15 @@ fn flag_values(flag: &str) -> &'static [&'static str] {
     match flag {
         "check" => &["live", "ready"],
         "color" => &["auto", "always", "never"],
-        "preset" => &["encrypt", "monitor", "object-store", "sign"],
+        "preset" => &[
+            "admin",
+            "backup",
+            "encrypt",
+            "monitor",
+            "object-store",
+            "rustfs",
+            "sign",
+        ],
         "deletion-allowed" => &["true", "false"],
         _ => &[],
     }
@@ -257,6 +265,7 @@ mod tests {
                 &["--if-missing", "--type", "--json", "--server", "--insecure"],
             ),
             ("kes status --check ", &["live", "ready"]),
+            ("kes access grant app --preset b", &["backup"]),
             ("kes key ls --color n", &["never"]),
             ("kes completion f", &["fish"]),
             ("kes key info -k ", &["current"]),
