@@ -1,5 +1,7 @@
 //! Tests what a new user meets: `kes init`, hints, completion, and progress at a terminal.
 
+use std::os::unix::process::ExitStatusExt as _;
+
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::new_cluster::{DIRECTORY, NewCluster, finish, until_exit};
@@ -125,9 +127,12 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
         terminal.type_in("n\n");
         assert!(finish(terminal).contains("Kept "), "{command}");
 
-        let terminal = prompt(command);
+        // A shell ends its loop only if the command dies of the signal.
+        let mut terminal = prompt(command);
         kill_process(Pid::from_child(&terminal.child), Signal::INT).expect("a signal");
-        finish(terminal);
+        until_exit(&mut terminal);
+        let status = terminal.child.wait().expect("a process");
+        assert_eq!(status.signal(), Some(Signal::INT.as_raw()), "{command}");
     }
 
     assert!(cluster.output("kes key info k").contains("disabled"));

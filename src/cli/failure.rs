@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use keswick_base::os::files::FileError;
 use keswick_base::os::support::NeedsUnix;
+use keswick_base::os::system;
 use keswick_client::ClientError;
 use keswick_deployment::DeploymentError;
 use keswick_deployment::directory::running_cluster::UnknownCluster;
@@ -16,7 +17,7 @@ use super::connect::ConnectError;
 use super::identity::IdentityError;
 use super::migrate::MigrateError;
 use super::terminal::hints::hint_for;
-use super::terminal::output::{Output, print_labeled_error, print_stderr};
+use super::terminal::output::{Output, is_interactive_session, print_labeled_error, print_stderr};
 
 /// Exit code after printing help because a command is incomplete.
 const EXIT_HELP: u8 = 2;
@@ -156,6 +157,11 @@ impl Failure {
             Self::LeftOut => {
                 print_labeled_error("Error:", &self.to_string());
                 return ExitCode::from(EXIT_KEYS_SKIPPED);
+            }
+            // After an exit code, the user's shell would go on with its loop, such as one that
+            // removes keys. Programs still get the exit code 1.
+            Self::Interrupted { context: None } if is_interactive_session() => {
+                system::end_as_interrupted();
             }
             Self::Interrupted { context: None } | Self::NotReady => {}
             // The reader closed the pipe, so no message is needed.

@@ -65,6 +65,13 @@ pub fn survive_file_size_limit() -> io::Result<()> {
     unix::signal(unix::SignalKind::from_raw(number)).map(drop)
 }
 
+/// Ends the process by SIGINT, as if it had no handler for that signal. A shell stops its loop or
+/// script after Ctrl-C only if the command has ended this way.
+pub fn end_as_interrupted() {
+    // Ignore the error: the caller then exits as after any other failure.
+    let _ = signal_hook::low_level::emulate_default_handler(signal_hook::consts::SIGINT);
+}
+
 /// Receives one kind of signal.
 pub struct Signal(unix::Signal);
 

@@ -89,6 +89,9 @@ pub fn lock_memory() -> bool {
     false
 }
 
+/// Does nothing, because the shells of Windows get Ctrl-C themselves.
+pub fn end_as_interrupted() {}
+
 pub fn may_ignore_hangup() -> bool {
     true
 }
