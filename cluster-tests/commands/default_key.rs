@@ -35,6 +35,9 @@ fn withdrawing_the_default_key_asks_at_a_terminal_and_warns_in_a_script() {
     }
 
     cluster.succeeds("kes key create minio-default; kes key rotate minio-default");
+    cluster.fails("kes key disable minio-default missing", WARNING);
+    cluster.succeeds("kes key enable minio-default");
+
     let forced = "kes key version disable --force minio-default 1";
     assert!(!finish(Terminal::spawn(&mut cluster.shell(forced))).contains("[y/N]"));
 

@@ -121,7 +121,7 @@ pub(crate) async fn warn_of_members(client: &Client) -> Option<Vec<String>> {
 pub(crate) async fn change_each<T>(
     client: &Client,
     items: &[T],
-    change: impl AsyncFn(&T) -> Result<(), Failure>,
+    mut change: impl AsyncFnMut(&T) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut has_changed = false;
     let result = each_with_progress("Changing access", items, async |item| {

@@ -117,14 +117,24 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     if is_enabled {
         return each_with_progress("Enabling", &args.rest, change).await;
     }
-    change_each(&client, &args.rest, change).await?;
+
+    let mut disabled = Vec::new();
+    let result = change_each(&client, &args.rest, async |name| {
+        change(name).await?;
+        disabled.push(name.clone());
+        Ok(())
+    })
+    .await;
 
     // Search for the default keys last, so that it doesn't delay the disabling of a leaked key.
-    let default_keys = DefaultKeys::find(&client, &args.rest).await;
-    for name in &args.rest {
-        default_keys.warn_if_needed(name);
+    // Also search after a failure, because the keys before it are disabled.
+    if !disabled.is_empty() {
+        let default_keys = DefaultKeys::find(&client, &disabled).await;
+        for name in &disabled {
+            default_keys.warn_if_needed(name);
+        }
     }
-    Ok(())
+    result
 }
 
 /// Runs `kes key version`.
