@@ -147,8 +147,8 @@ impl Client {
         failures.possible_effect.annotate(call, result).await
     }
 
-    /// Sends a change that must not take effect twice. Retries only while no connection can be
-    /// established. If the result is unknown, the error says so, followed by `hint`.
+    /// Sends a change that must not take effect twice. Retries only while it has reached no
+    /// server. If the result is unknown, the error says so, followed by `hint`.
     pub(crate) async fn send_once<T>(
         &self,
         call: &Call,

@@ -95,9 +95,9 @@ pub struct ClientConfig {
 /// runtime.
 ///
 /// Every call can be cancelled at any time, and can fail with any [`ClientError`] that is not a
-/// configuration error. After a network failure or a 503, a request is tried up to three times on
-/// each server. A server that accepts no connection or responds with 503 is retried only after the
-/// other servers have failed too. A silent server is not retried.
+/// configuration error. After a network failure, a 429 or a 503, a request is tried up to three
+/// times on each server. A server that accepts no connection or responds with 503 is retried only
+/// after the other servers have failed too. A silent server is not retried.
 pub struct Client {
     endpoints: Vec<Endpoint>,
     endpoint_urls: Vec<String>,

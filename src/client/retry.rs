@@ -23,17 +23,21 @@ pub(crate) fn sleep() -> RetrySleep {
 }
 
 /// Returns whether to retry on the same server: the network failed, or the server responded
-/// with 503.
+/// with 429 or 503.
 pub(crate) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool {
     match result {
-        Ok(response) => response.status() == 503,
+        Ok(response) => matches!(response.status(), 429 | 503),
         Err(error) => error.is_connection(),
     }
 }
 
-/// Returns whether the server may have received the request.
+/// Returns whether the server may have received the request. Status 429 comes from a proxy that
+/// has not forwarded it.
 pub(crate) fn may_have_arrived(result: &Result<ServerResponse, ClientError>) -> bool {
-    !result.as_ref().is_err_and(ClientError::is_unsent)
+    match result {
+        Ok(response) => response.status() != 429,
+        Err(error) => !error.is_unsent(),
+    }
 }
 
 /// Returns whether to try another server: this one was unreachable or responded with a 5xx status.

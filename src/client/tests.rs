@@ -283,6 +283,20 @@ async fn a_request_is_tried_three_times_on_503() {
 }
 
 #[tokio::test]
+async fn a_change_is_repeated_after_a_rate_limit() {
+    let server = Server::start(|count, _| match count {
+        0 | 2 => refusal(429, "too many requests"),
+        _ => json(200, "{\"version\":2}"),
+    })
+    .await;
+    let (client, pauses) = client(&[&server]);
+
+    client.create_key("k").await.expect("the second try");
+    assert_eq!(client.rotate_key("k").await.expect("the second try"), 2);
+    assert_eq!(pauses.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test]
 async fn a_request_is_retried_after_a_broken_connection() {
     let server = Server::start(|count, _| match count {
         0 => Vec::new(),
