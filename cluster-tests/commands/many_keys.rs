@@ -81,6 +81,24 @@ async fn a_long_list_is_printed_in_parts_and_shows_its_progress() {
     assert!(keys.is_sorted_by_key(|key| key["name"].as_str()));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_progress_line_erases_nothing_that_went_through_a_pipe() {
+    let (cluster, server) = NewCluster::running();
+    cluster.succeeds(&format!("kes key create key-{{1..{COUNT}}}"));
+    let network = distant_link(&server, Duration::from_millis(600));
+    let port = network.port(0, 0);
+
+    let list = format!("KES_SERVER=127.0.0.1:{port} kes key ls --long --json | cat");
+    let mut terminal = Terminal::spawn(&mut cluster.shell(&list));
+    until_exit(&mut terminal);
+
+    // Connecting and listing take several round trips, which have no progress of their own.
+    let shown = terminal.finish_with_notices();
+    let (before, list) = shown.split_once("[{").expect("a list");
+    assert!(before.contains("Working ... "), "{before:?}");
+    assert!(!list.contains("\x1b[2K"), "{list:?}");
+}
+
 #[test]
 fn a_change_of_several_keys_stops_at_the_first_failure() {
     let (cluster, _server) = NewCluster::running();

@@ -59,6 +59,7 @@ use keswick_node::harden;
 use args::{Cli, Command};
 use failure::Failure;
 use terminal::output::Output;
+use terminal::progress::with_progress;
 
 /// Runs the command given in the process arguments and returns the exit code: 0 for success, 1 for
 /// an error, 2 for an incomplete command, 3 for a migration that left out keys.
@@ -131,22 +132,24 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         }
         Some(Command::Version { json }) => version::run(*json),
         Some(Command::Init(args)) => init::run(args),
-        Some(Command::Ls(args)) => block_on(ls::run(args)),
+        Some(Command::Ls(args)) => block_on_with_progress(ls::run(args)),
         Some(Command::Cert {
             command: args::CertCommand::Renew(args),
-        }) => block_on(init::renew::run(args)),
+        }) => block_on_with_progress(init::renew::run(args)),
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Backup(args)) => backup::run(args),
         Some(Command::Cluster { command }) => cluster::run(command),
-        Some(Command::Key { command }) => block_on(key::run(command)),
-        Some(Command::Kv { command }) => block_on(kv::run(command)),
+        Some(Command::Key { command }) => block_on_with_progress(key::run(command)),
+        Some(Command::Kv { command }) => block_on_with_progress(kv::run(command)),
         Some(Command::File { command }) => block_on(file::run(command)),
-        Some(Command::Access { command }) => block_on(access::run(command)),
-        Some(Command::Policy { command }) => block_on(policy::run(command)),
-        Some(Command::Identity(args)) => block_on(identity::run(args)),
+        Some(Command::Access { command }) => block_on_with_progress(access::run(command)),
+        Some(Command::Policy { command }) => block_on_with_progress(policy::run(command)),
+        Some(Command::Identity(args)) => block_on_with_progress(identity::run(args)),
         Some(Command::Log(args)) => block_on(log::run(args)),
         Some(Command::Status(args)) => block_on(status::run(args)),
-        Some(Command::Diagnose(args)) => block_on(diagnose::run("kes diagnose", args)),
+        Some(Command::Diagnose(args)) => {
+            block_on_with_progress(diagnose::run("kes diagnose", args))
+        }
         Some(Command::Reload(args)) => block_on(reload::run(args)),
         Some(Command::Metric(args)) => block_on(metric::run(args)),
         Some(Command::Migrate(args)) => block_on_without_ctrl_c_handler(migrate::run(args)),
@@ -211,6 +214,14 @@ fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, F
             _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { context: None }),
         }
     })
+}
+
+/// Runs a command like [`block_on`]. At a terminal, shows that it is still working whenever none of
+/// its steps shows a progress of its own.
+fn block_on_with_progress(
+    command: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    block_on(with_progress("Working", Box::pin(command)))
 }
 
 /// Runs a command on the current thread and leaves Ctrl-C handling to the command.

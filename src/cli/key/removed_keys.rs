@@ -15,7 +15,6 @@ use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
     Output, is_interactive_session, print_note, print_stderr, report_change,
 };
-use crate::terminal::progress::with_progress;
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
 use crate::unchecked::OrReport as _;
@@ -286,7 +285,8 @@ pub(crate) async fn list_deleted(
     pattern: &str,
     args: &ListArgs,
 ) -> Result<(), Failure> {
-    let deleted = with_progress("Listing the removed keys", client.deleted_keys(pattern))
+    let deleted = client
+        .deleted_keys(pattern)
         .await
         .or_failure("failed to list removed keys: ")?;
 

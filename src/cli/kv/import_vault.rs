@@ -19,7 +19,6 @@ use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, print_note};
-use crate::terminal::progress::with_progress;
 use crate::unchecked::Unchecked;
 use crate::vault_source::{CopyError, CopyResult, SKIPPED, copy_all, note_only_in_cluster};
 
@@ -60,7 +59,7 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
         mount,
         args,
     };
-    let paths = with_progress("Listing the source", copier.paths(prefix)).await?;
+    let paths = copier.paths(prefix).await?;
     copier.note_secrets_deleted_at_source(prefix, &paths).await;
 
     let copies = paths

@@ -15,7 +15,6 @@ use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
 use crate::key::removed_keys::{confirm_purge, format_hours, report_purge};
 use crate::terminal::output::{Output, print_labeled_error, print_note, report_change};
-use crate::terminal::progress::with_progress;
 use crate::terminal::time::format_in_server_zone;
 
 /// Runs a command under `kes kv`.
@@ -48,7 +47,8 @@ async fn list(args: &KvListArgs) -> Result<(), Failure> {
     };
     let mut secrets = Vec::new();
     for kind in kinds {
-        let listing = with_progress("Listing", client.list_secrets(*kind, prefix))
+        let listing = client
+            .list_secrets(*kind, prefix)
             .await
             .or_failure("failed to list secrets: ")?;
         warn_if_unserved(&listing);

@@ -12,7 +12,6 @@ use super::args::{ListArgs, LsArgs};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style, name_list};
-use super::terminal::progress::with_progress;
 
 /// Runs `kes ls`. Its error messages have no context prefix and no `--help` hint.
 pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
@@ -48,7 +47,7 @@ pub(crate) async fn fetch(
     listing: impl Future<Output = Result<Vec<String>, ClientError>>,
 ) -> Result<Vec<String>, Failure> {
     tokio::select! {
-        names = with_progress("Listing", listing) => names.or_failure(context),
+        names = listing => names.or_failure(context),
         _ = tokio::signal::ctrl_c() => {
             Err(Failure::Interrupted { context: Some(context.to_owned()) })
         }

@@ -3,7 +3,7 @@
 //! Layout and colors are chosen independently. The *layout* is human-readable in terminal mode and
 //! machine-readable otherwise. *Colors* depend on what standard output supports.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 
 use keswick_base::os::system;
 use keswick_base::text::printable::{
@@ -13,7 +13,7 @@ use keswick_base::text::redaction::redact_keys;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::progress_line::write_instead;
+use super::progress_line::{write_stderr, write_stdout};
 use crate::args::When;
 use crate::failure::Failure;
 
@@ -291,13 +291,13 @@ impl Output {
     ///
     /// [`Failure::Output`] if the write fails, for example on a closed pipe or a full disk.
     pub(crate) fn print(&self, text: &str) -> Result<(), Failure> {
-        write_instead(io::stdout(), text).map_err(Failure::Output)
+        write_stdout(io::stdout(), text.as_bytes()).map_err(Failure::Output)
     }
 
     /// Writes `bytes` unchanged, like [`Self::print`]. Fails where a shell may change them.
     pub(crate) fn print_bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
         system::binary_output()
-            .and_then(|mut stdout| stdout.write_all(bytes))
+            .and_then(|stdout| write_stdout(stdout, bytes))
             .map_err(Failure::Output)
     }
 
@@ -353,7 +353,7 @@ pub(crate) fn print_note(message: &str) {
 /// API keys are redacted, so that a key that was passed as a name doesn't end up in the user's
 /// logs.
 pub(crate) fn print_stderr(text: &str) {
-    let _ = write_instead(io::stderr(), &redact_keys(text));
+    let _ = write_stderr(&redact_keys(text));
 }
 
 /// Returns whether the session is interactive: standard input and standard error are terminals.

@@ -3,11 +3,13 @@
 //! The prompt uses standard error, because standard input may carry data and standard output may be
 //! captured. A password is never read from a pipe.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 
 use keswick_base::os::system::HiddenInput;
 use keswick_base::secret::SecretString;
 use zeroize::Zeroizing;
+
+use super::progress_line::write_stderr;
 
 /// Maximum password length in bytes. Matches a terminal's line length limit.
 const PASSWORD_BYTES_MAX: usize = 4096;
@@ -19,13 +21,11 @@ const PASSWORD_BYTES_MAX: usize = 4096;
 /// `inappropriate ioctl for device` if standard error is not a terminal, or the error from reading
 /// the terminal.
 pub(crate) fn prompt_for_secret(prompt: &str) -> io::Result<SecretString> {
-    let mut stderr = io::stderr();
-    stderr.write_all(prompt.as_bytes())?;
-    stderr.flush()?;
+    write_stderr(prompt)?;
 
     let password = read_line(HiddenInput::start()?);
 
-    stderr.write_all(b"\n")?;
+    write_stderr("\n")?;
     password
 }
 

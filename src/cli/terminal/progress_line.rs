@@ -1,25 +1,31 @@
 //! Keeps the progress line and the other output of a command apart at a terminal.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use keswick_base::os::system;
 
 /// Escape sequence that erases the current line of a terminal, and returns to its start.
 const ERASE_LINE: &str = "\r\x1b[2K";
 
 static SCREEN: Mutex<Screen> = Mutex::new(Screen {
-    is_progress_shown: false,
-    is_line_unfinished: false,
     activities: 0,
+    shown_depth: None,
+    is_line_unfinished: false,
+    has_piped_output: false,
 });
 
 /// State of the terminal's last line.
 struct Screen {
-    /// Whether the line shows the progress.
-    is_progress_shown: bool,
-    /// Whether the line has other text without a line break, such as a question.
-    is_line_unfinished: bool,
     /// Number of [`ProgressLine`] values that exist.
     activities: usize,
+    /// Depth of the activity whose progress the line shows, or `None` if it shows no progress.
+    shown_depth: Option<usize>,
+    /// Whether the line has other text without a line break, such as a question.
+    is_line_unfinished: bool,
+    /// Whether the command has written to a pipe. Its reader, such as a pager, may use the terminal
+    /// from then on.
+    has_piped_output: bool,
 }
 
 impl Screen {
@@ -29,17 +35,32 @@ impl Screen {
     }
 
     fn erase_progress(&mut self) {
-        if std::mem::take(&mut self.is_progress_shown) {
+        if self.shown_depth.take().is_some() {
             // Ignore the error: it cannot be reported anywhere.
             let _ = io::stderr().write_all(ERASE_LINE.as_bytes());
         }
+    }
+
+    /// Erases the progress line, and writes `bytes` to `stream`.
+    fn write(&mut self, mut stream: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
+        let Some(last_byte) = bytes.last() else {
+            return Ok(());
+        };
+
+        self.erase_progress();
+        if stream.is_terminal() {
+            self.is_line_unfinished = *last_byte != b'\n';
+        }
+
+        stream.write_all(bytes)?;
+        stream.flush()
     }
 }
 
 /// Shows the progress of one activity on standard error, which must be a terminal. The line is
 /// erased when this value is dropped.
 pub(super) struct ProgressLine {
-    /// Number of activities that were in progress when this one began, including itself.
+    /// Nesting level of the activity. The outermost one has depth 1.
     depth: usize,
 }
 
@@ -52,17 +73,22 @@ impl ProgressLine {
         }
     }
 
-    /// Replaces the line with `text`. Does nothing while the line has other text, or while an
-    /// activity that began later is in progress.
+    /// Replaces the line with `text`. Does nothing if that could overwrite other output, or the
+    /// progress of an inner activity, which is more specific.
     pub(super) fn show(&self, text: &str) {
         let mut screen = Screen::lock();
-        if screen.is_line_unfinished || screen.activities > self.depth {
+        let shows_inner_activity = screen.shown_depth.is_some_and(|depth| depth > self.depth);
+        if screen.is_line_unfinished || screen.has_piped_output || shows_inner_activity {
             return;
         }
 
+        // A text that wraps around could not be erased.
+        let width = system::terminal_columns().map_or(usize::MAX, |columns| columns - 1);
+        let text: String = text.chars().take(width).collect();
+
         // Ignore the error: it cannot be reported anywhere.
-        let _ = io::stderr().write_all([ERASE_LINE, text].concat().as_bytes());
-        screen.is_progress_shown = true;
+        let _ = io::stderr().write_all(format!("{ERASE_LINE}{text}").as_bytes());
+        screen.shown_depth = Some(self.depth);
     }
 }
 
@@ -70,25 +96,30 @@ impl Drop for ProgressLine {
     fn drop(&mut self) {
         let mut screen = Screen::lock();
         screen.activities -= 1;
-        screen.erase_progress();
+        if screen.shown_depth == Some(self.depth) {
+            screen.erase_progress();
+        }
     }
 }
 
-/// Erases the progress line, and writes `text` to `stream`. The next update shows the line again.
-pub(super) fn write_instead(
-    mut stream: impl io::Write + io::IsTerminal,
-    text: &str,
-) -> io::Result<()> {
-    if text.is_empty() {
-        return Ok(());
-    }
-
+/// Erases the progress line, and writes `bytes` to `stdout`, which is a handle of standard output.
+pub(super) fn write_stdout(stdout: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
     let mut screen = Screen::lock();
-    screen.erase_progress();
-    if stream.is_terminal() {
-        screen.is_line_unfinished = !text.ends_with('\n');
+    if screen.activities > 0 && !bytes.is_empty() && !stdout.is_terminal() {
+        let is_file = system::binary_output()
+            .and_then(|file| file.metadata())
+            .is_ok_and(|metadata| metadata.is_file());
+        screen.has_piped_output = !is_file;
     }
+    screen.write(stdout, bytes)
+}
 
-    stream.write_all(text.as_bytes())?;
-    stream.flush()
+/// Erases the progress line, and writes `text` to standard error.
+pub(super) fn write_stderr(text: &str) -> io::Result<()> {
+    Screen::lock().write(io::stderr(), text.as_bytes())
+}
+
+/// Records that the user has ended the line of a question with the Enter key.
+pub(super) fn record_answer() {
+    Screen::lock().is_line_unfinished = false;
 }

@@ -5,6 +5,7 @@ use std::io;
 use tokio::sync::oneshot;
 
 use super::output::print_stderr;
+use super::progress_line::record_answer;
 use crate::failure::Failure;
 
 /// Prints `question`, and returns whether the user answers with yes.
@@ -22,5 +23,6 @@ pub(crate) async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
 
     let answer = receiver.await.unwrap_or(Ok(None)).map_err(to_failure)?;
     let answer = answer.unwrap_or_default().trim().to_ascii_lowercase();
+    record_answer();
     Ok(answer == "y" || answer == "yes")
 }
