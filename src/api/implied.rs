@@ -92,54 +92,84 @@ mod tests {
 
     #[test]
     fn only_permissions_without_an_explicit_rule_are_implied() {
-        /// A test case: `allow` rules, `deny` rules, and the expected wildcard rules with their
-        /// implied routes.
-        type Case<'a> = (&'a [&'a str], &'a [&'a str], &'a [(&'a str, &'a [&'a str])]);
-        let cases: &[Case<'_>] = &[
-            (
-                &["/v1/policy/*"],
-                &[],
-                &[("/v1/policy/*", &[WRITE, ASSIGN, DELETE])],
-            ),
-            (
-                &["/v1/identity/*"],
-                &[],
-                &[("/v1/identity/*", &[DELETE_IDENTITY])],
-            ),
-            (
-                &["*"],
-                &[],
-                &[("*", &[WRITE, ASSIGN, DELETE, DELETE_IDENTITY])],
-            ),
-            (&["/v1/policy/w*"], &[], &[("/v1/policy/w*", &[WRITE])]),
-            (&["/v1/policy/write/*", "/v1/policy/assign/a"], &[], &[]),
-            (&["/v1/policy/write*"], &[], &[]),
-            (
-                &["/v1/policy/read/*", "/v1/policy/list/*", "/v1/key/*"],
-                &[],
-                &[],
-            ),
-            (&["/v1/policy/*"], &["/v1/policy/*"], &[]),
-            (
-                &["/v1/policy/*"],
-                &["/v1/policy/write/*", "/v1/policy/assign/x"],
-                &[("/v1/policy/*", &[ASSIGN, DELETE])],
-            ),
-            (
-                &["/v1/policy/*", "/v1/policy/write/*", "/v1/policy/assign/*"],
-                &["/v1/policy/delete/*"],
-                &[],
-            ),
+        struct Case {
+            allow: &'static [&'static str],
+            deny: &'static [&'static str],
+            /// Each wildcard rule that is reported, with the routes that it implies.
+            implied: &'static [(&'static str, &'static [&'static str])],
+        }
+
+        let cases = [
+            // A wildcard implies the cluster-only routes that it matches.
+            Case {
+                allow: &["/v1/policy/*"],
+                deny: &[],
+                implied: &[("/v1/policy/*", &[WRITE, ASSIGN, DELETE])],
+            },
+            Case {
+                allow: &["/v1/identity/*"],
+                deny: &[],
+                implied: &[("/v1/identity/*", &[DELETE_IDENTITY])],
+            },
+            Case {
+                allow: &["*"],
+                deny: &[],
+                implied: &[("*", &[WRITE, ASSIGN, DELETE, DELETE_IDENTITY])],
+            },
+            Case {
+                allow: &["/v1/policy/w*"],
+                deny: &[],
+                implied: &[("/v1/policy/w*", &[WRITE])],
+            },
+            // These rules name their routes.
+            Case {
+                allow: &["/v1/policy/write/*", "/v1/policy/assign/a"],
+                deny: &[],
+                implied: &[],
+            },
+            Case {
+                allow: &["/v1/policy/write*"],
+                deny: &[],
+                implied: &[],
+            },
+            // These wildcards match no cluster-only route.
+            Case {
+                allow: &["/v1/policy/read/*", "/v1/policy/list/*", "/v1/key/*"],
+                deny: &[],
+                implied: &[],
+            },
+            // A deny rule counts only if it covers the whole route.
+            Case {
+                allow: &["/v1/policy/*"],
+                deny: &["/v1/policy/*"],
+                implied: &[],
+            },
+            Case {
+                allow: &["/v1/policy/*"],
+                deny: &["/v1/policy/write/*", "/v1/policy/assign/x"],
+                implied: &[("/v1/policy/*", &[ASSIGN, DELETE])],
+            },
+            // Every route that the wildcard matches has its own rule.
+            Case {
+                allow: &["/v1/policy/*", "/v1/policy/write/*", "/v1/policy/assign/*"],
+                deny: &["/v1/policy/delete/*"],
+                implied: &[],
+            },
         ];
 
-        for (allow, deny, expected) in cases {
+        for Case {
+            allow,
+            deny,
+            implied,
+        } in cases
+        {
             let policy = Policy::new(allow.iter().copied(), deny.iter().copied());
             let found = implied_permissions(&policy);
             let found: Vec<_> = found
                 .iter()
                 .map(|grant| (grant.pattern.as_str(), grant.routes.as_slice()))
                 .collect();
-            assert_eq!(found, *expected, "{allow:?} {deny:?}");
+            assert_eq!(found, implied, "{allow:?} {deny:?}");
         }
     }
 }

@@ -39,14 +39,16 @@ pub fn ineffective_rules(policy: &Policy) -> Vec<IneffectiveRule> {
 /// because some routes must be named explicitly.
 fn grants_any(rule: &Pattern) -> bool {
     let policy = Policy::new([rule.as_str()], []);
-    let start = rule.as_str().strip_suffix('*');
-    let is_covered = |path: &str| start.is_some_and(|start| path.starts_with(start));
+    let wildcard_prefix = rule.as_str().strip_suffix('*');
+    let is_covered = |path: &str| wildcard_prefix.is_some_and(|prefix| path.starts_with(prefix));
     let covered: Vec<&Route> = ROUTES
         .iter()
         .filter(|route| is_covered(route.policy_path))
         .collect();
 
     if covered.is_empty() {
+        // The rule has no wildcard, or the wildcard doesn't cover a whole route, as in
+        // `/v1/key/create/my-*`. Such a rule grants whatever it matches.
         matches_any(rule.as_str())
     } else {
         covered.iter().any(|route| policy.allows(route.policy_path))
@@ -55,25 +57,30 @@ fn grants_any(rule: &Pattern) -> bool {
 
 /// Returns whether the rule can match any request path.
 fn matches_any(rule: &str) -> bool {
-    // Whether `path` is `route` followed by a name that a request could contain.
-    let names_resource_of = |path: &str, route: &str| {
-        let name = path.strip_prefix(route).filter(|_| route.ends_with('/'));
-        let is_impossible = |char: char| {
-            char.is_whitespace()
-                || char == '$'
-                || char == '/' && route.starts_with(routes::KEY_PREFIX)
-        };
-        name.is_some_and(|name| !name.contains(is_impossible))
-    };
-
     ROUTES
         .iter()
         .map(|route| route.policy_path)
         .chain([RANDOM_PATH, HASH_PATH])
-        .any(|path| match rule.strip_suffix('*') {
-            Some(start) => path.starts_with(start) || names_resource_of(start, path),
-            None => rule == path || names_resource_of(rule, path),
+        .any(|route| match rule.strip_suffix('*') {
+            Some(prefix) => route.starts_with(prefix) || is_route_with_name(prefix, route),
+            None => rule == route || is_route_with_name(rule, route),
         })
+}
+
+/// Returns whether `path` is `route` followed by a name that a request could contain.
+fn is_route_with_name(path: &str, route: &str) -> bool {
+    // Only a route that ends in a slash takes a name.
+    if !route.ends_with('/') {
+        return false;
+    }
+    let Some(name) = path.strip_prefix(route) else {
+        return false;
+    };
+
+    // A `$` suggests a variable that was not expanded, as in `${KEY}`. A slash in a key name
+    // suggests a Vault mount, as in `transit/my-key`.
+    let is_key_with_slash = route.starts_with(routes::KEY_PREFIX) && name.contains('/');
+    !name.contains(char::is_whitespace) && !name.contains('$') && !is_key_with_slash
 }
 
 /// Suggests a correction for an ineffective rule. The suggestion never extends the rule to more
@@ -113,6 +120,7 @@ mod tests {
 
     #[test]
     fn rules_that_match_no_path_are_found() {
+        // Each case is an ineffective rule and the suggested correction.
         for (rule, meant) in [
             ("/v1/key/list", Some("/v1/key/list/*")),
             ("v1/status", Some("/v1/status")),
@@ -133,6 +141,7 @@ mod tests {
             assert_eq!(found, [meant], "{rule}");
         }
 
+        // These rules have an effect, both as allow rules and as deny rules.
         let rules = [
             "*",
             "/*",

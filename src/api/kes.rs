@@ -42,6 +42,7 @@ pub(crate) async fn respond(
     client: &Client<'_>,
     body: &mut impl BodyReceiver,
 ) -> Reply {
+    // If no route matches and the client is unidentified too, report the latter.
     let (index, path) = match (find_route(api, head), client.peer_error) {
         (Ok(found), _) => found,
         (Err(reply), None) => return reply,
@@ -56,11 +57,12 @@ pub(crate) async fn respond(
         return error_reply(&ApiError::WrongPort);
     }
 
-    let (peer, peer_error) = match client.peer_error {
-        Some(_) if api.routes.load().settings(index).is_open() => {
-            (client.peer_or_anonymous(), None)
-        }
-        error => (Cow::Borrowed(client.peer), error),
+    // On a route that needs no authentication, an unidentified client continues anonymously.
+    let is_anonymous = client.peer_error.is_some() && api.routes.load().settings(index).is_open();
+    let (peer, peer_error) = if is_anonymous {
+        (client.peer_or_anonymous(), None)
+    } else {
+        (Cow::Borrowed(client.peer), client.peer_error)
     };
     let mut request = RoutedRequest::new(api, head, &peer, index, path);
     request.certificates = client.certificates;
@@ -131,39 +133,40 @@ pub(crate) fn is_oversized(head: &RequestHead<'_>) -> bool {
 /// Returns the route's index and the path that policies see. If no route matches, returns the
 /// redirect or error response.
 fn find_route<'a>(api: &Api, head: &RequestHead<'a>) -> Result<(usize, Cow<'a, str>), Reply> {
-    let reply = if is_oversized(head) {
-        malformed_target()
-    } else if head.path.starts_with('/') {
-        match find(head.path, api.is_clustered()) {
-            RouteMatch::Route { index, path }
-                if ROUTES[index].operation == Operation::CreateSigningKey =>
-            {
-                // Policies treat this like the creation of any other key.
-                let route = &ROUTES[index];
-                return Ok((
-                    index,
-                    path.replacen(route.path, route.policy_path, 1).into(),
-                ));
-            }
-            RouteMatch::Route { index, path } => return Ok((index, path)),
-            RouteMatch::NotFound => route_not_found(),
-            RouteMatch::Malformed => malformed_target(),
-            RouteMatch::Redirect(mut location) => {
-                if let Some(query) = head.query.filter(|query| query.len() <= PATH_BYTES_MAX) {
-                    location.push('?');
-                    location.push_str(query);
-                }
-                return Err(redirect(head.method, location));
-            }
-        }
-    } else if head.path == "*" {
-        no_target()
-    } else {
-        malformed_target()
+    let reject = |reply: Reply| {
+        api.metrics.count_rejection(Rejection::Route);
+        reply
     };
 
-    api.metrics.count_rejection(Rejection::Route);
-    Err(reply)
+    if is_oversized(head) {
+        return Err(reject(malformed_target()));
+    }
+    if head.path == "*" {
+        return Err(reject(no_target()));
+    }
+    if !head.path.starts_with('/') {
+        return Err(reject(malformed_target()));
+    }
+
+    match find(head.path, api.is_clustered()) {
+        RouteMatch::Route { index, mut path } => {
+            let route = &ROUTES[index];
+            // Policies treat this like the creation of any other key.
+            if route.operation == Operation::CreateSigningKey {
+                path = path.replacen(route.path, route.policy_path, 1).into();
+            }
+            Ok((index, path))
+        }
+        RouteMatch::NotFound => Err(reject(route_not_found())),
+        RouteMatch::Malformed => Err(reject(malformed_target())),
+        RouteMatch::Redirect(mut location) => {
+            if let Some(query) = head.query.filter(|query| query.len() <= PATH_BYTES_MAX) {
+                location.push('?');
+                location.push_str(query);
+            }
+            Err(redirect(head.method, location))
+        }
+    }
 }
 
 impl FrontEndOperation for Operation {
@@ -200,7 +203,8 @@ impl FrontEndOperation for Operation {
             && has_dots(request.resource())
         {
             match Box::pin(dotted_names::check(api, request, operation)).await {
-                // The client of this sidecar may not even describe the key, so it can't use it.
+                // This server is a sidecar, and the cluster has denied its client even a
+                // description of the key. The client therefore can't use an existing key either.
                 Err(error)
                     if error.is_forwarded_denial()
                         && operation == keswick_keys::Operation::Create =>

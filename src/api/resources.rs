@@ -1,6 +1,6 @@
 //! Checks the certificate files and the free space of the folders in a server's configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use keswick_base::disk_budget::DiskBudget;
 use keswick_base::os::device::device_of;
@@ -20,7 +20,8 @@ pub struct Resources {
     pub verifies_clients: bool,
 }
 
-/// A folder whose disk should have a tenth of its space free.
+/// A folder whose disk should have a tenth of its space free, but at least `free_bytes_min`, and
+/// no more than `free_bytes_enough`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Folder {
     /// One of the kinds of [`FolderFacts`].
@@ -29,7 +30,8 @@ pub struct Folder {
     pub path: PathBuf,
     /// Free space that even a small disk should have.
     pub free_bytes_min: u64,
-    /// For scheduled snapshots, the data directory, whose budget applies if it is on the same disk.
+    /// The node's data directory, which is set only for the folder of scheduled snapshots. If both
+    /// are on the same disk, the directory's [`DiskBudget`] replaces `free_bytes_min`.
     pub data_directory: Option<PathBuf>,
     /// Free space that is enough even on a large disk.
     pub free_bytes_enough: u64,
@@ -40,7 +42,8 @@ pub struct Folder {
 pub struct ResourceFacts {
     /// The certificate files.
     pub certificates: Vec<CertificateFacts>,
-    /// Whether the server's own certificate is long-lived and expires within 90 days.
+    /// Whether an early notice of the expiry of the server's own certificate is due: it has a
+    /// lifetime of at least two years, and expires within 90 days.
     pub is_certificate_announced: bool,
     /// The folders that exist or don't respond.
     pub folders: Vec<FolderFacts>,
@@ -85,32 +88,42 @@ impl Resources {
     /// Reads the certificate files, and leaves the facts about folders empty. `now` is the Unix
     /// time. Blocks.
     pub fn certificate_facts(&self, now: i64) -> ResourceFacts {
-        let certificates = self.certificates.iter().filter_map(|(setting, path)| {
-            let certificates = certificates_at(path);
-            let (kind, expiry) = match setting.rsplit_once('.')? {
-                // A Kubernetes Secret has the authority in a file of its own.
-                ("tls", "cert") => (
-                    CertificateFacts::SERVER_ISSUER,
-                    Expiry::of_issuers(
-                        &certificates,
-                        &certificates_at(&path.with_file_name("ca.crt")),
-                    ),
-                ),
-                ("tls", "ca") if !self.verifies_clients => return None,
-                (_, "cert") => (CertificateFacts::OUTGOING, Expiry::of_chain(&certificates)),
-                _ => (
-                    CertificateFacts::AUTHORITY,
-                    Expiry::of_authorities(&certificates, now),
-                ),
-            };
-            Some(certificate_facts(kind, setting, expiry?, now))
-        });
+        let certificates = self
+            .certificates
+            .iter()
+            .filter_map(|(setting, path)| self.facts_of_file(setting, path, now))
+            .collect();
 
         ResourceFacts {
-            certificates: certificates.collect(),
+            certificates,
             is_certificate_announced: self.is_certificate_announced(now),
             ..ResourceFacts::default()
         }
+    }
+
+    /// Returns the facts about the certificate file that `setting` names, or `None` if the file has
+    /// no certificate whose expiry matters. Blocks.
+    fn facts_of_file(&self, setting: &str, path: &Path, now: i64) -> Option<CertificateFacts> {
+        let certificates = certificates_at(path);
+        let (kind, expiry) = match setting.rsplit_once('.')? {
+            // The issuers of the server's own certificate. A Kubernetes Secret has the CA in the
+            // separate file `ca.crt`.
+            ("tls", "cert") => {
+                let authorities = certificates_at(&path.with_file_name("ca.crt"));
+                let expiry = Expiry::of_issuers(&certificates, &authorities);
+                (CertificateFacts::SERVER_ISSUER, expiry)
+            }
+            // The CAs of clients are unused unless their certificates are verified.
+            ("tls", "ca") if !self.verifies_clients => return None,
+            // A certificate that this server presents to another service.
+            (_, "cert") => (CertificateFacts::OUTGOING, Expiry::of_chain(&certificates)),
+            // All other settings name trusted CAs.
+            _ => (
+                CertificateFacts::AUTHORITY,
+                Expiry::of_authorities(&certificates, now),
+            ),
+        };
+        Some(certificate_facts(kind, setting, expiry?, now))
     }
 
     /// Returns whether the server's own certificate lasts for years, and has at most 90 days left

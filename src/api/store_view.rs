@@ -22,7 +22,6 @@ use crate::resources::ResourceFacts;
 /// Returns the status of the keystore. An open circuit breaker takes precedence over the failure
 /// that opened it.
 pub(crate) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
-    let circuit = view.circuit.as_ref();
     let open_for = view.circuit_open_for();
     let failure = view.health.failure.as_ref();
     let (state, since) = match (open_for, failure) {
@@ -31,15 +30,19 @@ pub(crate) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
         (None, None) => ("ok", None),
     };
 
+    // Without a current failure, report the one that has opened the circuit breaker.
+    let error = match (failure, &view.circuit) {
+        (Some(failure), _) => Some(failure.text.clone()),
+        (None, Some(circuit)) if open_for.is_some() => circuit.last_failure.clone(),
+        (None, _) => None,
+    };
+
     KeystoreStatus {
         kind: view.description.kind.to_owned(),
         location: view.description.location.clone(),
         state: state.to_owned(),
         since: since.map(timestamp_ago).unwrap_or_default(),
-        error: failure
-            .map(|failure| failure.text.clone())
-            .or_else(|| open_for.and_then(|_| circuit?.last_failure.clone()))
-            .unwrap_or_default(),
+        error: error.unwrap_or_default(),
         last_success: view
             .health
             .last_success
@@ -226,6 +229,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
+    /// Returns the view of a keystore whose last call has ended in `failure`. If `refuses` is set,
+    /// the keystore has an open circuit breaker, and the value says whether it rejects calls.
     fn view(failure: Option<CallOutcome>, refuses: Option<bool>) -> KeystoreStatusSnapshot {
         KeystoreStatusSnapshot {
             description: StoreDescription::new("Test", "https://host".to_owned()),

@@ -44,7 +44,7 @@ fn identity(number: u8) -> Identity {
     ApiKey::from_seed(Key256::new([number; 32])).identity()
 }
 
-/// An API with one policy.
+/// An API with one policy. Tests write that policy as `(client, allow rules, deny rules)`.
 struct TestApi {
     api: Api,
     _recorder: CapturingAuditSink,

@@ -54,23 +54,28 @@ pub(crate) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     if let Some(sealed) = api.seal_status() {
         return Err(ApiError::Sealed(sealed));
     }
-    let is_enough = |phase| request.head.has_flag(DECRYPT_ONLY) && phase::still_decrypts(phase);
+    let is_decrypt_only = request.head.has_flag(DECRYPT_ONLY);
 
-    // Decrypting needs no leader, so don't wait for one: the probe could time out.
+    // Decrypting needs no leader, so use the last known phase. Determining the current phase waits
+    // for a leader, and the readiness check could time out in the meantime.
     let last_known = phase::last_known(api);
-    let serves_keys = last_known == Phase::Ready
+    let serves_keys_without_leader = last_known == Phase::Ready
         && api
             .cluster
             .as_ref()
             .is_some_and(ClusterAdmin::serves_own_keys);
-    if is_enough(last_known) || (serves_keys && request.head.has_flag(DECRYPT_ONLY)) {
+    if is_decrypt_only && (serves_keys_without_leader || phase::still_decrypts(last_known)) {
         return Ok(Reply::empty());
     }
 
-    match phase::current(api).await {
-        (phase, _) if phase == Phase::Ready || is_enough(phase) => Ok(Reply::empty()),
-        (_, Some(Err(error))) => Err(not_ready_error(api, error)),
-        (phase, _) => Err(ApiError::NotReady(phase)),
+    let (phase, probe_result) = phase::current(api).await;
+    if phase == Phase::Ready || (is_decrypt_only && phase::still_decrypts(phase)) {
+        return Ok(Reply::empty());
+    }
+
+    match probe_result {
+        Some(Err(error)) => Err(not_ready_error(api, error)),
+        Some(Ok(_)) | None => Err(ApiError::NotReady(phase)),
     }
 }
 
@@ -114,7 +119,8 @@ pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         (Phase::Ready, Some(Ok(latency))) => {
             status.keystore_latency = rounded_millis(*latency).max(1);
         }
-        // MinIO shows its KMS as online after any response with status 200.
+        // A sidecar must fail the request, because MinIO would show its KMS as online after any
+        // response with status 200.
         (Phase::StoreUnreachable, _) if api.gateway.is_sidecar() => {
             return Err(ApiError::NotReady(phase));
         }
@@ -196,7 +202,7 @@ pub(crate) fn routes(api: &Api) -> Reply {
             method: route.method.to_owned(),
             path: route.path.to_owned(),
             max_body: match route.body_bytes_max {
-                // Clients compare this list with that of MinIO KES.
+                // List the lower limit of MinIO KES, because clients compare the two lists.
                 DECRYPT_BODY_BYTES_MAX => BODY_BYTES_MAX as u64,
                 bytes => bytes as u64,
             },

@@ -36,8 +36,8 @@ pub(crate) async fn import(
     Ok(Reply::empty())
 }
 
-/// Compares an imported key with the backup in `body`, if there is one. A 404 means that the key
-/// can be imported.
+/// Checks an import in advance, and changes nothing. If the key exists, it is compared with the
+/// backup in `body`, if there is one. A 404 means that the key doesn't exist and can be imported.
 pub(crate) async fn compare(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -61,19 +61,22 @@ pub(crate) async fn compare(
         .compare_with_vault(permission, key.as_ref())
         .await;
 
-    // Before a 404, check that the cluster could accept the import.
+    // The client takes a 404 as the go-ahead for the import, so first check that the cluster could
+    // accept the import.
     if let Some(cluster) = &api.cluster
         && comparison.as_ref().is_err_and(KeyError::is_not_found)
     {
+        let level = match request.head.query {
+            Some(COMPARE_SIGNING_BACKUP_QUERY) => SIGNING_KEYS_LEVEL,
+            _ => IMPORTED_KEYS_LEVEL,
+        };
         cluster
-            .require_level(match request.head.query {
-                Some(COMPARE_SIGNING_BACKUP_QUERY) => SIGNING_KEYS_LEVEL,
-                _ => IMPORTED_KEYS_LEVEL,
-            })
+            .require_level(level)
             .await
             .map_err(|error| KeyError::store(StoreCall::Create, error))?;
 
-        // Without a backup, the client is about to make the key exportable, which can't be undone.
+        // A client without a backup is about to get one by making the key exportable in Vault.
+        // That can't be undone, so also check that the cluster accepts new keys.
         if key.is_none() {
             cluster
                 .check_accepts_keys()
@@ -95,7 +98,8 @@ async fn parse_backup(request: BackupRequest) -> Result<Option<VaultKey>, ApiErr
         return Ok(None);
     };
 
-    // Checking key pairs is slow even if the backup is small.
+    // Checking key pairs is slow even if the backup is small. The size `usize::MAX` makes the work
+    // always run on the blocking pool.
     let key = offload_if_large(usize::MAX, move || {
         VaultBackup::parse(text.expose())?.to_key(accepted)
     })
@@ -125,12 +129,8 @@ pub(crate) async fn use_key(
                 },
                 query,
             );
-            ciphertext_reply(
-                keys.use_key(Permission::of(request)?, encrypt)
-                    .await?
-                    .ciphertext,
-            )
-            .await
+            let output = keys.use_key(Permission::of(request)?, encrypt).await?;
+            ciphertext_reply(output.ciphertext).await
         }
         Operation::Decrypt => {
             let body = parse_body(body, parse_decrypt).await?;
@@ -141,12 +141,8 @@ pub(crate) async fn use_key(
                 },
                 query,
             );
-            plaintext_reply(
-                keys.use_key(Permission::of(request)?, decrypt)
-                    .await?
-                    .plaintext,
-            )
-            .await
+            let output = keys.use_key(Permission::of(request)?, decrypt).await?;
+            plaintext_reply(output.plaintext).await
         }
         Operation::Rewrap => {
             let body = parse_body(body, parse_decrypt).await?;
@@ -157,12 +153,8 @@ pub(crate) async fn use_key(
                 },
                 query,
             );
-            ciphertext_reply(
-                keys.use_key(Permission::of(request)?, rewrap)
-                    .await?
-                    .ciphertext,
-            )
-            .await
+            let output = keys.use_key(Permission::of(request)?, rewrap).await?;
+            ciphertext_reply(output.ciphertext).await
         }
         Operation::Generate => {
             let context = parse_body(body, parse_generate).await?.context;
@@ -179,6 +171,7 @@ pub(crate) async fn use_key(
         }
         Operation::Hmac => {
             let message = parse_body(body, parse_hmac).await?.message;
+            // If the requested version gives no HMACs, respond with version 0 and a sum of zeros.
             let (version, sum) = keys
                 .transit_hmac(Permission::of(request)?, message, query.version)
                 .await?

@@ -17,7 +17,7 @@ use super::certificate_expiry::ExpiryWarningTracker;
 use super::limits::ServerLimits;
 use super::listener::{Listeners, server};
 use super::messages::{Drain, ReplaceTls};
-use super::tls::TlsState;
+use super::tls::{TlsError, TlsState};
 use crate::Api;
 use crate::context::WeakApi;
 
@@ -108,19 +108,9 @@ impl IngressActor {
 
         context.spawn(check.into_actor(self).map(move |result, actor, context| {
             let mut read_at = read_at;
-            if let Ok(Some(reload)) = result {
+            if let Ok(Some(reloaded)) = result {
                 read_at = Instant::now();
-
-                // Discard the result if a reload of the configuration has replaced the settings in
-                // the meantime.
-                if actor.tls.load().generation == generation {
-                    match reload {
-                        Ok(tls) => actor.replace_tls(tls),
-                        Err(error) => {
-                            tracing::error!("Failed to reload TLS configuration: {error}");
-                        }
-                    }
-                }
+                actor.apply_reloaded_tls(reloaded, generation);
             }
 
             context.run_later(TLS_CHECK_INTERVAL, move |actor, context| {
@@ -129,6 +119,21 @@ impl IngressActor {
                 }
             });
         }));
+    }
+
+    /// Applies the result of reading the TLS files again. `generation` identifies the settings that
+    /// were current when the reading began.
+    fn apply_reloaded_tls(&mut self, reloaded: Result<TlsState, TlsError>, generation: u64) {
+        // Discard the result if a reload of the configuration has replaced the settings in the
+        // meantime.
+        if self.tls.load().generation != generation {
+            return;
+        }
+
+        match reloaded {
+            Ok(tls) => self.replace_tls(tls),
+            Err(error) => tracing::error!("Failed to reload TLS configuration: {error}"),
+        }
     }
 
     fn replace_tls(&mut self, tls: TlsState) {

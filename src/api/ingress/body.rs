@@ -32,9 +32,17 @@ pub(super) struct UnreadBody<'a, S> {
     has_length: bool,
     /// Memory of the request, or `None` if the server is too overloaded to serve it.
     pub(super) reservation: Option<Reservation>,
-    /// Whether the body was read to its end, or `None` if reading hasn't been attempted. An HTTP/1
-    /// connection can't be reused after an incomplete read.
-    pub(super) is_finished: Option<bool>,
+    pub(super) progress: ReadProgress,
+}
+
+/// How far a request body has been read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadProgress {
+    NotAttempted,
+    /// Reading has stopped before the end of the body, so an HTTP/1 connection can't be reused.
+    Incomplete,
+    /// The body was read to its end.
+    Finished,
 }
 
 impl<'a, S> UnreadBody<'a, S> {
@@ -47,14 +55,14 @@ impl<'a, S> UnreadBody<'a, S> {
             source,
             has_length,
             reservation,
-            is_finished: None,
+            progress: ReadProgress::NotAttempted,
         }
     }
 }
 
 impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
     async fn receive(&mut self, keep: usize, timeout: Duration) -> Body {
-        self.is_finished = Some(false);
+        self.progress = ReadProgress::Incomplete;
         let Some(reservation) = &mut self.reservation else {
             return Body::Overloaded;
         };
@@ -66,7 +74,7 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
                 .unwrap_or(Body::TimedOut)
         };
 
-        self.is_finished = Some(match body {
+        let is_finished = match body {
             Body::Complete(_) => true,
             // Read the rest, because most clients see a response only after they have sent their
             // whole request.
@@ -76,7 +84,10 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
                 matches!(rest.await, Ok(Body::Complete(_)))
             }
             Body::TooLarge | Body::Aborted | Body::TimedOut => false,
-        });
+        };
+        if is_finished {
+            self.progress = ReadProgress::Finished;
+        }
 
         body
     }
@@ -107,7 +118,11 @@ async fn discard(source: &mut impl BodySource, limit: usize) -> Body {
     Body::Complete(Bytes::new())
 }
 
-/// Reads a body of at most `keep` bytes, and reserves memory for it as it arrives.
+/// Reads a body of at most `keep` bytes, and reserves memory for it as it arrives. If `keep` is 0,
+/// the body is discarded.
+///
+/// If the request has declared its length (`has_length`), callers pass at most that length as
+/// `keep`, so `keep` is also the size to expect.
 async fn receive_all(
     source: &mut impl BodySource,
     keep: usize,
@@ -120,7 +135,7 @@ async fn receive_all(
 
     let mut chunks = BufferedChunks::Nothing;
     let mut total = 0_usize;
-    let mut values = 0;
+    let mut json_values = 0;
     while let Some(chunk) = source.next_chunk().await {
         let Ok(chunk) = chunk else {
             return Body::Aborted;
@@ -131,19 +146,24 @@ async fn receive_all(
             return Body::TooLarge;
         }
 
-        // Reserve all of a large body early. Otherwise concurrent bodies could all be rejected
-        // halfway.
+        // Reserve memory for all of a large body early. Otherwise concurrent bodies could all be
+        // rejected halfway.
         let expected = if has_length && total > SMALL_BODY_BYTES_MAX {
             keep
         } else {
             total
         };
+
+        // The reservation of every request already covers a tiny body.
         if total > TINY_BODY_BYTES_MAX {
             // The number of commas bounds the number of JSON values.
-            values += memchr::memchr_iter(b',', &chunk).count();
-            let is_covered = memory.cover_body(expected, values)
-                || (expected > total
-                    && Box::pin(memory.wait_to_cover_body(expected, values)).await);
+            json_values += memchr::memchr_iter(b',', &chunk).count();
+
+            let mut is_covered = memory.cover_body(expected, json_values);
+            // Only a large body whose rest is yet to arrive waits for memory.
+            if !is_covered && expected > total {
+                is_covered = Box::pin(memory.wait_to_cover_body(expected, json_values)).await;
+            }
             if !is_covered {
                 return Body::Overloaded;
             }
@@ -222,9 +242,11 @@ mod tests {
         memory: &MemoryBudget,
     ) -> Received {
         let mut unread = UnreadBody::new(chunks, true, memory.admit(0, || true));
+        let body = unread.receive(keep, timeout).await;
+        assert!(unread.progress != ReadProgress::NotAttempted);
         Received {
-            body: unread.receive(keep, timeout).await,
-            is_finished: unread.is_finished.expect("an attempt"),
+            body,
+            is_finished: unread.progress == ReadProgress::Finished,
             _reservation: unread.reservation,
         }
     }
@@ -258,6 +280,9 @@ mod tests {
     async fn bodies_share_a_budget_and_a_rejected_body_is_drained() {
         static LARGE: [u8; SMALL_BODY_BYTES_MAX + 1] = [0; SMALL_BODY_BYTES_MAX + 1];
         static VALUES: [u8; 8000] = [b','; 8000];
+
+        // Each request reserves about 4 MB, for its size or for its many JSON values. The budget
+        // is therefore used up between the 41st and the 60th request.
         for start in [&LARGE[..], &VALUES] {
             let (memory, mut requests) = (MemoryBudget::new(), Vec::new());
             for _ in 0..60 {

@@ -10,14 +10,19 @@ const DAY: i64 = 24 * 3600;
 /// Number of days before expiry at which the daily warnings start.
 const WARNING_DAYS: i64 = 7;
 
-/// Sentinel value for the days until expiry, meaning that the certificate is not valid yet.
-const NOT_YET_VALID: i64 = i64::MAX;
-
 /// Remembers the last warning about the certificate's validity, to avoid repeating it.
 #[derive(Default)]
 pub(super) struct ExpiryWarningTracker {
-    /// Number of whole days that remained at the last warning.
-    last_warning_days: Option<i64>,
+    /// State of the certificate at the last warning, or `None` if the last check found no problem.
+    last_warning: Option<CertificateState>,
+}
+
+/// Where the current time is in a certificate's validity period. Each state is logged only once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CertificateState {
+    NotYetValid,
+    /// Number of whole days until the certificate expires. It is negative after the expiry.
+    DaysLeft(i64),
 }
 
 /// A log message about the certificate's validity.
@@ -35,7 +40,7 @@ impl ExpiryWarningTracker {
         metrics.set_certificate_expiry(valid.map(|valid| *valid.end()));
 
         let now = Timestamp::now().seconds;
-        match valid.and_then(|valid| notice(valid, now, &mut self.last_warning_days)) {
+        match valid.and_then(|valid| notice(valid, now, &mut self.last_warning)) {
             Some(Notice::ExpiresSoon(text)) => tracing::warn!("{text}"),
             Some(Notice::NotValid(text)) => tracing::error!("{text}"),
             None => {}
@@ -51,28 +56,30 @@ pub fn warning(valid: &RangeInclusive<i64>) -> Option<String> {
     Some(text)
 }
 
-/// Returns the message that is due at the Unix time `now`, or `None` if none is needed or it was
-/// logged with the same number of days left.
+/// Returns the message that is due at the Unix time `now`, and updates `last_warning`. Returns
+/// `None` if no message is needed, or if one was already logged for the same state.
 fn notice(
     valid: &RangeInclusive<i64>,
     now: i64,
-    last_warning_days: &mut Option<i64>,
+    last_warning: &mut Option<CertificateState>,
 ) -> Option<Notice> {
-    let days = if now < *valid.start() {
-        NOT_YET_VALID
+    let state = if now < *valid.start() {
+        CertificateState::NotYetValid
     } else {
-        valid.end().saturating_sub(now).div_euclid(DAY)
+        CertificateState::DaysLeft(valid.end().saturating_sub(now).div_euclid(DAY))
     };
 
-    let needs_warning = days < WARNING_DAYS || days == NOT_YET_VALID;
-    let is_repetition = *last_warning_days == Some(days);
-    *last_warning_days = needs_warning.then_some(days);
-    if !needs_warning || is_repetition {
+    if matches!(state, CertificateState::DaysLeft(days) if days >= WARNING_DAYS) {
+        *last_warning = None;
         return None;
     }
+    if *last_warning == Some(state) {
+        return None;
+    }
+    *last_warning = Some(state);
 
     let text_of = |seconds| Timestamp { seconds, nanos: 0 }.to_rfc3339();
-    if days == NOT_YET_VALID {
+    let CertificateState::DaysLeft(days) = state else {
         let start = text_of(*valid.start());
         let now = text_of(now);
         let text = format!(
@@ -80,7 +87,7 @@ fn notice(
              until then (local clock: {now})"
         );
         return Some(Notice::NotValid(text));
-    }
+    };
 
     let time = text_of(*valid.end());
     let when = match days {
@@ -108,9 +115,9 @@ mod tests {
     #[test]
     fn expiry_is_logged_daily_during_the_last_week() {
         const END: i64 = 1_798_009_059;
-        let mut last_warning_days = None;
+        let mut last_warning = None;
         let valid = END - 400 * DAY..=END;
-        let mut check_at = |left: i64| notice(&valid, END - left, &mut last_warning_days);
+        let mut check_at = |left: i64| notice(&valid, END - left, &mut last_warning);
         let soon = |when: &str| {
             let text = format!(
                 "the certificate in 'tls.cert' expires at 2026-12-23T06:57:39Z, {when}; replace \
@@ -138,13 +145,13 @@ mod tests {
     #[test]
     fn a_certificate_that_is_not_valid_yet_is_logged_once() {
         const START: i64 = 1_798_009_059;
-        let mut last_warning_days = None;
+        let mut last_warning = None;
         let valid = START..=START + 30 * DAY;
         let text = "the certificate in 'tls.cert' is not valid before 2026-12-23T06:57:39Z; \
                     clients reject this server until then (local clock: 2026-12-23T06:57:38Z)";
         let expected = Some(Notice::NotValid(text.to_owned()));
-        assert_eq!(notice(&valid, START - 1, &mut last_warning_days), expected);
-        assert_eq!(notice(&valid, START - 1, &mut last_warning_days), None);
-        assert_eq!(notice(&valid, START, &mut last_warning_days), None);
+        assert_eq!(notice(&valid, START - 1, &mut last_warning), expected);
+        assert_eq!(notice(&valid, START - 1, &mut last_warning), None);
+        assert_eq!(notice(&valid, START, &mut last_warning), None);
     }
 }

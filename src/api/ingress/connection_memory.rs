@@ -4,6 +4,9 @@
 //! The HTTP libraries allocate this memory without a reservation. The module `eviction` therefore
 //! adds up the estimates, and closes connections if the sum is too high.
 //!
+//! A *head* is the request line with the headers. A *reservation* is a request's share of the
+//! budget in the module `memory`. A *known client* appears in a policy or in the configuration.
+//!
 //! Hot path: a small request only changes counters of its own connection.
 
 use std::cell::Cell;
@@ -46,6 +49,7 @@ pub(super) struct ConnectionMemory {
     input: Cell<usize>,
     /// Highest estimate for input so far. Buffers keep their capacity.
     input_peak: Cell<usize>,
+    /// Whether a request head has ever exceeded [`USUAL_HEAD_BYTES_MAX`].
     has_large_head: Cell<bool>,
     /// Whether the client sends more than the server handles, or doesn't read its responses.
     is_blocked: Cell<bool>,
@@ -55,6 +59,7 @@ pub(super) struct ConnectionMemory {
     unreserved: Cell<usize>,
 }
 
+/// Adds to [`GROWTH`], which decides when the estimates are added up again.
 fn record_growth(bytes: usize) {
     GROWTH.set(GROWTH.get() + bytes);
 }
@@ -68,17 +73,18 @@ impl ConnectionMemory {
         }
     }
 
-    /// Returns the estimate. The ordinary connections of a known client count as zero: only their
-    /// number is limited.
+    /// Returns the estimate in bytes.
+    ///
+    /// The buffers of a known client count only while its connection is blocked, or after it has
+    /// sent a large head. Otherwise the limit on the number of connections bounds them.
     pub(super) fn estimate(&self, is_known_client: bool) -> usize {
         let is_blocked = self.is_blocked.get();
         if is_known_client && !is_blocked && !self.has_large_head.get() {
             return self.unreserved.get();
         }
 
-        let output = usize::from(is_blocked) * WRITE_BUFFER_BYTES
-            + self.unflushed.get()
-            + self.unreserved.get();
+        let write_buffers = if is_blocked { WRITE_BUFFER_BYTES } else { 0 };
+        let output = write_buffers + self.unflushed.get() + self.unreserved.get();
         BASE_BYTES + self.certificate_bytes + self.input_peak.get() + output
     }
 
@@ -91,11 +97,15 @@ impl ConnectionMemory {
         let estimate = input
             .saturating_mul(BYTES_PER_INPUT_BYTE)
             .min(INPUT_BYTES_MAX);
-        if estimate > self.input_peak.get() {
-            record_growth(estimate - self.input_peak.replace(estimate));
+        let former_peak = self.input_peak.get();
+        if estimate > former_peak {
+            self.input_peak.set(estimate);
+            record_growth(estimate - former_peak);
         }
 
-        if is_head && input > USUAL_HEAD_BYTES_MAX && !self.has_large_head.replace(true) {
+        if is_head && input > USUAL_HEAD_BYTES_MAX && !self.has_large_head.get() {
+            self.has_large_head.set(true);
+            // From now on, the input counts even if the client is known.
             record_growth(INPUT_BYTES_MAX);
         }
     }
@@ -105,8 +115,11 @@ impl ConnectionMemory {
         self.input.set(0);
     }
 
+    /// Records that the client doesn't read its responses, or sends more than the server handles.
     pub(super) fn record_blocked(&self) {
-        if !self.is_blocked.replace(true) {
+        let was_blocked = self.is_blocked.replace(true);
+        if !was_blocked {
+            // The whole estimate may be growth, because a known client has not counted so far.
             record_growth(self.estimate(false));
         }
     }
@@ -146,17 +159,25 @@ mod tests {
     #[test]
     fn a_known_client_counts_only_while_it_is_blocked_or_after_a_large_head() {
         let memory = ConnectionMemory::new(0);
+        let as_known_client = || memory.estimate(true);
+        let as_unknown_client = || memory.estimate(false);
+
+        // A large body, and then a head of the usual size.
         memory.record_input(1 << 20, false);
         memory.record_handled();
         memory.record_input(300, true);
-        assert_eq!(memory.estimate(true), 0);
-        assert_eq!(memory.estimate(false), BASE_BYTES + INPUT_BYTES_MAX);
+        assert_eq!(as_known_client(), 0);
+        assert_eq!(as_unknown_client(), BASE_BYTES + INPUT_BYTES_MAX);
+
+        // The client stops reading, and later resumes.
         memory.record_blocked();
         memory.record_response(1 << 20);
-        assert!(memory.estimate(true) > 1 << 20);
+        assert!(as_known_client() > 1 << 20);
         memory.record_flushed(false);
-        assert_eq!(memory.estimate(true), 0);
+        assert_eq!(as_known_client(), 0);
+
+        // The head grows beyond the usual size.
         memory.record_input(USUAL_HEAD_BYTES_MAX, true);
-        assert_eq!(memory.estimate(true), memory.estimate(false));
+        assert_eq!(as_known_client(), as_unknown_client());
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! A worker at its limit accepts no connections, so new clients and health checks would otherwise
 //! wait for the idle timeout of other clients.
+//!
+//! [`until_evicted`] registers each connection with its thread, and enforces the limit on memory.
+//! [`poll_capacity`] enforces the limit on the number of connections. Both close the connections
+//! of unknown clients first, which appear in neither a policy nor the configuration.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::cmp::Reverse;
@@ -14,7 +18,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{AbortHandle, Abortable};
-use keswick_base::limits::KEEP_ALIVE;
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::tasks::supervision::supervise_future;
 
@@ -26,8 +29,8 @@ use super::request_handler::{Connection, RequestHandler};
 /// for its first request.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Pause between two searches for idle connections, while all connections are in use.
-const SEARCH_PAUSE: Duration = Duration::from_millis(100);
+/// Interval between two searches for idle connections, while all connections are in use.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Minimum time between two warnings of one worker thread.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -56,6 +59,20 @@ struct OpenConnection {
 
 /// Receives the state of a connection when its TLS handshake has ended.
 pub(super) type ConnectionSlot = Rc<OnceCell<Rc<Connection>>>;
+
+/// A connection that may be closed to free memory.
+struct MemoryCandidate {
+    id: u64,
+    is_known_client: bool,
+    bytes: usize,
+}
+
+/// A connection that may be closed to make space for a new one.
+struct IdleCandidate {
+    id: u64,
+    is_known_client: bool,
+    idle_since: Instant,
+}
 
 /// Removes a connection from those of the worker thread when it is dropped.
 struct Registration(u64);
@@ -116,10 +133,10 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
     async move {
         let mut future = pin!(future);
         let future = poll_fn(|context| {
-            // Check the memory here, because a separate task would only run after all other
-            // connections have grown too.
+            // Add up the memory of all connections whenever it has grown by an eighth of the limit.
+            // This happens before each poll of a connection, because a separate task would only run
+            // after all other connections have grown too.
             let limit = limits.buffer_bytes_per_worker();
-            // Add up the estimates whenever they have grown by an eighth of the limit.
             if GROWTH.get() > limit / 8 {
                 CONNECTIONS.with(|connections| connections.limit_memory(&handler, limit));
             }
@@ -137,7 +154,7 @@ async fn free_connections(handler: Rc<RequestHandler>, limits: Arc<ServerLimits>
     while !CONNECTIONS
         .with(|connections| connections.try_to_free(&handler, limits.connections_per_worker()))
     {
-        tokio::time::sleep(SEARCH_PAUSE).await;
+        tokio::time::sleep(SEARCH_INTERVAL).await;
     }
 
     CONNECTIONS.with(|connections| {
@@ -160,16 +177,20 @@ impl WorkerConnections {
         GROWTH.set(0);
 
         let mut open = self.open.borrow_mut();
-        let mut estimates = open
+        let mut candidates = open
             .iter()
             .filter_map(|(id, connection)| {
                 let state = connection.state.get()?;
-                let is_known = handler.is_known_client(state);
-                Some((is_known, Reverse(state.memory.estimate(is_known)), *id))
+                let is_known_client = handler.is_known_client(state);
+                Some(MemoryCandidate {
+                    id: *id,
+                    is_known_client,
+                    bytes: state.memory.estimate(is_known_client),
+                })
             })
             .collect::<Vec<_>>();
 
-        let mut total: usize = estimates.iter().map(|(_, Reverse(bytes), _)| bytes).sum();
+        let mut total: usize = candidates.iter().map(|candidate| candidate.bytes).sum();
         if total <= limit {
             return;
         }
@@ -182,8 +203,15 @@ impl WorkerConnections {
             );
         }
 
-        estimates.sort_unstable();
-        for (_, Reverse(bytes), id) in estimates {
+        // Unknown clients come first, then the largest connections, then the oldest.
+        candidates.sort_unstable_by_key(|candidate| {
+            (
+                candidate.is_known_client,
+                Reverse(candidate.bytes),
+                candidate.id,
+            )
+        });
+        for MemoryCandidate { id, bytes, .. } in candidates {
             if total > limit
                 && let Some(connection) = open.remove(&id)
             {
@@ -210,31 +238,44 @@ impl WorkerConnections {
             );
         }
 
-        // Known clients give up no more connections while many handshakes are in progress, which
-        // may be from silent sockets. Handshakes are not closed, because they have their own
-        // timeout.
+        // If more than a tenth of the limit is taken by TLS handshakes, they may be from sockets
+        // that never send anything. Don't close the connections of known clients for more of those.
+        // The handshakes themselves are not closed, because they have their own timeout.
         let handshakes = open
             .values()
-            .filter(|connection| connection.state.get().is_none());
-        let spares_known_clients = handshakes.count() > limit.div_ceil(10);
+            .filter(|connection| connection.state.get().is_none())
+            .count();
+        let spares_known_clients = handshakes > limit.div_ceil(10);
 
         let now = Instant::now();
-        let mut idle: Vec<_> = open
+        let mut candidates: Vec<_> = open
             .iter()
             .filter_map(|(id, connection)| {
                 let state = connection.state.get()?;
-                let since = state
+                let idle_since = state
                     .idle_since()
                     .filter(|since| now - *since >= IDLE_TIME_MIN)?;
-                let is_known = handler.keep_alive(state) == KEEP_ALIVE;
-                (!is_known || !spares_known_clients).then_some((is_known, since, *id))
+                let is_known_client = handler.is_known_client(state);
+                Some(IdleCandidate {
+                    id: *id,
+                    is_known_client,
+                    idle_since,
+                })
             })
+            .filter(|candidate| !(candidate.is_known_client && spares_known_clients))
             .collect();
-        idle.sort_unstable();
+        // Unknown clients come first, then the connections that have been idle longest.
+        candidates.sort_unstable_by_key(|candidate| {
+            (
+                candidate.is_known_client,
+                candidate.idle_since,
+                candidate.id,
+            )
+        });
 
-        // Close several connections at a time, so that not every new connection costs a search.
-        for (_, _, id) in idle.iter().take(limit.div_ceil(100)) {
-            if let Some(connection) = open.remove(id) {
+        // Close 1% of the limit at a time, so that not every new connection costs a search.
+        for candidate in candidates.iter().take(limit.div_ceil(100)) {
+            if let Some(connection) = open.remove(&candidate.id) {
                 connection.task.abort();
             }
         }

@@ -32,8 +32,10 @@ impl RequestHeadTimer {
 
         // `began` may still refer to the previous head, if `is_overdue` wasn't called after that
         // head completed.
-        let is_old = |began| has_become_request(began, connection);
-        if self.began.is_none_or(is_old) {
+        let is_head_pending = self
+            .began
+            .is_some_and(|began| !has_become_request(began, connection));
+        if !is_head_pending {
             self.began = Some(Instant::now());
             self.timer = None;
         }
@@ -65,7 +67,9 @@ impl RequestHeadTimer {
 
 /// Returns whether the request head that started arriving at `began` has been fully parsed.
 fn has_become_request(began: Instant, connection: &Connection) -> bool {
-    connection.last_request() >= Some(began)
+    connection
+        .last_request()
+        .is_some_and(|request_began| request_began >= began)
 }
 
 #[cfg(test)]
@@ -95,6 +99,8 @@ mod tests {
         for is_checked_between in [false, true] {
             let connection = Connection::new(peer(None, &[]), ClientChain::default());
             let mut timer = RequestHeadTimer::default();
+
+            // The first head arrives and becomes a request, which ends at once.
             timer.record_read(&connection);
             drop(connection.begin_request(Instant::now()));
             if is_checked_between {
@@ -104,6 +110,8 @@ mod tests {
                 })
                 .await;
             }
+
+            // The second head begins, but is never completed.
             timer.record_read(&connection);
             until_overdue(&mut timer, &connection).await;
         }

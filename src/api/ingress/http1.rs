@@ -24,7 +24,7 @@ use tokio::time::Sleep;
 use super::body::{BodyAborted, BodySource};
 use super::listener::LocalFuture;
 use super::memory::header_bytes;
-use super::request_handler::{Connection, HandledRequest, RequestHandler};
+use super::request_handler::{AwaitedBody, Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
 use crate::limits::REQUEST_HEAD_TIMEOUT;
 use crate::{Draining, Headers, ReplyBody, RequestHead};
@@ -62,8 +62,9 @@ impl Connections {
 
         let service = HttpService::build()
             .keep_alive(KeepAlive::Timeout(KEEP_ALIVE))
-            // The stream has its own timer, but only this one responds with 408. That status shows
-            // a client that its first request had no effect, so that it can repeat a change.
+            // `IdentifiedStream` enforces the same timeout, but only closes the connection. For the
+            // first request of a connection, actix-web responds with 408. That status shows the
+            // client that the request had no effect, so that it can safely repeat a change.
             .client_request_timeout(REQUEST_HEAD_TIMEOUT)
             .client_disconnect_timeout(SHUTDOWN_GRACE)
             .h1_allow_half_closed(false)
@@ -113,10 +114,10 @@ impl Connections {
 /// twice that timeout.
 async fn unknown_client_idle_timeout(handler: &RequestHandler, connection: &Connection) {
     loop {
-        let pause = tokio::time::sleep(handler.keep_alive(connection));
-        poll_only_when_due(pause, Sleep::is_elapsed).await;
+        let idle_timer = tokio::time::sleep(handler.keep_alive(connection));
+        poll_only_when_due(idle_timer, Sleep::is_elapsed).await;
 
-        let is_unknown_client = handler.keep_alive(connection) < KEEP_ALIVE;
+        let is_unknown_client = !handler.is_known_client(connection);
         if connection.was_idle_since_last_check() && is_unknown_client {
             return;
         }
@@ -203,7 +204,7 @@ async fn serve_request(
         .handle_request(connection, &head, header_memory, &mut body)
         .await;
     if !handled.body_is_finished {
-        connection.awaited_body.set(None);
+        connection.awaited_body.set(AwaitedBody::Nothing);
         connection.ending.notify_one();
     }
 
@@ -287,9 +288,13 @@ struct Http1Body<'a> {
 
 impl BodySource for Http1Body<'_> {
     async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
-        self.connection.awaited_body.set(Some(self.remaining));
+        let awaited = match self.remaining {
+            0 => AwaitedBody::UnknownLength,
+            bytes => AwaitedBody::Bytes(bytes),
+        };
+        self.connection.awaited_body.set(awaited);
         let chunk = self.payload.next().await;
-        self.connection.awaited_body.set(None);
+        self.connection.awaited_body.set(AwaitedBody::Nothing);
 
         let Ok(chunk) = chunk? else {
             return Some(Err(BodyAborted));

@@ -118,6 +118,7 @@ async fn accept_requests(
         }
     }
 
+    // Send GOAWAY, and keep driving the connection until the remaining requests have ended.
     h2.graceful_shutdown();
     activity.touch();
 
@@ -170,11 +171,15 @@ fn spawn_request(
         drop(active);
     });
 
-    // Above the limit, run the request right away until it has reserved its memory or was rejected.
-    if UNSTARTED_BYTES.get() <= UNSTARTED_BYTES_MAX || task_future.as_mut().now_or_never().is_none()
-    {
-        tokio::task::spawn_local(task_future);
+    // A task reserves its memory only when it first runs. If the tasks that have not run yet hold
+    // too much, poll this one right away, so that it reserves its memory or is rejected.
+    if UNSTARTED_BYTES.get() > UNSTARTED_BYTES_MAX {
+        let has_finished = task_future.as_mut().now_or_never().is_some();
+        if has_finished {
+            return;
+        }
     }
+    tokio::task::spawn_local(task_future);
 }
 
 /// Tracks the number of active streams of a connection and when it became idle.
@@ -333,20 +338,14 @@ async fn send(
                 return;
             };
 
-            match &handled.reservation {
-                _ if is_end => {}
-                Some(_) => drop(
-                    send_with_flow_control(&mut stream, bytes, true, WRITE_STALL_TIMEOUT).await,
-                ),
-                // Don't wait for flow control, because there is no memory for the task of this
-                // request.
-                None => {
-                    stream.reserve_capacity(bytes.len());
-                    if stream.capacity() < bytes.len() {
-                        memory.record_unreserved_response();
-                    }
-                    drop(stream.send_data(bytes, true));
-                }
+            if is_end {
+                return;
+            }
+
+            if handled.reservation.is_some() {
+                send_with_flow_control(&mut stream, bytes, true, WRITE_STALL_TIMEOUT).await;
+            } else {
+                send_without_waiting(&mut stream, bytes, memory);
             }
         }
         ReplyBody::Stream(body) => {
@@ -356,6 +355,17 @@ async fn send(
             Box::pin(send_stream(&mut stream, body)).await;
         }
     }
+}
+
+/// Sends the whole response body of a request that has no memory reservation. The task of such a
+/// request must end at once, so h2 buffers the bytes that flow control holds back.
+fn send_without_waiting(stream: &mut SendStream<Bytes>, bytes: Bytes, memory: &ConnectionMemory) {
+    stream.reserve_capacity(bytes.len());
+    if stream.capacity() < bytes.len() {
+        memory.record_unreserved_response();
+    }
+    // Ignore the error: the client has reset the stream.
+    let _ = stream.send_data(bytes, true);
 }
 
 /// Sends `bytes` as flow control allows. Returns `false` if the client has reset the stream, or has
@@ -369,6 +379,7 @@ async fn send_with_flow_control(
     while !bytes.is_empty() {
         stream.reserve_capacity(bytes.len());
         let capacity = poll_fn(|context| stream.poll_capacity(context));
+        // Give up after a timeout, if the stream has been closed, or after an error.
         let Some(Some(Ok(capacity))) = with_lazy_timeout(stall_timeout, capacity).await else {
             stream.send_reset(Reason::CANCEL);
             return false;

@@ -227,7 +227,9 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
     let chain = ClientChain::new(certificates, &tls);
     let peer = peer(address, certificates);
 
-    if let (Some(certificate), None) = (certificates.first(), &tls.verifier) {
+    if !tls.verifies_clients()
+        && let Some(certificate) = certificates.first()
+    {
         handshake_log::report_if_expired(api, &peer, certificate);
     }
     let _token = handshake_log::certificate_to_watch(api, &tls, &peer, certificates)

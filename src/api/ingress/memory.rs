@@ -1,8 +1,12 @@
 //! Limits the memory of all requests in flight: their heads, bodies, parsed forms and responses.
 //!
-//! Each request reserves an estimate. The rest of 512 MiB is for the connections, and for memory
-//! that the allocator has not yet returned. Large requests can't use all of the budget, so they
-//! never keep an object store from getting a data key. A memory limit can make the budget smaller.
+//! Each request holds a [`Reservation`], which is an estimate of its memory, from one shared
+//! [`MemoryBudget`]. Large requests can't use all of the budget, so they never keep an object store
+//! from getting a data key. [`RequestClass`] has the details.
+//!
+//! The budget is 288 MiB, or less if the process has a memory limit. The manual allows 512 MiB for
+//! serving clients. The difference is for the connections, and for memory that the allocator has
+//! not yet returned.
 //!
 //! Hot path: a small request changes one shared counter twice.
 
@@ -37,6 +41,10 @@ const BYTES_PER_BODY_BYTE: usize = 4;
 /// takes the most.
 const BYTES_PER_VALUE: usize = 512;
 
+/// Largest memory for the JSON values of one body. Only a body of the Vault transit API can have
+/// more values than this allows for, and its parser keeps only a limited number of them.
+const PARSED_BYTES_MAX: usize = 32 << 20;
+
 /// Memory for each header, in addition to its text.
 const BYTES_PER_HEADER: usize = 128;
 
@@ -50,9 +58,9 @@ const WAITING_BODY_BYTES_MAX: usize = 1 << 20;
 /// How long a large body waits for memory. The time counts toward the timeout for the body.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Pause between two attempts of a waiting body. Polling spares other requests a notification when
-/// they end.
-const WAIT_PAUSE: Duration = Duration::from_millis(10);
+/// Interval at which a waiting body tries again to get memory. It polls, so that other requests
+/// don't have to send a notification when they end.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The memory for all requests of a server.
 #[derive(Clone, Copy)]
@@ -68,13 +76,16 @@ struct BudgetState {
     waiting_bodies: Semaphore,
 }
 
-/// Decides how much of the budget a request may use: the limit for large requests, plus the reserve
-/// for small requests as many times as the discriminant says.
+/// Decides how full the budget may be for a request to still get memory.
 #[derive(Clone, Copy)]
 enum RequestClass {
-    Large = 0,
-    Small = 1,
-    TinyOfKnownClient = 2,
+    /// May fill the budget up to the limit for large requests.
+    Large,
+    /// May also use the reserve for small requests.
+    Small,
+    /// May also use a second reserve of that size. This class is for a client with a policy, and
+    /// covers only a tiny body and response.
+    TinyOfKnownClient,
 }
 
 /// The part of the budget that one request holds until this value is dropped.
@@ -134,8 +145,14 @@ impl MemoryBudget {
     /// Adds `bytes` to the reserved memory. Returns `false` instead if the sum would exceed the
     /// limit of `class`.
     fn take(self, bytes: usize, class: RequestClass) -> bool {
-        let reserves = class as usize * self.0.small_requests_reserve.load(Ordering::Relaxed);
-        let limit = self.0.large_requests_limit.load(Ordering::Relaxed) + reserves;
+        let reserve = self.0.small_requests_reserve.load(Ordering::Relaxed);
+        let large_limit = self.0.large_requests_limit.load(Ordering::Relaxed);
+        let limit = match class {
+            RequestClass::Large => large_limit,
+            RequestClass::Small => large_limit + reserve,
+            RequestClass::TinyOfKnownClient => large_limit + 2 * reserve,
+        };
+
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit);
         self.0
             .reserved
@@ -148,16 +165,15 @@ impl Reservation {
     /// Reserves memory for handling a body of `bytes` that has at most `values` JSON values.
     /// Returns `false` if the server is overloaded.
     pub(super) fn cover_body(&mut self, bytes: usize, values: usize) -> bool {
-        // The only bodies with more values are those of the Vault transit API, whose parser keeps a
-        // limited number.
-        let parsed = values.saturating_mul(BYTES_PER_VALUE).min(32 << 20);
+        let parsed = values.saturating_mul(BYTES_PER_VALUE).min(PARSED_BYTES_MAX);
         self.resize(bytes * BYTES_PER_BODY_BYTE + parsed)
     }
 
     /// Repeats [`Self::cover_body`] for a short time. Rejecting a large body is expensive, because
     /// it must be read anyway.
     pub(super) async fn wait_to_cover_body(&mut self, bytes: usize, values: usize) -> bool {
-        // Requests that hold much memory would wait for each other.
+        // Don't wait while holding much memory: such requests would each wait for the memory of
+        // the others.
         if self.held > WAITING_BODY_BYTES_MAX {
             return false;
         }
@@ -167,7 +183,7 @@ impl Reservation {
 
         let deadline = Instant::now() + WAIT_MAX;
         while Instant::now() < deadline {
-            sleep(WAIT_PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
             if self.cover_body(bytes, values) {
                 return true;
             }
@@ -255,23 +271,23 @@ mod tests {
     #[test]
     fn large_requests_and_unknown_clients_leave_memory_for_object_stores() {
         let budget = MemoryBudget::new();
-        let held = [
-            fill(budget, 1 << 20, true),
-            fill(budget, 0, false),
-            fill(budget, 0, true),
-        ];
-        assert!(held[1].len() >= 3000 && held[2].len() >= 3000);
+        let large = fill(budget, 1 << 20, true);
+        let of_unknown_clients = fill(budget, 0, false);
+        let of_known_clients = fill(budget, 0, true);
+        assert!(of_unknown_clients.len() >= 3000 && of_known_clients.len() >= 3000);
         assert_eq!(
             budget.0.reserved.load(Ordering::Relaxed),
             LARGE_REQUESTS_LIMIT + 2 * SMALL_REQUESTS_RESERVE
         );
-        drop(held);
+        drop((large, of_unknown_clients, of_known_clients));
         assert_eq!(budget.0.reserved.load(Ordering::Relaxed), 0);
     }
 
     #[test]
     fn the_budget_follows_a_memory_limit_in_both_directions() {
         let budget = MemoryBudget::new();
+
+        // A cluster state of 830 MiB leaves little of a limit of 1 GiB.
         budget.limit_to(&MemoryBudgets::within(Some(1 << 30), 830 << 20));
         let large = fill(budget, 1 << 20, true);
         assert!((10..20).contains(&large.len()) && fill(budget, 0, true).len() >= 500);

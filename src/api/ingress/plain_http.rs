@@ -22,6 +22,9 @@ const PLAIN_HTTP_RESPONSE: &[u8] =
 const REQUEST_PREFIXES: [&[u8; 5]; 6] =
     [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"DELET", b"OPTIO"];
 
+/// First five bytes of the PROXY protocol, in its versions 1 and 2.
+const PROXY_PREFIXES: [&[u8; 5]; 2] = [b"PROXY", b"\r\n\r\n\0"];
+
 /// Rejects a connection whose `first` bytes are those of a plain HTTP request or of the PROXY
 /// protocol. Any other connection is returned unread.
 ///
@@ -30,7 +33,7 @@ const REQUEST_PREFIXES: [&[u8; 5]; 6] =
 /// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O
 /// errors.
 pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<TcpStream> {
-    if matches!(&first, b"PROXY" | b"\r\n\r\n\0") {
+    if PROXY_PREFIXES.contains(&&first) {
         // Read the header, because closing a socket with unread data would reset the connection.
         let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await?;
         return Err(io::Error::other(rustls::Error::General(
@@ -48,6 +51,7 @@ pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<
     stream.write_all(PLAIN_HTTP_RESPONSE).await?;
     stream.shutdown().await?;
 
+    // For the same reason, discard further input until the client closes the connection.
     let mut rest = Vec::with_capacity(4096);
     let until_closed = async {
         while stream.read_buf(&mut rest).await.is_ok_and(|read| read > 0) {

@@ -60,11 +60,12 @@ pub(super) fn forwarded_peer(
             .record_forwarded(identity, presented);
     }
 
-    client.ip = headers
-        .last("x-forwarded-for")
-        .filter(|_| !tls.proxy.ignores_forwarded_for)
-        .and_then(parse_address)
-        .or(proxy.ip);
+    let forwarded_ip = if tls.proxy.ignores_forwarded_for {
+        None
+    } else {
+        headers.last("x-forwarded-for").and_then(parse_address)
+    };
+    client.ip = forwarded_ip.or(proxy.ip);
     Ok(Some(client))
 }
 
@@ -82,9 +83,9 @@ pub(super) fn forwarded_certificate(
 
 /// Parses the first certificate in a header value. It has one of these forms:
 ///
-/// * URL-encoded PEM, in which `+` stands for a space only if it does so in the first line (nginx,
-///   AWS);
-/// * the same as the field `Cert` of `X-Forwarded-Client-Cert` (Envoy);
+/// * URL-encoded PEM (nginx, AWS). A `+` is a base64 digit, unless the marker is written as
+///   `BEGIN+CERTIFICATE`, which shows that the proxy encodes spaces as `+`;
+/// * URL-encoded PEM in the field `Cert` of `X-Forwarded-Client-Cert` (Envoy);
 /// * base64 without the PEM markers, optionally URL-encoded, with commas between certificates
 ///   (HAProxy, Traefik).
 fn parse_certificate(value: &[u8]) -> Result<CertificateDer<'static>, ApiError> {
@@ -187,6 +188,7 @@ mod tests {
     #[test]
     fn the_forms_of_common_proxies_are_accepted() {
         let key = rcgen::KeyPair::generate().expect("a key");
+        // These characters ensure that the certificate's base64 contains a `+`.
         let parameters = rcgen::CertificateParams::new(vec![">".repeat(9)]).expect("parameters");
         let der = parameters
             .self_signed(&key)

@@ -1,10 +1,14 @@
 //! Limits how far a connection reads ahead of its request handlers.
 //!
-//! actix-web reads until the stream returns `Pending`, and then parses everything into queued
-//! requests, which take up to a hundred times the size of their text. It also closes the connection
-//! if it responds while the body of a queued request is incomplete. Each such *turn* of reading
-//! therefore passes on at most one complete request head, and none while the connection is busy
-//! with an earlier request.
+//! actix-web reads until the stream returns `Pending`. One such series of reads is called a *turn*
+//! here. After a turn, actix-web parses all input into queued requests, which causes two problems:
+//!
+//! * A queued request takes up to a hundred times the size of its text.
+//! * actix-web closes the connection if it responds while the body of a queued request is
+//!   incomplete.
+//!
+//! [`ReadAhead`] therefore ends a turn early. A turn passes on at most one complete request head
+//! (request line and headers), and none while the connection is busy with an earlier request.
 //!
 //! A head ends with a blank line, so no parsing is needed. A blank line in a body only costs
 //! another turn.
@@ -31,9 +35,11 @@ pub(super) enum Expected {
 /// What one connection may still read in its current turn.
 #[derive(Default)]
 pub(super) struct ReadAhead {
+    /// Whether a turn has begun, and no read has returned `Pending` since.
     is_in_turn: bool,
     /// Whether the connection was busy when the turn began.
     is_busy: bool,
+    /// Number of bytes that this turn may still pass on.
     bytes_left: usize,
     /// Whether the bytes need no search for blank lines.
     is_data: bool,
@@ -75,6 +81,8 @@ impl ReadAhead {
             return Poll::Ready(count);
         }
 
+        // Input is available, but this turn may not pass it on, so end the turn with `Pending`.
+        // Unless the connection is busy, the next turn can begin at once.
         self.has_backlog = self.is_busy;
         if !self.is_busy {
             context.waker().wake_by_ref();
@@ -93,33 +101,41 @@ impl ReadAhead {
         self.is_busy = expected == Expected::Nothing;
         self.may_end_head = expected == Expected::Lines;
 
-        (self.bytes_left, self.is_data) = match expected {
-            // Use up the rest, so that a stray line break doesn't hide that the client has
-            // disconnected.
-            Expected::Nothing => (self.bytes_left, false),
-            Expected::Lines => (HEAD_BYTES_PER_TURN, false),
-            Expected::Data(bytes) => (bytes.min(DATA_BYTES_PER_TURN), true),
+        self.is_data = matches!(expected, Expected::Data(_));
+        self.bytes_left = match expected {
+            // A busy connection gets no new allowance, but keeps what the previous turn has left.
+            // If it read nothing at all, a stray line break after a request would stay unread, and
+            // hide that the client has disconnected.
+            Expected::Nothing => self.bytes_left,
+            Expected::Lines => HEAD_BYTES_PER_TURN,
+            Expected::Data(bytes) => bytes.min(DATA_BYTES_PER_TURN),
         };
     }
 
-    /// Returns the length of `input` up to the line feed that would end one head too many.
+    /// Returns how many bytes of `input` may be passed on. That is all of them, unless a line feed
+    /// would complete a head that this turn may not complete. The count then stops before it.
     fn take_lines(&mut self, input: &[u8]) -> usize {
-        let mut start = 0;
+        let mut line_start = 0;
         let mut end = input.len();
-        for at in memchr::memchr_iter(b'\n', input) {
-            // A blank line may have a carriage return.
-            let is_blank = self.line_bytes + (at - start) <= 1;
-            if is_blank && self.follows_text && !std::mem::take(&mut self.may_end_head) {
-                end = at;
-                break;
+        for line_feed in memchr::memchr_iter(b'\n', input) {
+            // The line may have begun in earlier input. A blank line has at most one byte, which is
+            // its carriage return.
+            let is_blank = self.line_bytes + (line_feed - line_start) <= 1;
+            let ends_head = is_blank && self.follows_text;
+            if ends_head {
+                if !self.may_end_head {
+                    end = line_feed;
+                    break;
+                }
+                self.may_end_head = false;
             }
 
             self.follows_text = !is_blank;
             self.line_bytes = 0;
-            start = at + 1;
+            line_start = line_feed + 1;
         }
 
-        self.line_bytes += end - start;
+        self.line_bytes += end - line_start;
         end
     }
 }
@@ -132,19 +148,28 @@ mod tests {
 
     #[test]
     fn a_turn_completes_at_most_one_head_however_the_input_is_split() {
+        // Each row is one turn: what the connection expects, and the input that is passed on.
         let turns = [
+            // The turn completes the first head, and stops one byte before the end of the second.
             (Expected::Lines, "\r\nGET /a\r\n\r\nPUT /b\r\n\r"),
             (Expected::Nothing, ""),
+            // A blank line in the body ends the turn too, because it looks like the end of a head.
             (Expected::Lines, "\nbody\n"),
+            // Once the length of the body is known, blank lines don't matter.
             (Expected::Data(6), "\nxy\n\nz"),
             (Expected::Nothing, ""),
+            // Lines may also end without a carriage return.
             (Expected::Lines, "GET /c\n\nGET /d\n"),
         ];
+        // The final line feed would complete the last head, so the last turn must hold it back.
         let input = turns.map(|(_, text)| text).concat() + "\n";
+
         for read_size in 1..input.len() {
-            let (mut reader, mut rest) = (ReadAhead::default(), input.as_bytes());
+            let mut reader = ReadAhead::default();
+            let mut rest = input.as_bytes();
             for (expected, text) in turns {
-                let (before, context) = (rest.len(), Context::from_waker(Waker::noop()));
+                let before = rest.len();
+                let context = Context::from_waker(Waker::noop());
                 while let Poll::Ready(count @ 1..) =
                     reader.poll_take(&context, &rest[..read_size.min(rest.len())], || expected)
                 {

@@ -10,7 +10,7 @@ use keswick_base::limits::KEEP_ALIVE;
 use keswick_base::tasks::published::Published;
 use tokio::sync::Notify;
 
-use super::body::{BodySource, UnreadBody};
+use super::body::{BodySource, ReadProgress, UnreadBody};
 use super::connection::ClientChain;
 use super::connection_memory::ConnectionMemory;
 use super::memory::{MemoryBudget, Reservation, TINY_BODY_BYTES_MAX};
@@ -64,16 +64,26 @@ pub(super) struct Connection {
     /// Whether the client has requested a streamed response, such as a log, which outlasts its
     /// request.
     has_stream: Cell<bool>,
-    /// Number of HTTP/1.1 body bytes that a handler is waiting for, which is zero if the length is
-    /// unknown. `None` if no handler is waiting.
-    pub(super) awaited_body: Cell<Option<usize>>,
+    /// The part of an HTTP/1.1 request body that a handler is waiting for.
+    pub(super) awaited_body: Cell<AwaitedBody>,
     pub(super) memory: ConnectionMemory,
+}
+
+/// What the handler of an HTTP/1.1 request is waiting to receive.
+#[derive(Clone, Copy)]
+pub(super) enum AwaitedBody {
+    /// No handler is waiting for a body.
+    Nothing,
+    /// The body is chunked, or all of its declared bytes have arrived.
+    UnknownLength,
+    /// This number of bytes has not arrived yet.
+    Bytes(usize),
 }
 
 impl Connection {
     pub(super) fn new(peer: Peer, chain: ClientChain) -> Self {
         Self {
-            awaited_body: Cell::new(None),
+            awaited_body: Cell::new(AwaitedBody::Nothing),
             memory: ConnectionMemory::new(chain.bytes()),
             peer,
             chain,
@@ -105,10 +115,11 @@ impl Connection {
 
     /// Returns what an HTTP/1.1 connection is ready to receive.
     pub(super) fn expected_input(&self) -> Expected {
+        let is_busy = self.is_active() || self.has_stream.get();
         match self.awaited_body.get() {
-            None if self.is_active() || self.has_stream.get() => Expected::Nothing,
-            None | Some(0) => Expected::Lines,
-            Some(bytes) => Expected::Data(bytes),
+            AwaitedBody::Nothing if is_busy => Expected::Nothing,
+            AwaitedBody::Nothing | AwaitedBody::UnknownLength => Expected::Lines,
+            AwaitedBody::Bytes(bytes) => Expected::Data(bytes),
         }
     }
 
@@ -143,7 +154,11 @@ impl Connection {
 
     /// Returns whether the connection has been idle since the previous call.
     pub(super) fn was_idle_since_last_check(&self) -> bool {
-        !self.is_active() && self.is_quiet.replace(true)
+        if self.is_active() {
+            return false;
+        }
+        // Set the flag for the next call. Any activity until then clears it.
+        self.is_quiet.replace(true)
     }
 }
 
@@ -257,10 +272,13 @@ impl RequestHandler {
             connection.has_stream.set(true);
         }
 
-        if body.is_finished.is_none() {
+        // Read and discard the body of a request that was rejected without it.
+        if body.progress == ReadProgress::NotAttempted {
             body.receive(0, REQUEST_BODY_TIMEOUT).await;
         }
 
+        // A large response holds its memory until it has been sent. A tiny one needs no more than
+        // the base of the reservation.
         if let (ReplyBody::Bytes(bytes), Some(memory)) = (&mut reply.body, &mut body.reservation) {
             if bytes.len() > TINY_BODY_BYTES_MAX {
                 *bytes = memory.transfer_to(std::mem::take(bytes));
@@ -272,7 +290,7 @@ impl RequestHandler {
         HandledRequest {
             reply,
             reservation: body.reservation,
-            body_is_finished: body.is_finished == Some(true) || head.body_bytes == Some(0),
+            body_is_finished: body.progress == ReadProgress::Finished || head.body_bytes == Some(0),
         }
     }
 }

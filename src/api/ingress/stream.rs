@@ -36,14 +36,14 @@ impl IdentifiedStream {
     pub(super) fn new(
         stream: TlsStream<TcpStream>,
         connection: Rc<Connection>,
-        watches_heads: bool,
+        is_http1: bool,
     ) -> Self {
         Self {
             stream,
             connection,
             write_stall: None,
             read_ahead: ReadAhead::default(),
-            head_timer: watches_heads.then(RequestHeadTimer::default),
+            head_timer: is_http1.then(RequestHeadTimer::default),
         }
     }
 
@@ -63,19 +63,22 @@ impl IdentifiedStream {
 
         let available = ready!(Pin::new(&mut *stream).poll_fill_buf(context))?;
         let available = &available[..available.len().min(buffer.remaining())];
-        let count = ready!(
-            read_ahead.poll_take(context, available, || match head_timer {
-                Some(_) => connection.expected_input(),
-                None => Expected::Data(usize::MAX),
-            })
-        );
+        let is_http1 = head_timer.is_some();
+        let expected = || {
+            if is_http1 {
+                connection.expected_input()
+            } else {
+                // HTTP/2 frames are plain data of unlimited length.
+                Expected::Data(usize::MAX)
+            }
+        };
+        let count = ready!(read_ahead.poll_take(context, available, expected));
 
         if count > 0 {
             buffer.put_slice(&available[..count]);
             Pin::new(stream).consume(count);
-            connection
-                .memory
-                .record_input(count, head_timer.is_some() && !connection.is_active());
+            let is_head = is_http1 && !connection.is_active();
+            connection.memory.record_input(count, is_head);
             if let Some(head_timer) = head_timer {
                 head_timer.record_read(connection);
             }
@@ -120,7 +123,8 @@ impl AsyncRead for IdentifiedStream {
     ) -> Poll<io::Result<()>> {
         // Read no HTTP/1.1 requests while the peer reads no responses. actix-web would buffer any
         // number of responses that have no body.
-        if self.write_stall.is_some() && self.head_timer.is_some() {
+        let is_http1 = self.head_timer.is_some();
+        if is_http1 && self.write_stall.is_some() {
             return Poll::Pending;
         }
 
@@ -159,8 +163,9 @@ impl AsyncWrite for IdentifiedStream {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.stream).poll_flush(context);
 
-        // actix-web flushes after it has polled the handler and the response, so the connection may
-        // be ready for input now.
+        // Input that was held back during an earlier request (a backlog) has no waker. actix-web
+        // flushes after it has polled the handler and the response, so that request may have ended
+        // now. If so, wake the task to read the backlog.
         if result.is_ready() {
             let has_backlog = self.read_ahead.has_backlog;
             self.connection.memory.record_flushed(has_backlog);

@@ -75,6 +75,8 @@ struct Validity(Option<RangeInclusive<i64>>);
 
 impl Validity {
     /// Checks that a new certificate with this validity period may replace the current certificate.
+    /// Only the replacement of a valid certificate with an invalid one is rejected. An unknown
+    /// period counts as valid.
     fn check_can_replace(&self, current: &Self, now: Timestamp) -> Result<(), TlsError> {
         let is_invalid_now = |validity: &Self| {
             let times = validity.0.as_ref();
@@ -125,8 +127,14 @@ pub struct TlsState {
 struct TlsSource {
     files: TlsFiles,
     clients: ClientAuth,
-    /// The watched files, and whether the last check found a change.
-    watched: Mutex<(WatchedFiles, bool)>,
+    watch: Mutex<FileWatch>,
+}
+
+/// Detects changes of the TLS files.
+struct FileWatch {
+    files: WatchedFiles,
+    /// Whether the previous check found a change.
+    was_changing: bool,
 }
 
 /// Error from setting up TLS.
@@ -203,7 +211,10 @@ impl TlsState {
         let source = TlsSource {
             files: files.clone(),
             clients,
-            watched: Mutex::new((watched, false)),
+            watch: Mutex::new(FileWatch {
+                files: watched,
+                was_changing: false,
+            }),
         };
 
         let provider = provider();
@@ -221,20 +232,23 @@ impl TlsState {
         self.source = None;
     }
 
-    /// Reads the TLS files again if `is_forced` is set, or if the previous call found a change and
-    /// this one finds no further change. A renewal writes several files, one after the other.
-    /// Returns `None` if the files are not read. Blocks.
+    /// Reads the TLS files again if they have changed, or if `is_forced` is set. Returns `None` if
+    /// the files are not read. Blocks.
+    ///
+    /// A renewal writes several files, one after the other. A call that finds a change therefore
+    /// never reads them, and leaves that to the first call that finds no further change.
     pub(super) fn reload_if_changed(&self, is_forced: bool) -> Option<Result<Self, TlsError>> {
         let source = self.source.as_ref()?;
         // Ignore poisoning: the worst consequence is a late reload.
-        let (watched, was_changing) = &mut *source
-            .watched
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut watch = source.watch.lock().unwrap_or_else(PoisonError::into_inner);
 
-        let is_changing = watched.take_change();
-        let is_due = std::mem::replace(was_changing, is_changing) || is_forced;
-        (is_due && !is_changing).then(|| {
+        let is_changing = watch.files.take_change();
+        let was_changing = std::mem::replace(&mut watch.was_changing, is_changing);
+        if is_changing {
+            return None;
+        }
+
+        (was_changing || is_forced).then(|| {
             let next = Self::load(&source.files, source.clients, self.proxy.clone())?;
             next.check_can_replace(self)?;
             Ok(next)
@@ -522,6 +536,7 @@ mod tests {
             seconds: 1_800_000_000,
             nanos: 0,
         };
+        // The bounds are in seconds from now. `early` begins just beyond the allowed clock skew.
         let valid = |from, until| Validity(Some(now.seconds + from..=now.seconds + until));
         let (good, expired, early) = (valid(-9, 0), valid(-9, -1), valid(301, 309));
         for invalid in [&expired, &early] {

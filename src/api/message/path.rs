@@ -43,6 +43,8 @@ pub(crate) fn clean(path: &str) -> Cow<'_, str> {
 fn is_clean(path: &str) -> bool {
     let mut rest = path.as_bytes();
     while let [byte, after @ ..] = rest {
+        // The patterns are, in order: an empty segment, `.` at the end or before a slash, and `..`
+        // at the end or before a slash.
         if *byte == b'/'
             && let [b'/', ..] | [b'.'] | [b'.', b'/', ..] | [b'.', b'.'] | [b'.', b'.', b'/', ..] =
                 after

@@ -81,11 +81,12 @@ pub(crate) async fn dispatch(
     let body = receiver.receive(body_limit, body_timeout(timeout)).await;
     let body_facts = BodyFacts::of(request.head, &body, bytes_max);
 
-    // Queue a costly request behind the others of its client.
+    // Queue a costly request, such as a listing, behind the others of its client. The request holds
+    // its turn until this function returns.
     let _turn = match request.route.operation.costly_kind() {
         Some(kind) => match Box::pin(wait_for_turn(api, request, kind)).await {
+            Some(turn) => Some(turn),
             None => return refuse(api, call, request, &ApiError::Overloaded),
-            turn => turn,
         },
         None => None,
     };
@@ -117,8 +118,8 @@ pub(crate) async fn dispatch(
         result.unwrap_or(Err(ApiError::TimedOut))
     };
 
-    // A success turns into an error without memory for the response, or if a mandatory audit
-    // record can't be written.
+    // Record a success. It turns into an error if there is no memory for the response, or if a
+    // mandatory audit record can't be written.
     let result = match result {
         Ok(reply) if !reserve_memory(receiver, &reply) => Err(ApiError::MemoryLimit),
         Ok(reply) => match request.common.succeeded(reply.status).await {

@@ -1,4 +1,8 @@
 //! Explains to the operator why a client can't use a key. The client's response has fewer details.
+//!
+//! [`explain`] and [`explain_secret`] describe a failure when it occurs. A diagnosis later shows a
+//! summary of each client's failures, and [`update_summaries`] first marks or drops those that have
+//! been resolved since.
 
 use keswick_access::{KeyPart, Request};
 use keswick_base::clock::Timestamp;
@@ -24,13 +28,15 @@ pub(crate) fn explain(
     request: &Request<'_>,
     error: &KeyError,
 ) -> Option<(ClientProblemKind, String)> {
-    // The nodes report the problems of a sidecar's client, and only they know the causes.
+    // A sidecar forwards its client's requests to the nodes of a cluster. Only those nodes know the
+    // causes, so they report the problems.
     if !request.is_authorized() || api.gateway.is_sidecar() {
         return None;
     }
 
     let path = &request.info.path;
-    // Clients call the other operations to find out whether a key exists.
+    // Explain only operations that use a key, such as decrypt. Clients call the others, such as
+    // describe, to find out whether a key exists, so their failure is no problem.
     let name = USES
         .iter()
         .find_map(|operation| path.strip_prefix(operation.path()))?;
@@ -105,8 +111,9 @@ pub(crate) fn explain_secret(request: &Request<'_>, error: &ApiError) -> Option<
         .split_once('/')?;
 
     let (status, message) = status_and_message(error);
-    let needs_operator =
-        matches!(error, ApiError::Secret(SecretError::Limit(_))) || matches!(status, 413 | 501);
+    let is_at_limit = matches!(error, ApiError::Secret(SecretError::Limit(_)));
+    let is_too_large_or_unsupported = matches!(status, 413 | 501);
+    let needs_operator = is_at_limit || is_too_large_or_unsupported;
     needs_operator.then(|| format!("{KV_FAILURE_PREFIX}{message} (KV secret '{secret:.200}')"))
 }
 
@@ -116,12 +123,16 @@ pub(crate) fn update_summaries(api: &Api, summaries: &mut Vec<ClientProblemSumma
         update_removed_key(api, summary);
         update_disabled_key(api, summary);
         update_version(api, summary);
-        summary.kind != ClientProblemKind::MissingKey || retain_missing_keys(api, summary)
+        if summary.kind == ClientProblemKind::MissingKey {
+            retain_missing_keys(api, summary)
+        } else {
+            true
+        }
     });
 }
 
-/// Drops the keys that exist now, because MinIO tries to use its key before it creates the key.
-/// Returns whether a key is still missing.
+/// Drops the keys that exist now from `summary`. They were no real problem, because MinIO tries to
+/// use its key before it creates the key. Returns whether the summary is still needed.
 fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
     let exists = |name: &String| {
         api.cluster
@@ -131,11 +142,12 @@ fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
     };
     let created = summary.keys.extract_if(.., exists).collect::<Vec<_>>();
 
-    if summary
+    // The message is about the key of the latest failure. If that key exists now, name another one.
+    let is_message_outdated = summary
         .whole_key
         .as_ref()
-        .is_some_and(|name| created.contains(name))
-    {
+        .is_some_and(|name| created.contains(name));
+    if is_message_outdated {
         let Some(name) = summary.keys.first() else {
             return false;
         };
@@ -168,7 +180,8 @@ fn update_version(api: &Api, summary: &mut ClientProblemSummary) {
         && let Some(name) = summary.keys.first()
         && cluster.has_usable_version(name, number)
     {
-        // A rotation reuses the number of a lost version, but generates another secret.
+        // A version that was created after the failure has only the number of the missing one: a
+        // rotation reuses the number of a lost version, but generates another secret.
         let is_number_reused = summary.kind == ClientProblemKind::BadCiphertext
             && cluster.version_created_at(name, number) > summary.occurred_at;
 

@@ -1,9 +1,13 @@
 //! Keeps MinIO from starting while it can't use its default key.
 //!
 //! MinIO's first request is for a data key, and it creates the key if that is missing. Releases
-//! before April 2024 begin with the create. If either request gets the usual denial, MinIO starts
-//! without its encrypted configuration, and stores new objects unencrypted until its next start.
-//! A denial with any other text makes it exit.
+//! before April 2024 begin by creating the key. If either request is denied with the usual error
+//! text, MinIO starts without its encrypted configuration, and stores new objects unencrypted until
+//! its next start. A denial with any other text makes it exit.
+//!
+//! This module therefore chooses the error for a rejected request. `refusal.into()` gives the usual
+//! text. [`ApiError::ObjectStoreDenied`] and [`ApiError::CreateDenied`] have other texts, and stop
+//! MinIO.
 
 use keswick_access::Refusal;
 use keswick_base::name::KeyName;
@@ -19,8 +23,9 @@ use crate::request::routed_request::RoutedRequest;
 /// Body of MinIO's first request. Its context is `{}`.
 const FIRST_BODY: &[u8] = br#"{"context":"e30="}"#;
 
-/// Returns whether a request may be MinIO's first one. A sidecar encodes the `body` again, so the
-/// node that denies the request can't tell.
+/// Returns whether a request may be MinIO's first one. A sidecar must check this itself: it encodes
+/// the `body` again when it forwards the request, so the node that denies the request can't
+/// recognize it.
 pub(super) fn may_be_first_request(head: &RequestHead<'_>, body: &Body) -> bool {
     (matches!(body, Body::Complete(bytes) if bytes == FIRST_BODY) || head.may_have_lost(body))
         && head.path.starts_with(Operation::Generate.path())
@@ -55,21 +60,25 @@ pub(super) async fn error_after_body(
     refusal: Refusal,
     body: &Body,
 ) -> ApiError {
+    if !is_denied_data_key(api, request, refusal) {
+        return error_for_any_body(api, request, refusal).await;
+    }
+
     match body {
-        _ if !is_denied_data_key(api, request, refusal) => {
-            error_for_any_body(api, request, refusal).await
-        }
         Body::Complete(bytes) if bytes == FIRST_BODY => ApiError::ObjectStoreDenied,
         // In these cases the body is unknown, so the request may be MinIO's first one.
         Body::Complete(_) if request.head.may_have_lost(body) => ApiError::LostBody,
         Body::Overloaded => ApiError::MemoryLimit,
         Body::TimedOut => ApiError::BodyTimedOut,
+        // This is not MinIO's first request, or its client is gone.
         Body::Complete(_) | Body::TooLarge | Body::Aborted => refusal.into(),
     }
 }
 
-/// Returns the error for a rejected request whose body doesn't matter. A denied create gets the
-/// usual text only if the client can use the key, so that MinIO starts only then.
+/// Returns the error for a rejected request whose body doesn't matter.
+///
+/// A client that may not create a key gets the usual text only if it may decrypt with the key, and
+/// the key exists and gives data keys. In that case it is safe for MinIO to start.
 async fn error_for_any_body(api: &Api, request: &RoutedRequest<'_>, refusal: Refusal) -> ApiError {
     if !is_denied(request, refusal, Operation::Create) {
         return refusal.into();

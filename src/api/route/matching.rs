@@ -9,7 +9,9 @@ use crate::message::path;
 #[derive(Debug)]
 pub(crate) enum RouteMatch<'a> {
     Route {
+        /// Index of the route in [`ROUTES`].
         index: usize,
+        /// The percent-decoded request path.
         path: Cow<'a, str>,
     },
     /// Redirect to this path. The caller appends the request's query.
@@ -28,6 +30,7 @@ pub(crate) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
         return found;
     }
 
+    // Redirect a path that lacks only the trailing slash of a route.
     let with_slash = format!("{cleaned}/");
     let mut routes = ROUTES.iter().filter(|route| route.exists(is_clustered));
     if routes.any(|route| route.path == with_slash) {
@@ -56,10 +59,13 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
             decoded == route.path
         };
 
-        if matches
-            && route.exists(is_clustered)
-            && (matches!(decoded, Cow::Borrowed(_)) || fixed_part_matches(raw, route.path))
-        {
+        if !matches || !route.exists(is_clustered) {
+            continue;
+        }
+
+        // Decoding has turned any `%2F` into a slash, so check a path with escapes again.
+        let has_escapes = matches!(decoded, Cow::Owned(_));
+        if !has_escapes || fixed_part_matches(raw, route.path) {
             return Some(RouteMatch::Route {
                 index,
                 path: decoded,

@@ -155,6 +155,10 @@ const fn secret_route(right: SecretRight, method: &'static str) -> Route {
 }
 
 /// All routes. The most frequently called ones come first, and those of the KV API last.
+///
+/// The last argument of [`route()`], [`key_route`] and [`policy_route`] is the maximum body size in
+/// bytes, and that of [`cluster_route`] is the timeout in seconds. [`server_route`] takes the
+/// timeout in seconds, and whether the configuration may open the route to unauthenticated clients.
 pub(crate) static ROUTES: [Route; 83] = [
     key_route(
         keswick_keys::Operation::Decrypt,

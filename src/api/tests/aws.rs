@@ -1,4 +1,6 @@
 //! Tests of which clients can sign AWS KMS requests.
+//!
+//! A policy is written as `(client, allow rules, deny rules)`.
 
 use keswick_keystore::testing::memory::MemoryStore;
 
@@ -17,6 +19,9 @@ async fn only_a_key_hash_is_accepted_as_an_access_key_id() {
     // that a policy lists instead of an identity.
     let (disabled_admin, plain_name) = (Identity::from("disabled"), Identity::from("my-app"));
     let policy = (&plain_name, &["/v1/key/list/*"][..], &[][..]);
+
+    // Get correct secrets for both names from a server that still has an admin. Requests that are
+    // signed with them must fail nevertheless.
     let former_admin = identity(1);
     let store = Arc::new(MemoryStore::new());
     let before = TestApi::new(store.clone(), aws_enabled(), &former_admin, policy);

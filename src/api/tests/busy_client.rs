@@ -1,4 +1,6 @@
 //! Tests that one client's listings delay no other request.
+//!
+//! A policy is written as `(client, allow rules, deny rules)`.
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};

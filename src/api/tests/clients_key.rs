@@ -1,4 +1,7 @@
-//! Tests of the key from which the secrets of AWS KMS clients are derived.
+//! Tests of the *clients key*, from which the secrets of AWS KMS clients are derived. A client that
+//! could use this key could impersonate any other, so only the admin may use it.
+//!
+//! A policy is written as `(client, allow rules, deny rules)`.
 
 use keswick_base::name::KeyName;
 use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
@@ -15,6 +18,7 @@ const KEY_RULES: &[&str] = &[
     "/v1/key/restore/*",
 ];
 
+/// Returns settings that enable the AWS KMS API, with `name` as the clients key.
 fn with_key(name: &str) -> AwsSettings {
     AwsSettings {
         is_enabled: true,
@@ -29,6 +33,9 @@ async fn a_clients_key_created_by_a_client_cannot_authenticate_the_admin() {
     let store = Arc::new(MemoryStore::new());
     let policy = (&client, KEY_RULES, &[][..]);
     let before = TestApi::new(store.clone(), AwsSettings::default(), &admin, policy);
+
+    // `before` treats each key as an ordinary one, so the client can derive anyone's secret from
+    // it. `after` is the same server once the key has been configured as the clients key.
     for (creator, key) in [(&client, "planted"), (&admin, "proper")] {
         before.create(creator, key).await;
         let after = TestApi::new(store.clone(), with_key(key), &admin, policy);
@@ -41,6 +48,8 @@ async fn a_clients_key_created_by_a_client_cannot_authenticate_the_admin() {
         };
         // Clients with a secret from the existing key can still log in.
         assert_eq!(list(&client).await.0, 200, "{key}");
+
+        // The admin's secret is accepted only if the admin has created the key.
         let (status, text) = list(&admin).await;
         assert_eq!(status == 200, key == "proper", "{key}: {text}");
         assert!(
@@ -109,8 +118,12 @@ async fn a_recreated_clients_key_is_protected() {
     let policy = (&client, KEY_RULES, &[][..]);
     let server = TestApi::new(store.clone(), with_key("s3-clients"), &admin, policy);
     let other = TestApi::new(store, AwsSettings::default(), &admin, policy);
+
+    // Through a server that doesn't know the name, the client creates an ordinary key.
     other.create(&client, "s3-clients").await;
     assert_eq!(other.hmac(&client, "s3-clients").await, 200);
+
+    // The admin replaces it with a real clients key, which the other server protects too.
     let deletion = server.kes_request(&admin, "/v1/key/delete/s3-clients", "");
     assert_eq!(deletion.await.0, 200);
     server.create(&admin, "s3-clients").await;

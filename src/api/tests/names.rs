@@ -1,4 +1,6 @@
 //! Tests of key names in a case-insensitive keystore.
+//!
+//! A policy is written as `(client, allow rules, deny rules)`.
 
 use keswick_keystore::testing::fault_store::FaultStore;
 use keswick_keystore::testing::memory::MemoryStore;

@@ -1,4 +1,6 @@
 //! Tests Vault transit's listing with more keys than fit into one response.
+//!
+//! A policy is written as `(client, allow rules, deny rules)`.
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;

@@ -1,7 +1,8 @@
 //! Handlers of `hmac`, `verify`, `hash` and `random` in the Vault transit API.
 //!
-//! An HMAC is that of the KES API. It uses SHA-256, doesn't change with a rotation, and is labelled
-//! as version 1. Only a key from Vault has one for each imported version.
+//! HMACs are computed as in the KES API. They use SHA-256, don't change when the key is rotated,
+//! and are labelled as version 1. The exception is a key that was imported from Vault, which has a
+//! separate HMAC key for each imported version.
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
@@ -25,6 +26,9 @@ use crate::request::routed_request::RoutedRequest;
 
 /// The only algorithm of an HMAC, and the default algorithm of a hash.
 const SHA_256: &str = "sha2-256";
+
+/// Version number that selects the key's default version for HMACs.
+const DEFAULT_VERSION: u32 = 0;
 
 const OTHER_VERSION: &str =
     "key_version must be 1 or an imported version; HMACs do not change with a rotation";
@@ -56,7 +60,7 @@ pub(super) async fn hmac(
     }
 
     let data = validate_request(body.data)?;
-    let version = key_version(&data, 0)?;
+    let version = key_version(&data, DEFAULT_VERSION)?;
     let verifies = matches!(call, TransitOperation::Verify(_));
 
     if data.batch.is_some() {
@@ -83,7 +87,7 @@ pub(super) async fn hmac(
     }
 }
 
-/// Returns the `key_version` of `item`, or `default` if it has none.
+/// Returns the `key_version` of `item`, or `default` if it is missing or 0.
 fn key_version(item: &TransitRequest, default: u32) -> Result<u32, ApiError> {
     let Some(requested) = item.key_version else {
         return Ok(default);
@@ -104,6 +108,7 @@ async fn compute(
     default_version: u32,
 ) -> Result<SecretString, ApiError> {
     let version = key_version(&item, default_version)?;
+    // The parser puts the input into the field `plaintext`.
     let input = item
         .plaintext
         .ok_or_else(|| invalid_request("missing input for HMAC"))?;
@@ -124,6 +129,7 @@ async fn verify(
     request: &RoutedRequest<'_>,
     item: TransitRequest,
 ) -> Result<bool, ApiError> {
+    // The parser puts the HMAC to verify, with its version, into the field `ciphertext`.
     let (version, expected) = match item.ciphertext {
         None => {
             return Err(invalid_request(
@@ -149,8 +155,8 @@ async fn verify(
     Ok(actual[..].ct_eq(&expected).into())
 }
 
-/// Returns the key version and the HMAC of `input`, or `None` if `version` gives no HMACs. 0
-/// selects the default version.
+/// Returns the key version and the HMAC of `input`, or `None` if `version` gives no HMACs.
+/// `version` may be [`DEFAULT_VERSION`].
 async fn versioned_hmac(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -179,18 +185,13 @@ pub(super) async fn hash(
         .ok_or_else(|| ApiError::Unusable(format!("unsupported algorithm {algorithm}").into()))?;
     let encode = encoder(body.format.as_deref().unwrap_or("hex"))?;
 
-    let input = match validate_request(body.data)? {
-        TransitRequest {
-            plaintext: None, ..
-        } => return Err(invalid_request("input missing")),
-        TransitRequest { batch: Some(_), .. } => {
-            return Err(invalid_request("batch_input is not supported for hashes"));
-        }
-        TransitRequest {
-            plaintext: Some(input),
-            ..
-        } => input,
+    let data = validate_request(body.data)?;
+    let Some(input) = data.plaintext else {
+        return Err(invalid_request("input missing"));
     };
+    if data.batch.is_some() {
+        return Err(invalid_request("batch_input is not supported for hashes"));
+    }
 
     let sum = offload_if_large(input.expose().len(), move || hash.digest(input.expose())).await?;
     Ok(text_reply(request, "sum", &SecretString::new(encode(&sum))))
@@ -204,6 +205,8 @@ pub(super) fn random(
 ) -> Result<Reply, ApiError> {
     let settings: RandomSettings = settings(body)?;
 
+    // The arguments come in reverse order, so a number of bytes comes first. It takes precedence
+    // over the number in the body. An invalid number is rejected below as too large.
     let mut arguments = arguments.of(request.head).peekable();
     let count = arguments.next_if(|last| last.starts_with(|c: char| c.is_ascii_digit()));
     let count = count

@@ -26,6 +26,9 @@ use crate::message::incoming::Body;
 use crate::message::reply::Reply;
 use crate::request::routed_request::RoutedRequest;
 
+/// Version in the [`TransitQuery`] of a request that has no ciphertext.
+const NO_VERSION: u32 = 0;
+
 pub(super) async fn encrypt(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -124,9 +127,10 @@ pub(super) async fn data_key(
     let requested = requested_version(&body)?;
     // `None` if the field is missing, and `Some(None)` if it is not a valid number.
     let bits = body.bits.map(|bits| bits.0);
-    let (context, query) = context_of(body, 0);
+    let (context, query) = context_of(body, NO_VERSION);
 
     let (plaintext, ciphertext) = match bits {
+        // 256 bits is the default, and the only length that the KES API generates.
         None | Some(Some(256)) => {
             let generate = Transit(Generate { context }, query);
             let key = api
@@ -168,7 +172,7 @@ fn encrypt_input(mut body: TransitRequest) -> Result<Transit<Encrypt>, ApiError>
         .plaintext
         .take()
         .ok_or_else(|| invalid_request("missing plaintext to encrypt"))?;
-    let (context, query) = context_of(body, 0);
+    let (context, query) = context_of(body, NO_VERSION);
     Ok(Transit(Encrypt { plaintext, context }, query))
 }
 
@@ -291,12 +295,17 @@ fn check_version(
     requested: Option<u32>,
     ciphertext: &[u8],
 ) -> Result<(), ApiError> {
-    let Some(requested) = requested.filter(|version| *version != version_of(ciphertext)) else {
+    let Some(requested) = requested else {
         return Ok(());
     };
-
     let latest = version_of(ciphertext);
+    if requested == latest {
+        return Ok(());
+    }
+
     // During a rotation, all nodes have the new version before any of them reports it to a client.
+    // If this node has the requested version but doesn't encrypt with it yet, return a temporary
+    // error, so that the client retries.
     let stage = api
         .cluster
         .as_ref()
@@ -327,8 +336,9 @@ fn ciphertext_of(request: &mut TransitRequest) -> Result<(u32, Vec<u8>), ApiErro
         .ok_or_else(|| invalid_request("missing ciphertext to decrypt"))
 }
 
-/// Returns the KES context for `request`, which combines its context and associated data. The query
-/// has `version`, and the length of the first part.
+/// Returns the KES context for `request`, which combines Vault's fields `context` and
+/// `associated_data`. Also returns what a key imported from Vault needs in addition: the `version`
+/// in the ciphertext's prefix, and the length of the field `context`.
 fn context_of(request: TransitRequest, version: u32) -> (Vec<u8>, TransitQuery) {
     let context_bytes = request.context.len().try_into().unwrap_or(u32::MAX);
     (

@@ -18,14 +18,17 @@ use crate::route::Operation;
 
 /// Returns the Vault response for `error`.
 pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {
-    let (status, text) = match (call.operation(), status_and_text(call, error)) {
-        (Operation::Key(_), response) => response,
-        (Operation::Secret(_), _) if matches!(error, ApiError::Secret(SecretError::Absent)) => {
+    let (status, text) = status_and_text(call, error);
+    let (status, text) = match call.operation() {
+        Operation::Key(_) => (status, text),
+        Operation::Secret(_) if matches!(error, ApiError::Secret(SecretError::Absent)) => {
             (404, "".into())
         }
-        (Operation::Secret(_), (413, text)) => (400, text),
-        (_, (404, text)) => (503, without_words_of_absence(&text)),
-        (_, (status, text)) => (status, without_words_of_absence(&text)),
+        Operation::Secret(_) if status == 413 => (400, text),
+        // A KV client replaces its key if it believes that its secret is missing. No other error
+        // may therefore look like a missing secret, either in its status or in its text.
+        _ if status == 404 => (503, without_words_of_absence(&text)),
+        _ => (status, without_words_of_absence(&text)),
     };
 
     Reply {

@@ -14,7 +14,8 @@ const FIELDS_MAX: usize = 64;
 /// Number of bytes by which the JSON may exceed the form. This bounds the memory for escapes.
 const GROWTH_BYTES_MAX: usize = 4096;
 
-/// Returns whether `body` is a form. `curl -d` sends JSON with the content type of a form.
+/// Returns whether `body` is a form. The content type alone doesn't show that, because `curl -d`
+/// also sends JSON with the content type of a form.
 pub(super) fn is_form(head: &RequestHead<'_>, body: &Body) -> bool {
     let Body::Complete(bytes) = body else {
         return false;
@@ -54,6 +55,8 @@ fn encode(form: &[u8]) -> Option<Bytes> {
         return None;
     }
 
+    // Write to a buffer of a fixed size, which fails if the JSON grows too much. Each write shrinks
+    // `unused` to the rest of the buffer.
     let mut json = Zeroizing::new(vec![0; form.len() + GROWTH_BYTES_MAX]);
     let mut unused = json.as_mut_slice();
     serde_json::to_writer(&mut unused, &object).ok()?;

@@ -79,7 +79,10 @@ pub(super) async fn create(
     if settings.convergent_encryption == Some(true) {
         return Err(invalid_request("convergent encryption is not supported"));
     }
-    if settings.min_decryption_version > Some(1) {
+    if settings
+        .min_decryption_version
+        .is_some_and(|version| version > 1)
+    {
         return Err(invalid_request(VERSIONS_ONE_BY_ONE));
     }
 
@@ -108,7 +111,8 @@ pub(super) async fn create(
         }
     };
 
-    // An edge server can't create signing keys, but clients also send this for a key that exists.
+    // An edge server can't create signing keys, and reports that even if the key exists. Clients
+    // also request the creation of existing keys, so look the key up in that case.
     let is_unsupported = |error: &StoreError| matches!(error, StoreError::Unsupported { .. });
     let exists = match &creation {
         Err(KeyError::Store(_, error)) if is_unsupported(error) && signing_type.is_some() => {
@@ -184,17 +188,19 @@ pub(super) async fn configure(
         is_protected: settings.deletion_allowed.map(|is_allowed| !is_allowed),
     };
 
-    // Ceph 18 and 19 delete a key only after an empty response, as older releases of Vault sent it.
-    // Other clients read the key from the response, and unlike Ceph they send a user agent.
-    let is_ceph = (requested.every, requested.is_protected) == (None, Some(false))
-        && !has_user_agent(request.head);
+    let requests_no_change = requested.every.is_none() && requested.is_protected.is_none();
+    let allows_deletion = requested.is_protected == Some(false);
+
+    // Before Ceph 18 and 19 delete a key, they send a request that only allows the deletion. They
+    // continue only after an empty response, as older releases of Vault sent it. Other clients read
+    // the key from the response, and unlike Ceph they send a user agent.
+    let is_ceph = allows_deletion && requested.every.is_none() && !has_user_agent(request.head);
 
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
-    // A request that changes nothing must not report success for a missing key either.
-    if settings.min_decryption_version.is_some()
-        || (requested.every, requested.is_protected) == (None, None)
-    {
+    // Read the key to check a requested minimum version. Also read it if the request changes
+    // nothing, because no later step would notice that the key is missing.
+    if settings.min_decryption_version.is_some() || requests_no_change {
         let key = api.keys().describe_before_change(&permission).await?;
         check_min_decryption_version(settings.min_decryption_version, key.as_ref())?;
         if key.is_none() {
@@ -202,10 +208,16 @@ pub(super) async fn configure(
         }
     }
 
-    let change = api.keys().needed_settings(&permission, requested).await?;
-    let may_stay_protected = change.is_none() && requested.is_protected == Some(false);
-    let change = change.unwrap_or(Configure {
-        is_protected: requested.is_protected.filter(|protects| *protects),
+    // Drop the entries that turn off a setting which is already off. `None` means that this is an
+    // edge server that may not read the current settings. It then leaves a protection in place.
+    let needed = api.keys().needed_settings(&permission, requested).await?;
+    let may_stay_protected = needed.is_none() && allows_deletion;
+    let change = needed.unwrap_or(Configure {
+        is_protected: if allows_deletion {
+            None
+        } else {
+            requested.is_protected
+        },
         ..requested
     });
 
@@ -234,16 +246,21 @@ pub(super) async fn configure(
     )))
 }
 
-/// Returns whether the client has sent a user agent. An agent of Vault or OpenBao sends its own,
-/// and appends that of its client after a semicolon.
+/// Returns whether the original client has sent a user agent.
 fn has_user_agent(head: &RequestHead<'_>) -> bool {
-    head.headers
-        .text("user-agent")
-        .is_some_and(|text| !text.contains(" API Proxy/") || text.contains("); "))
+    let Some(user_agent) = head.headers.text("user-agent") else {
+        return false;
+    };
+
+    // The proxies of Vault and OpenBao send their own, such as `Vault Agent API Proxy/2.7.2 (…)`.
+    // If their client has sent one too, they append it after a semicolon.
+    let is_from_proxy = user_agent.contains(" API Proxy/");
+    let has_appended_client = user_agent.contains("); ");
+    !is_from_proxy || has_appended_client
 }
 
-/// Accepts a `requested` minimum version only if `key` has it already. An unknown key is assumed to
-/// have version 1.
+/// Accepts a `requested` minimum version only if it changes nothing, which means that it is the
+/// lowest usable version of `key`. If the key could not be read, that version is assumed to be 1.
 fn check_min_decryption_version(
     requested: Option<u64>,
     key: Option<&KeyDescription>,
@@ -279,6 +296,7 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     // As in OpenBao, 0 means no limit.
     match limit.filter(|limit: &usize| *limit > 0) {
         Some(limit) if limit <= names.len() => names.truncate(limit),
+        // The listing is complete.
         _ if listing.continue_at.is_empty() => {}
         _ => {
             return Err(invalid_request(
@@ -287,6 +305,7 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
         }
     }
 
+    // Vault responds to an empty listing with 404.
     if names.is_empty() {
         return Err(
             KeyError::store(keswick_keys::gateway::StoreCall::List, StoreError::NotFound).into(),
@@ -300,15 +319,17 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     .await
 }
 
-/// Returns the path under which a listing is authorized and recorded if the client may list only
-/// some keys: that of its first rule. Returns `None` to keep `path`, which lists all keys.
+/// Returns a replacement for `path`, which lists all keys, if the client may list only some keys.
+/// The replacement is the path of the first pattern that the client may list, and the request is
+/// authorized and audited under it. Returns `None` if the client may list all keys, or none.
 pub(super) async fn allowed_listing(api: &Api, peer: &Peer, path: &str) -> Option<String> {
     let identity = peer.identity.as_ref().ok()?;
     if api.guard().policy_allows(identity, path) {
         return None;
     }
 
-    // Outdated rules would hide keys. Ignore a failure: the guard decides whether they are too old.
+    // Get the latest policies, because outdated ones could hide keys. Ignore a failure: the
+    // authorization of the request decides later whether this node's policies are too old.
     let _ = api.authorizer.catch_up().await;
     let patterns = api.keys().allowed_list_patterns(identity);
     Some([keswick_keys::Operation::List.path(), patterns.first()?].concat())
@@ -332,7 +353,10 @@ fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError
     }
 
     // Accept a minimum version of 0 or 1, which restricts nothing.
-    if settings.min_encryption_version > Some(1) {
+    if settings
+        .min_encryption_version
+        .is_some_and(|version| version > 1)
+    {
         return Err(invalid_request(VERSIONS_ONE_BY_ONE));
     }
 
@@ -359,6 +383,7 @@ fn usable_versions(key: &KeyDescription) -> Vec<(u32, i64)> {
         .map(|version| (version.version, seconds(&version.created_at)))
         .collect();
 
+    // A key whose description lists no versions has only the first.
     if key.versions.is_empty() {
         versions.push((1, seconds(&key.created_at)));
     }
@@ -431,6 +456,8 @@ mod tests {
             })
             .ok()
         };
+
+        // `None` means that the period is rejected, and `Some(Some(n))` that it counts as n hours.
         for (period, expected) in [
             (0, Some(Some(0))),
             (3600, Some(Some(1))),

@@ -28,8 +28,8 @@ const TOKEN_LEASE_SECONDS: u64 = 32 * 24 * 3600;
 /// half of the lifetime, logs in again only after a refusal, and stops working when 30 s are left.
 const REFUSED_RENEWAL_SECONDS: u64 = 65;
 
-/// Shortest `ttl` of a role whose tokens are ever refused a renewal. OpenBao's agent renews a token
-/// right after its login.
+/// Renewals are refused only for roles whose `ttl` is at least this many seconds. OpenBao's agent
+/// renews a token right after its login, so with a shorter `ttl` even that renewal could fail.
 const REFUSED_RENEWAL_TTL_MIN: u64 = 80;
 
 /// Placeholder token for a client that authenticates with its certificate.
@@ -71,12 +71,12 @@ pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
         }
     };
 
-    let token = first
+    // Use an empty token header only if the request has no other token.
+    let nonempty = first
         .into_iter()
         .chain(second)
-        .find(|token| !token.is_empty())
-        .or_else(bearer)
-        .or(first)?;
+        .find(|token| !token.is_empty());
+    let token = nonempty.or_else(bearer).or(first)?;
     let token = std::str::from_utf8(token).unwrap_or_default();
     (token != CERTIFICATE_TOKEN).then_some(token)
 }
@@ -125,7 +125,8 @@ pub(super) async fn approle_login(
     Ok(token_reply(api, request, key.to_text().expose(), &identity))
 }
 
-/// Handles a renewal, which extends no token.
+/// Handles a renewal. No token is ever extended, so this returns the client's current token. For a
+/// login token that expires soon it fails instead, which makes the client log in again.
 pub(super) async fn renew(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let reply = confirm_token(api, request).await?;
 
@@ -162,6 +163,7 @@ pub(super) async fn create_token(
     let parent = current_token(request);
     let expires_at = Timestamp::now().seconds.saturating_add_unsigned(seconds);
 
+    // The child of a login token is a copy that may expire earlier.
     if identity.login_role().is_some() {
         let logins = &api.routes.load().logins;
         let mut child = logins.verify(parent).map_err(|_| Refusal::NotAllowed)?;
@@ -193,8 +195,8 @@ fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
     let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let unsupported = [
         ("policies", !settings.policies.is_empty()),
-        ("num_uses", settings.num_uses > Some(0)),
-        ("period", settings.period > Some(0)),
+        ("num_uses", settings.num_uses.is_some_and(|uses| uses > 0)),
+        ("period", settings.period.is_some_and(|period| period > 0)),
         ("id", is_set(&settings.id)),
         ("entity_alias", is_set(&settings.entity_alias)),
     ];

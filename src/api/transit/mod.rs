@@ -44,22 +44,32 @@ use crate::route::{Route, index_of};
 /// Maximum body size of key settings, logins and requests for random bytes.
 const SETTINGS_BYTES_MAX: usize = 4096;
 
-/// Finds the Vault route for a request. Returns `None` if the path belongs to another API, and
-/// `Some(None)` for an unsupported Vault path.
-pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<TransitRoute<'a>>> {
+/// A request that gets a response in Vault's format.
+pub(crate) enum VaultRequest<'a> {
+    /// The request has this route.
+    Routed(TransitRoute<'a>),
+    /// No handler serves the request.
+    Unserved,
+}
+
+/// Finds the Vault route for a request. Returns `None` if the request belongs to another API.
+pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<VaultRequest<'a>> {
     let routes = api.routes.load();
     let Some(settings) = routes
         .transit()
         .filter(|settings| settings.has(head.path) || unserved::is_for_another_engine(api, head))
     else {
-        return unserved::needs_vault_response(api, head).then_some(None);
+        // This API is disabled or doesn't have the path, but the client may still be one of Vault.
+        return unserved::needs_vault_response(api, head).then_some(VaultRequest::Unserved);
     };
 
     let found = settings
         .find(head)
-        .or_else(|| route::find_login(&routes.logins, head))
-        .filter(|_| !unserved::has_namespace(head));
-    Some(found)
+        .or_else(|| route::find_login(&routes.logins, head));
+    Some(match found {
+        Some(found) if !unserved::has_namespace(head) => VaultRequest::Routed(found),
+        _ => VaultRequest::Unserved,
+    })
 }
 
 /// Rejects a request that has arrived at the port of another API.
@@ -68,42 +78,44 @@ pub(crate) fn wrong_port(api: &Api) -> Reply {
     TransitOperation::Unsupported.error_reply(&ApiError::WrongPort)
 }
 
-/// Responds to a Vault API request. `found` is the route that [`find`] returned.
+/// Responds to a Vault API request. `vault_request` is the result of [`find`].
 pub(crate) async fn respond(
     api: &Api,
-    found: Option<TransitRoute<'_>>,
+    vault_request: VaultRequest<'_>,
     head: &RequestHead<'_>,
     client: &Client<'_>,
     body: &mut impl BodyReceiver,
 ) -> Reply {
     let mut peer = client.peer_or_anonymous();
 
-    // A client that logs in with its certificate has no token yet, and may send an empty one.
-    let is_certificate_login =
-        found.as_ref().map(|found| found.call) == Some(TransitOperation::LogInByCertificate);
+    // A token replaces the identity of the certificate, unless a required certificate is missing.
     let lacks_certificate = !client.has_certificate() && requires_certificate(api);
-    if !lacks_certificate
-        && let Some(token) = login::api_key_token(head.headers)
-        && !(is_certificate_login && token.is_empty())
-    {
+    if !lacks_certificate && let Some(token) = identifying_token(&vault_request, head) {
         let ip = peer.ip;
         let identity = client.last_token.identify(token, &api.routes.load().logins);
         peer = Cow::Owned(Peer { ip, identity });
     }
 
-    let Some((index, mut found)) =
-        found.and_then(|found| Some((index_of(found.operation)?, found)))
-    else {
+    let reject = || {
         api.metrics.count_rejection(Rejection::Route);
-        return unserved::reject(api, head, &peer);
+        unserved::reject(api, head, &peer)
+    };
+    let VaultRequest::Routed(mut found) = vault_request else {
+        return reject();
+    };
+    let Some(index) = index_of(found.operation) else {
+        return reject();
     };
 
+    // For `verify`, the body decides which permission is needed.
     if let TransitOperation::Verify(arguments) = found.call {
         return Box::pin(verify_route::respond(
             api, found, arguments, head, &peer, body,
         ))
         .await;
     }
+
+    // A client that may list only some keys is authorized for a listing of those.
     if found.call == TransitOperation::ListKeys
         && let Some(path) = Box::pin(keys::allowed_listing(api, &peer, &found.path)).await
     {
@@ -112,11 +124,27 @@ pub(crate) async fn respond(
 
     let mut request = RoutedRequest::new(api, head, &peer, index, found.path);
     request.settings.access = match found.call.access().unwrap_or(request.settings.access) {
-        // Reject the client before a login can accept an API key from the body.
+        // A login is open to clients without an identity, and can take an API key from its body.
+        // If a required certificate is missing, require a policy, which rejects the client first.
         Access::Identified if lacks_certificate => Access::Authorized,
         access => access,
     };
     dispatch(api, found.call, &mut request, body).await
+}
+
+/// Returns the token that identifies the client, or `None` if only its certificate can.
+fn identifying_token<'a>(request: &VaultRequest<'_>, head: &RequestHead<'a>) -> Option<&'a str> {
+    let token = login::api_key_token(head.headers)?;
+
+    // A client that logs in with its certificate has no token yet, and may send an empty one.
+    let is_certificate_login = matches!(
+        request,
+        VaultRequest::Routed(found) if found.call == TransitOperation::LogInByCertificate
+    );
+    if is_certificate_login && token.is_empty() {
+        return None;
+    }
+    Some(token)
 }
 
 fn requires_certificate(api: &Api) -> bool {

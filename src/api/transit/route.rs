@@ -322,62 +322,12 @@ impl TransitSettings {
             "POST" => "PUT",
             method => method,
         };
-        let if_method_allowed = |is_allowed: bool, call: TransitOperation| {
-            if is_allowed {
-                call
-            } else {
-                TransitOperation::Unsupported
-            }
-        };
 
-        let Some(subpath) = self.strip_mount(path) else {
-            let route = SERVER_ROUTES
-                .iter()
-                .find(|(_, route_path, _)| *route_path == path);
-            let Some(&(expected, _, call)) = route else {
-                return self.find_for_kv(head, method, &path::decode(path)?);
-            };
-
-            let is_allowed = method == expected || (method, expected) == ("HEAD", "GET");
-            let mut route = transit_route(if_method_allowed(is_allowed, call), "");
-            // No policy is checked for these routes, so logs and audit records can show their real
-            // paths.
-            if path.starts_with("auth/") {
-                route.path = Cow::Borrowed(head.path);
-            }
-            return Some(route);
-        };
-
-        if matches!(subpath, "keys" | "keys/") {
-            let is_listing = method == "LIST" || (method == "GET" && wants_list(head));
-            let call = if_method_allowed(is_listing, TransitOperation::ListKeys);
-            return Some(transit_route(call, &pattern(head)));
+        if let Some(subpath) = self.strip_mount(path) {
+            return find_below_mount(head, method, subpath);
         }
-
-        // Prefer the route with the request's method. If only the path matches, the method is
-        // unsupported.
-        let mut found = None;
-        for (expected, prefix, suffix, call) in KEY_ROUTES {
-            let name = subpath
-                .strip_prefix(prefix)
-                .and_then(|rest| rest.strip_suffix(suffix));
-            if let Some(name) = name.filter(|name| !name.contains('/')) {
-                found = Some((if_method_allowed(method == expected, call), name));
-                if method == expected {
-                    break;
-                }
-            }
-        }
-
-        let (call, name) = found.or_else(|| {
-            let (call, name) = route_with_arguments(subpath)?;
-            let expected = match call {
-                TransitOperation::ExportPublicKey(_) => "GET",
-                _ => "PUT",
-            };
-            Some((if_method_allowed(method == expected, call), name))
-        })?;
-        Some(transit_route(call, &path::decode(name)?))
+        find_server_route(head, method, path)
+            .or_else(|| self.find_for_kv(head, method, &path::decode(path)?))
     }
 
     /// Translates a request for a secret or for the description of a mount. `path` is decoded, and
@@ -405,8 +355,8 @@ impl TransitSettings {
         }
     }
 
-    /// Returns the mount whose description has the decoded `path` below `/v1/`, or `None` for any
-    /// other path.
+    /// Returns the mount that a request asks about, such as `secret` for `sys/mounts/secret`, or
+    /// `None` for any other request. `path` is decoded, and doesn't include `/v1/`.
     pub(super) fn described_mount<'a>(&'a self, path: &'a str) -> Option<&'a str> {
         let split = |path| split_mount(&self.kv_mounts, path).or(split_mount(&self.mounts, path));
         if let Some(subpath) = path.strip_prefix("sys/internal/ui/mounts/") {
@@ -416,6 +366,79 @@ impl TransitSettings {
         let (mount, rest) = split(path.strip_prefix("sys/mounts/")?)?;
         matches!(rest, "" | "tune").then_some(mount)
     }
+}
+
+/// Returns `call` if the request's method is allowed for it, and `Unsupported` otherwise.
+fn if_method_allowed(is_allowed: bool, call: TransitOperation) -> TransitOperation {
+    if is_allowed {
+        call
+    } else {
+        TransitOperation::Unsupported
+    }
+}
+
+/// Translates a request for one of the [`SERVER_ROUTES`]. Returns `None` if none has this `path`,
+/// which doesn't include `/v1/`.
+fn find_server_route<'a>(
+    head: &RequestHead<'a>,
+    method: &str,
+    path: &str,
+) -> Option<TransitRoute<'a>> {
+    let &(expected, _, call) = SERVER_ROUTES
+        .iter()
+        .find(|(_, route_path, _)| *route_path == path)?;
+
+    let is_allowed = method == expected || (method == "HEAD" && expected == "GET");
+    let mut route = transit_route(if_method_allowed(is_allowed, call), "");
+    // No policy is checked for these routes, so logs and audit records can show their real paths.
+    if path.starts_with("auth/") {
+        route.path = Cow::Borrowed(head.path);
+    }
+    Some(route)
+}
+
+/// Translates a request for `subpath` below a transit mount. Returns `None` if no route has that
+/// path.
+fn find_below_mount<'a>(
+    head: &RequestHead<'a>,
+    method: &str,
+    subpath: &str,
+) -> Option<TransitRoute<'a>> {
+    if matches!(subpath, "keys" | "keys/") {
+        let is_listing = method == "LIST" || (method == "GET" && wants_list(head));
+        let call = if_method_allowed(is_listing, TransitOperation::ListKeys);
+        return Some(transit_route(call, &pattern(head)));
+    }
+
+    if let Some((call, name)) = find_key_route(method, subpath) {
+        return Some(transit_route(call, &path::decode(name)?));
+    }
+
+    let (call, name) = route_with_arguments(subpath)?;
+    let expected = match call {
+        TransitOperation::ExportPublicKey(_) => "GET",
+        _ => "PUT",
+    };
+    let call = if_method_allowed(method == expected, call);
+    Some(transit_route(call, &path::decode(name)?))
+}
+
+/// Returns the operation and the encoded key name if one of the [`KEY_ROUTES`] has this `subpath`.
+/// The operation is `Unsupported` if all such routes have another method.
+fn find_key_route<'a>(method: &str, subpath: &'a str) -> Option<(TransitOperation, &'a str)> {
+    let mut with_other_method = None;
+    for (expected, prefix, suffix, call) in KEY_ROUTES {
+        let name = subpath
+            .strip_prefix(prefix)
+            .and_then(|rest| rest.strip_suffix(suffix));
+        if let Some(name) = name.filter(|name| !name.contains('/')) {
+            if method == expected {
+                return Some((call, name));
+            }
+            with_other_method = Some((TransitOperation::Unsupported, name));
+        }
+    }
+    with_other_method
 }
 
 /// Returns the configured mount whose login has the request path `path`, or `None` for all other
@@ -443,6 +466,7 @@ pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<
 /// Returns the operation and the key name for a `subpath` of the mount that may end with
 /// arguments.
 fn route_with_arguments(subpath: &str) -> Option<(TransitOperation, &str)> {
+    // The longest route has four segments. A fifth, which takes the rest, matches no route.
     let segments = subpath.splitn(5, '/').collect::<Vec<_>>();
     let arguments = PathArguments(u8::try_from(segments.len() - 1).ok()?);
     Some(match segments[..] {

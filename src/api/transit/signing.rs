@@ -128,6 +128,7 @@ async fn verify(
     options: SignatureRequest,
 ) -> Result<bool, ApiError> {
     let missing = || invalid_request("neither a 'signature' nor an 'hmac' were given to verify");
+    // The parser puts the signature, with its version, into the field `ciphertext`.
     let (version, signature) = item.ciphertext.take().ok_or_else(missing)?;
     if version < FIRST_VERSION {
         return Err(invalid_request("invalid signature: version is too old"));
@@ -146,6 +147,7 @@ async fn verify(
         .await?)
 }
 
+/// Returns the data to sign or verify, which the parser puts into the field `plaintext`.
 fn input(item: TransitRequest) -> Result<Vec<u8>, ApiError> {
     let input = item
         .plaintext
@@ -220,21 +222,23 @@ pub(super) fn describe_versions(
     };
 
     let versions = description.public_keys.iter().map(|key| {
-        let index = description
+        let created_at = description
             .versions
-            .binary_search_by_key(&key.version, |version| version.version);
+            .binary_search_by_key(&key.version, |version| version.version)
+            .map_or(&description.created_at, |index| {
+                &description.versions[index].created_at
+            });
         let public_key = PublicKey {
             key_type,
             der: key.der.clone(),
         };
-        let description = json!({
+        let entry = json!({
             "name": name,
             "public_key": public_key.to_vault_text(),
-            "creation_time": index
-                .map_or(&description.created_at, |index| &description.versions[index].created_at),
+            "creation_time": created_at,
             "certificate_chain": "",
         });
-        (key.version.to_string(), description)
+        (key.version.to_string(), entry)
     });
     versions.collect()
 }

@@ -36,6 +36,7 @@ pub(super) fn health(api: &Api, query: Option<&str>) -> Reply {
     });
 
     match health_status(phase, query) {
+        // The query can select a status for which HTTP forbids a body.
         status @ (204 | 205 | 304) => Reply {
             status,
             ..Reply::empty()

@@ -1,7 +1,8 @@
 //! Rejects and reports the requests that this API doesn't serve.
 //!
-//! Some clients take the 404 for a missing key or object, and give their operator no other hint.
-//! KV clients would even replace their key, so they get 400.
+//! Such a request usually gets a 404. Some clients take that for a missing key or object, and give
+//! their operator no other hint, so the server logs the real cause. A client of the KV API would
+//! even replace its supposedly missing key, so a request that may come from one gets a 400 instead.
 
 use std::borrow::Cow;
 use std::time::Instant;
@@ -44,8 +45,9 @@ fn has_no_kes_route(api: &Api, head: &RequestHead<'_>) -> bool {
     matches!(found, RouteMatch::NotFound)
 }
 
-/// Returns whether the response of the KES API could mislead the client of an unserved request. Its
-/// 404 says "not found", and its 301 turns a write into a read.
+/// Returns whether an unserved request must be rejected here instead of by the KES API, whose
+/// responses could mislead a Vault client. Its 404 has the text "not found", and a client follows
+/// its 301 redirect with a GET, which turns a write into a read.
 pub(super) fn needs_vault_response(api: &Api, head: &RequestHead<'_>) -> bool {
     let has_token = || has_vault_header(head) || api_key_token(head.headers).is_some();
     let is_redirected = || without_double_slashes(api, head).is_some() && has_token();
@@ -64,7 +66,11 @@ pub(super) fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
 /// Returns the path without its double slashes, which result from a client's mount setting that
 /// begins or ends with a slash. Returns `None` for other requests, and for those of the KES API.
 fn without_double_slashes<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Cow<'a, str>> {
-    let cleaned = head.path.contains("//").then(|| path::clean(head.path))?;
+    if !head.path.contains("//") {
+        return None;
+    }
+
+    let cleaned = path::clean(head.path);
     let has_no_route = matches!(
         route::find(&cleaned, api.is_clustered()),
         RouteMatch::NotFound
@@ -80,14 +86,17 @@ fn is_for_kv(api: &Api, head: &RequestHead<'_>) -> bool {
         return true;
     }
 
-    // After a 404 for a mount, clients assume KV version 1, whose paths have no known segment.
-    let asks_for_mount = || {
-        head.method == "GET"
-            && (path.contains("/sys/mounts") || path.contains("/sys/internal/ui/mounts/"))
-    };
-    (has_vault_header(head) || api_key_token(head.headers).is_some())
-        && (path.split('/').any(is_kv_segment) || asks_for_mount())
-        && has_no_kes_route(api, head)
+    let has_token = has_vault_header(head) || api_key_token(head.headers).is_some();
+    if !has_token {
+        return false;
+    }
+
+    // A request for the description of a mount counts too. After a 404 for it, the client would
+    // assume KV version 1, whose paths have no segment such as `data` to recognize them by.
+    let asks_for_mount = head.method == "GET"
+        && (path.contains("/sys/mounts") || path.contains("/sys/internal/ui/mounts/"));
+    let looks_like_kv = asks_for_mount || path.split('/').any(is_kv_segment);
+    looks_like_kv && has_no_kes_route(api, head)
 }
 
 /// Redirects an unserved request, or reports it and returns its error.
@@ -95,6 +104,8 @@ pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
     if let Some(path) = without_double_slashes(api, head) {
         let mut location = path.into_owned();
         location.extend(head.query.into_iter().flat_map(|query| ["?", query]));
+        // Unlike 301, status 307 keeps the method and the body. Without a method, `redirect` adds
+        // no HTML page.
         return Reply {
             status: 307,
             ..redirect("", location)
@@ -115,7 +126,8 @@ pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
         "its mount is not in 'transit.mount', or its operation is not supported"
     };
 
-    // The 400 omits the path, because clients search the text for words.
+    // The 400 omits the path, which could contain words that a KV client takes for a missing
+    // secret.
     let reply = if is_for_kv {
         let error = ApiError::Unusable(format!("the request is not served: {cause}").into());
         error_reply(TransitOperation::Unsupported, &error)

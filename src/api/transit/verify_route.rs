@@ -20,7 +20,8 @@ use crate::request::dispatch::{body_timeout, dispatch};
 use crate::request::routed_request::RoutedRequest;
 use crate::route::index_of;
 
-/// Responds to a request to `verify`. `hmac` is its route in case that the body has no signature.
+/// Responds to a request to `verify`. `hmac` is the route for verifying an HMAC, from which the
+/// route for verifying a signature is derived.
 pub(super) async fn respond(
     api: &Api,
     hmac: TransitRoute<'_>,
@@ -56,6 +57,7 @@ pub(super) async fn respond(
         Ok(client) => api.guard().still_allows(client, &signature.path).await,
     };
     if !keeps_body {
+        // Leave the body unread, and let the usual authorization reject the client.
         let mut request = RoutedRequest::new(api, head, peer, hmac_index, hmac.path);
         return dispatch(api, hmac.call, &mut request, receiver).await;
     }
@@ -78,9 +80,15 @@ pub(super) async fn respond(
         body => (body, VerifiedFields::default()),
     };
 
-    // A body without either field is invalid. Report that instead of a missing right.
-    let is_for_signature =
-        fields.has_signature || (!fields.has_hmac && !allows(&hmac) && allows(&signature));
+    let is_for_signature = if fields.has_signature {
+        true
+    } else if fields.has_hmac {
+        false
+    } else {
+        // A body without either field is invalid. Choose a route that the client may use, so that
+        // it gets an error about the body instead of a denial.
+        !allows(&hmac) && allows(&signature)
+    };
     let (index, route) = if is_for_signature {
         (signature_index, signature)
     } else {

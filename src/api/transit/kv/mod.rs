@@ -1,7 +1,8 @@
 //! The part of Vault's KV API, version 2, with which storage systems keep their own keys.
 //!
-//! These clients replace a key after a 404, and NooBaa also after any error with certain words.
-//! Only `SecretError::Absent` and a deleted or destroyed version may therefore look like that.
+//! If such a client believes that its key is missing, it writes a new one. All of them conclude
+//! that from a 404, and NooBaa also from any error text with "not found" or "does not exist". Only
+//! `SecretError::Absent` and a deleted or destroyed version may therefore get such a response.
 
 pub(super) mod route;
 
@@ -49,22 +50,31 @@ pub(super) async fn serve(
     operation: KvOperation,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let change = match operation {
-        KvOperation::Read => return read(api, request).await,
-        KvOperation::ReadMetadata => return read_metadata(api, request).await,
-        KvOperation::List => return list(api, request).await,
-        KvOperation::Write => return Box::pin(write(api, request, body.complete()?)).await,
-        KvOperation::Remove => return Box::pin(remove(api, request)).await,
-        KvOperation::DeleteHighest | KvOperation::Delete => SecretVersionChange::Delete,
-        KvOperation::Undelete => SecretVersionChange::Undelete,
-        KvOperation::Destroy => SecretVersionChange::Destroy,
-    };
-
-    let numbers = match operation {
-        KvOperation::DeleteHighest => None,
-        _ => Some(parse_versions(&body.complete()?).map_err(invalid_request)?),
-    };
-    Box::pin(change_versions(api, request, numbers, change)).await
+    match operation {
+        KvOperation::Read => read(api, request).await,
+        KvOperation::ReadMetadata => read_metadata(api, request).await,
+        KvOperation::List => list(api, request).await,
+        KvOperation::Write => Box::pin(write(api, request, body.complete()?)).await,
+        KvOperation::Remove => Box::pin(remove(api, request)).await,
+        KvOperation::DeleteHighest => {
+            Box::pin(change_versions(
+                api,
+                request,
+                None,
+                SecretVersionChange::Delete,
+            ))
+            .await
+        }
+        KvOperation::Delete => {
+            change_listed_versions(api, request, body, SecretVersionChange::Delete).await
+        }
+        KvOperation::Undelete => {
+            change_listed_versions(api, request, body, SecretVersionChange::Undelete).await
+        }
+        KvOperation::Destroy => {
+            change_listed_versions(api, request, body, SecretVersionChange::Destroy).await
+        }
+    }
 }
 
 /// Handles `MOUNT/config`. Percona's MySQL recognizes KV version 2 by this response, and Percona's
@@ -107,7 +117,8 @@ async fn read_metadata(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, 
 }
 
 async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
-    // A client that asks for pages would never get an empty one.
+    // Reject paging instead of ignoring it. A client that pages continues until it gets an empty
+    // page, which would never happen.
     if parameter(request.head.query, "after").is_some() {
         return Err(invalid_request(
             "a listing has only one page; leave out 'after'",
@@ -143,6 +154,18 @@ async fn write(api: &Api, request: &RoutedRequest<'_>, body: Bytes) -> Result<Re
     Ok(Reply::json(write_response(id, &version)))
 }
 
+/// Applies `change` to the versions that `body` lists.
+async fn change_listed_versions(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+    change: SecretVersionChange,
+) -> Result<Reply, ApiError> {
+    let numbers = parse_versions(&body.complete()?).map_err(invalid_request)?;
+    Box::pin(change_versions(api, request, Some(numbers), change)).await
+}
+
+/// Applies `change` to the versions with these `numbers`, or to the highest version for `None`.
 async fn change_versions(
     api: &Api,
     request: &RoutedRequest<'_>,
