@@ -1,5 +1,8 @@
 //! Decides what may use the disk of a node's data directory. Each use must leave some free space,
 //! so that the uses stop in a fixed order while the disk fills up.
+//!
+//! The free space that a use must leave is its *reserve*. A *rewrite* copies the current state into
+//! a new database, to free space or to erase deleted data.
 
 use std::path::Path;
 
@@ -74,9 +77,11 @@ impl DiskBudget {
         }
     }
 
-    /// Adds the database's excess to `copy_bytes`. The excess is the size above four thirds of
-    /// `new_bytes`, which is the estimated size of a rewritten database. The excess has already
-    /// taken free space, and must not raise the reserve too.
+    /// Returns this budget, given that a rewritten database would have about `new_bytes`.
+    ///
+    /// If the database is more than a third larger than that, the excess counts as copies that
+    /// large changes have left behind, and is added to `copy_bytes`. Otherwise the excess would
+    /// count twice: it has already taken free space, and would also raise the reserve for changes.
     #[must_use]
     pub fn with_new_database(self, new_bytes: u64) -> Self {
         let excess = self
@@ -115,11 +120,16 @@ impl DiskBudget {
     /// Returns the additional free space to make by deleting older scheduled snapshots, if one
     /// change can add a table of `table_bytes` to the database.
     ///
-    /// The table counts twice, because it takes space and raises the reserve for changes by as
-    /// much. A database that is at least twice as large as the table needs no headroom, because it
-    /// reuses the space of a former table.
+    /// A database that is larger than the table reuses the space of a former table, so it grows by
+    /// less. Once it is twice as large as the table, it doesn't grow at all.
     pub fn headroom_for_table(&self, table_bytes: u64) -> u64 {
-        2 * table_bytes.min((2 * table_bytes).saturating_sub(self.database_bytes))
+        let size_without_growth = 2 * table_bytes;
+        let growth = size_without_growth
+            .saturating_sub(self.database_bytes)
+            .min(table_bytes);
+
+        // The growth counts twice: it takes space, and raises the reserve for changes by as much.
+        2 * growth
     }
 
     /// Returns the free space below which a folder of scheduled snapshots on this disk is reported.
@@ -139,7 +149,9 @@ pub fn warning_bytes(reserve_for_changes: u64) -> u64 {
 /// sled writes each record several times while it splits its pages, and reuses only a part of that
 /// space: small records take two to three times their size, and large ones less.
 pub fn new_database_bytes(records: u64, bytes: u64) -> u64 {
-    (bytes * 7 / 3).min(bytes * 7 / 4 + records * 1024)
+    let for_small_records = bytes * 7 / 3;
+    let for_large_records = bytes * 7 / 4 + records * 1024;
+    for_small_records.min(for_large_records)
 }
 
 /// Returns the space for receiving a Raft snapshot of `bytes`, and for a new table with its state.
@@ -147,8 +159,10 @@ pub fn new_database_bytes(records: u64, bytes: u64) -> u64 {
 /// disk must have space for the worst case.
 pub fn installation_bytes(bytes: u64, is_nearly_full: bool) -> u64 {
     let table_bytes = if is_nearly_full {
+        // The worst case is that all records are small.
         bytes * 7 / 2
     } else {
+        // Assume the best case, in which the number of records is negligible.
         new_database_bytes(0, bytes)
     };
     bytes + table_bytes

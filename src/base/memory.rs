@@ -17,13 +17,28 @@ const IDLE_BYTES: u64 = 24 * MIB;
 const NODE_BYTES: u64 = 20 * MIB;
 
 /// Memory for the caches of the database, for log entries in flight, and for freed memory that the
-/// allocator keeps. Each pair is a maximum in bytes and a factor: the part takes the size of the
-/// state times the factor, up to the maximum. The first part fills early, and a rewrite of the
-/// database opens a second cache.
-const CACHES: [(u64, u64); 2] = [(36 * MIB, 7), (48 * MIB, 1)];
+/// allocator keeps. It is modelled as two parts that grow with the state.
+const CACHES: [CacheGrowth; 2] = [
+    // This part is full even with a small state.
+    CacheGrowth {
+        bytes_per_state_byte: 7,
+        bytes_max: 36 * MIB,
+    },
+    // A rewrite of the database opens a second cache.
+    CacheGrowth {
+        bytes_per_state_byte: 1,
+        bytes_max: 48 * MIB,
+    },
+];
 
-/// Memory that a full cluster leaves for requests, connections and the key cache. A cluster whose
-/// state is smaller than four times this amount leaves a quarter of the size of its state.
+/// Memory that grows in proportion to the state, up to a maximum.
+struct CacheGrowth {
+    bytes_per_state_byte: u64,
+    bytes_max: u64,
+}
+
+/// Most memory that [`needed_bytes`] plans for requests, connections and the key cache. Below this
+/// maximum, it plans a quarter of the size of the state.
 const SERVING_BYTES: u64 = 64 * MIB;
 
 /// Smallest sum of the budgets. It applies even if the predicted peak exceeds the limit.
@@ -54,6 +69,7 @@ pub fn limit() -> Option<u64> {
 
 /// Returns the memory that a node needs for a start or a snapshot while it serves clients.
 pub fn needed_bytes(state_bytes: u64) -> u64 {
+    // Count at least one byte, because 0 would mean a server that is not part of a cluster.
     predicted_peak(state_bytes.max(1)) + SERVING_BYTES.min(state_bytes / 4)
 }
 
@@ -62,7 +78,8 @@ fn predicted_peak(state_bytes: u64) -> u64 {
     if state_bytes == 0 {
         return IDLE_BYTES;
     }
-    let caches = CACHES.map(|(bytes_max, factor)| bytes_max.min(state_bytes * factor));
+    let caches =
+        CACHES.map(|cache| (state_bytes * cache.bytes_per_state_byte).min(cache.bytes_max));
     IDLE_BYTES + NODE_BYTES + state_bytes + caches.iter().sum::<u64>()
 }
 
@@ -94,6 +111,7 @@ impl MemoryBudgets {
         // This minimum is nearly the whole limit for a small state, and falls to 0 as it grows.
         let minimum_budget = limit.saturating_sub(IDLE_BYTES + 4 * state_bytes);
 
+        // The shares add up to 16 sixteenths, because `small_requests` is available twice.
         let share = |sixteenths: u64| (spare / 16 * sixteenths).max(minimum_budget);
         let to_size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {

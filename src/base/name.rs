@@ -133,6 +133,8 @@ pub fn dotted_name_of_entry(entry: &str) -> Option<String> {
             }
         })
         .collect();
+
+    // Accept only the one spelling that `entry_name` produces for this name.
     (entry_name(&name) == entry).then_some(name)
 }
 
@@ -228,12 +230,16 @@ impl<'a> ListPattern<'a> {
 /// Returns whether `prefix` is a valid list prefix. It may end in `-` only if a `*` followed it
 /// (`has_star`).
 fn is_valid_prefix(prefix: &str, has_star: bool) -> bool {
-    let total = prefix.len() + usize::from(has_star);
-    total <= NAME_BYTES_MAX
-        && (has_star || prefix != "_")
-        && prefix.bytes().all(is_name_byte)
-        && !prefix.starts_with(['-', '.'])
-        && (has_star || !prefix.ends_with('-'))
+    if !prefix.bytes().all(is_name_byte) || prefix.starts_with(['-', '.']) {
+        return false;
+    }
+
+    if has_star {
+        // The `*` counts toward the maximum length.
+        prefix.len() < NAME_BYTES_MAX
+    } else {
+        prefix.len() <= NAME_BYTES_MAX && prefix != "_" && !prefix.ends_with('-')
+    }
 }
 
 #[cfg(test)]

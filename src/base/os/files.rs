@@ -153,7 +153,7 @@ pub fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), 
     publish_all(files.into_iter())
 }
 
-/// Creates all directories and files for their owner only, or none of them.
+/// Creates directories and files that only their owner can access: either all of them or none.
 ///
 /// # Errors
 ///
@@ -181,6 +181,7 @@ pub fn create_tree_of_bytes(
         return write_all_private(contents, false);
     };
 
+    // Each level of the recursion creates one directory, and removes it if a later step fails.
     system::create_private_directory(directory).map_err(failed("mkdir", directory))?;
     sync_parent(directory)
         .and_then(|()| create_tree_of_bytes(rest, contents))
@@ -206,6 +207,7 @@ pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
 ///
 /// [`FileError`] if the file cannot be written durably.
 pub fn replace_or_create(path: &Path, text: &str) -> Result<(), FileError> {
+    // The rewrite fails if the file is missing, or if its owner and permissions can't be kept.
     rewrite(path, text).or_else(|_| write_private(path, text.as_bytes(), true))
 }
 
@@ -253,6 +255,7 @@ pub fn digest(content: &[u8]) -> String {
 pub fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
     let mut files = Vec::new();
     for (path, content) in contents {
+        // Fail if the file doesn't exist.
         fs::metadata(path).map_err(failed("open", path))?;
         let file = prepare(path, content.as_bytes(), PRIVATE, IfExists::Replace)?;
         system::copy_access(path, file.as_file())
@@ -319,7 +322,7 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
     });
 
     if has_backup {
-        // Ignore the error: the rollback has renamed the backup.
+        // Ignore the error: after a rollback, the backup no longer exists.
         let _ = fs::remove_file(&backup);
     }
     result

@@ -96,10 +96,13 @@ fn group_forbids_swap(read: impl Fn(&Path) -> String) -> bool {
     control_groups(&read, "memory").iter().any(|group| {
         let number = |file| read(&group.join(file)).trim().parse::<u64>().ok();
 
-        // Version 1 limits the sum of memory and swap, and shows "no limit" as a huge number.
-        let memory = number("memory.limit_in_bytes").filter(|bytes| *bytes < 1 << 62);
+        // Version 2 of control groups has a limit for swap alone. Version 1 limits the sum of
+        // memory and swap, which leaves no swap if it equals the limit for memory. It shows "no
+        // limit" as a huge number.
+        let v1_memory_limit = number("memory.limit_in_bytes").filter(|bytes| *bytes < 1 << 62);
         number("memory.swap.max") == Some(0)
-            || (memory.is_some() && memory == number("memory.memsw.limit_in_bytes"))
+            || v1_memory_limit
+                .is_some_and(|limit| number("memory.memsw.limit_in_bytes") == Some(limit))
     })
 }
 
@@ -269,11 +272,14 @@ pub fn thread_limit() -> Option<u64> {
         });
 
     // `RLIMIT_NPROC` doesn't apply to root.
-    let user_limit = getrlimit(Resource::Nproc)
-        .current
-        .filter(|_| !getuid().is_root());
+    let user_limit = if getuid().is_root() {
+        None
+    } else {
+        getrlimit(Resource::Nproc).current
+    };
     let left_for_user = user_limit.map(|limit| limit.saturating_sub(threads_of_user()));
 
+    // The threads of this process were subtracted along with all others, so add them back.
     let own_threads = status_field(&read_or_empty(Path::new("/proc/self/status")), "Threads");
     Some(left_in_groups.chain(left_for_user).min()? + own_threads)
 }
@@ -314,6 +320,7 @@ fn read_or_empty(path: &Path) -> String {
 fn control_groups(read: &impl Fn(&Path) -> String, controller: &str) -> Vec<PathBuf> {
     let memberships = read(Path::new("/proc/self/cgroup"));
     let mut directories = Vec::new();
+    // Each line has the form `ID:CONTROLLER:/GROUP`. In version 2, the controller is empty.
     for hierarchy in ["", controller] {
         let separator = format!(":{hierarchy}:/");
         let own_group = memberships
@@ -356,6 +363,9 @@ mod tests {
     #[test]
     fn a_container_without_swap_is_recognized() {
         let unlimited = "9223372036854771712";
+
+        // Every file whose name ends in `file` has `content`, and all others are missing. The
+        // ending `limit_in_bytes` sets both limits of version 1.
         for (file, content, is_forbidden) in [
             ("memory.swap.max", "0", true),
             ("memory.swap.max", "max", false),
