@@ -83,8 +83,11 @@ mod tests {
         }
 
         let too_long = longest + "x";
-        let invalid = "|m|m/|/m/p|m//p|m/./p|m/..|m/a b|m/~|m/*|m/%41|m/ä";
-        for text in invalid.split('|').chain([&*too_long]) {
+        let invalid = [
+            "", "m", "m/", "/m/p", "m//p", "m/./p", "m/..", "m/a b", "m/~", "m/*", "m/%41", "m/ä",
+            &too_long,
+        ];
+        for text in invalid {
             assert_eq!(SecretPath::parse(text), Err(InvalidSecretPath), "{text}");
         }
     }

@@ -5,7 +5,8 @@
 
 const SECRET_MARK: char = '/';
 
-/// A text that sorts after the stored names of all secrets, and not after any key name.
+/// A text that sorts after the stored names of all secrets, and not after any key name: in
+/// ASCII, `0` directly follows the slash with which the secrets start.
 pub const AFTER_SECRET_NAMES: &str = "0";
 
 /// What a stored name refers to.

@@ -13,7 +13,7 @@ use super::system::{self, FileExt as _};
 
 /// Chunk size for comparing a file's cached content with the disk. It is far larger than a folio
 /// (an aligned block of the page cache), because the kernel evicts only whole folios.
-const PART_BYTES: usize = 4 << 20;
+const CHUNK_BYTES: usize = 4 << 20;
 
 /// Rewrites the parts of the file at `path` that differ between the page cache and the disk, and
 /// syncs the file. Blocks, and reads the whole file from the disk. No other thread or process may
@@ -27,7 +27,7 @@ const PART_BYTES: usize = 4 << 20;
 /// The operating system's error if the file can't be opened, written or synced.
 pub fn rewrite_lost_pages(path: &Path) -> io::Result<()> {
     let bytes = rewrite_lost_pages_with(path, |file, offset| {
-        system::drop_cached_pages(file, offset, NonZeroU64::new(PART_BYTES as u64));
+        system::drop_cached_pages(file, offset, NonZeroU64::new(CHUNK_BYTES as u64));
     })?;
     if bytes > 0 {
         tracing::warn!(
@@ -48,13 +48,13 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
     let _ = file.sync_all();
 
     let length = file.metadata()?.len();
-    let mut cached = vec![0; PART_BYTES];
-    let mut stored = vec![0; PART_BYTES];
+    let mut cached = vec![0; CHUNK_BYTES];
+    let mut stored = vec![0; CHUNK_BYTES];
     let mut offset = 0;
     let mut rewritten_bytes = 0;
     while offset < length {
         let bytes =
-            usize::try_from(length - offset).map_or(PART_BYTES, |rest| rest.min(PART_BYTES));
+            usize::try_from(length - offset).map_or(CHUNK_BYTES, |rest| rest.min(CHUNK_BYTES));
         let cached = &mut cached[..bytes];
         let stored = &mut stored[..bytes];
 
@@ -85,19 +85,21 @@ mod tests {
     fn parts_that_differ_on_disk_are_rewritten() {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("file");
-        let content: Vec<u8> = [3, 5, 7].repeat(PART_BYTES * 2 / 3 + 77);
+        // Two whole chunks and the start of a third.
+        let content: Vec<u8> = [3, 5, 7].repeat(CHUNK_BYTES * 2 / 3 + 77);
         std::fs::write(&path, &content).expect("written");
         let unchanged = rewrite_lost_pages_with(&path, |_, _| {});
         assert_eq!(unchanged.expect("compared"), 0);
-        // Simulate different content on the disk in the second part and in the last part.
+
+        // Simulate different content on the disk in all chunks but the first.
         let disk = OpenOptions::new().write(true).open(&path).expect("open");
-        let part = PART_BYTES as u64;
+        let chunk = CHUNK_BYTES as u64;
         let rewritten = rewrite_lost_pages_with(&path, |_, offset| {
             if offset > 0 {
                 disk.write_all_at(&[0; 77], offset).expect("written");
             }
         });
-        assert_eq!(rewritten.expect("repaired"), content.len() as u64 - part);
+        assert_eq!(rewritten.expect("repaired"), content.len() as u64 - chunk);
         assert_eq!(std::fs::read(&path).expect("read"), content);
     }
 }

@@ -37,6 +37,7 @@ fn read_versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
     let mut versions = Vec::new();
     for path in paths {
         versions.push(version(path));
+        // Ignore the errors: a path that is no readable directory has no entries to watch.
         let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
         versions.extend(entries.map(|entry| version(&entry.path())));
     }

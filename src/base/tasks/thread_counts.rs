@@ -1,4 +1,9 @@
 //! Chooses the numbers of a server's threads, so that they fit the limits of its process.
+//!
+//! The limits on open files, threads and memory each allow a certain number of HTTP workers, and
+//! the lowest number applies. After [`FIXED_THREADS`], the thread limit is divided into four equal
+//! shares: for the workers, for their blocking pools, for the blocking pool of the main runtime,
+//! and for the signing threads.
 
 use std::num::NonZero;
 
@@ -12,6 +17,10 @@ const FILES_PER_WORKER: usize = 64;
 
 /// Memory for each worker, with the buffers of its connections.
 const MEMORY_PER_WORKER: usize = 32 << 20;
+
+/// Ratio of address space to usable memory. The allocators reserve much more address space for a
+/// thread than it uses.
+const ADDRESS_SPACE_PER_BYTE: usize = 16;
 
 /// Threads whose number doesn't depend on the machine, such as those of the logs and the database.
 const FIXED_THREADS: usize = 24;
@@ -106,8 +115,7 @@ impl ThreadCounts {
                 .unwrap_or(usize::MAX)
         };
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
-        // The allocators reserve much more address space for a thread than it uses.
-        let memory_by_address_space = limit(system::address_space_limit()) / 16;
+        let memory_by_address_space = limit(system::address_space_limit()) / ADDRESS_SPACE_PER_BYTE;
         let resources = Resources {
             processors: processors.min(workers_max),
             files: limit(system::open_files_limit()),
@@ -119,6 +127,7 @@ impl ThreadCounts {
         Self::fit(resources, setting.to_string_lossy().trim())
     }
 
+    /// Returns the counts for `resources`. `setting` is the value of `KES_WORKERS`, or empty.
     fn fit(resources: Resources, setting: &str) -> Result<Self, ThreadCountError> {
         let max_by_files = resources.files / FILES_PER_WORKER;
         let max_by_threads = resources.threads.saturating_sub(FIXED_THREADS) / THREADS_PER_WORKER;
@@ -148,9 +157,10 @@ impl ThreadCounts {
             });
         }
 
-        // Each kind of blocking pool gets one share of the threads. Only the runtime's pool may
-        // exceed it: clients can fill the pools of the workers, and would then take the threads
-        // that snapshots and the database start on demand.
+        // `max_by_threads` is also the size of one share of the threads. The pools of all workers
+        // together must stay within their share: clients can fill these pools, and would otherwise
+        // take the threads that snapshots and the database start on demand. The runtime's pool gets
+        // its minimum size even if that exceeds its share.
         let share = max_by_threads.min(BLOCKING_THREADS_MAX);
         Ok(Self {
             workers,
@@ -173,52 +183,26 @@ mod tests {
 
     #[test]
     fn the_scarcest_resource_limits_the_workers() {
+        let with_processors = |processors| Resources {
+            processors,
+            ..LARGE
+        };
+        let with_files = |files| Resources { files, ..LARGE };
+        let with_threads = |threads| Resources { threads, ..LARGE };
+        let with_memory = |memory| Resources { memory, ..LARGE };
+
         for (resources, setting, workers) in [
             (LARGE, "", 256),
             (LARGE, "3", 3),
-            (
-                Resources {
-                    processors: 768,
-                    ..LARGE
-                },
-                "",
-                512,
-            ),
-            (
-                Resources {
-                    files: 1024,
-                    ..LARGE
-                },
-                "",
-                16,
-            ),
-            (
-                Resources {
-                    threads: 256,
-                    ..LARGE
-                },
-                "",
-                58,
-            ),
-            (
-                Resources {
-                    memory: 1 << 30,
-                    ..LARGE
-                },
-                "",
-                32,
-            ),
-            (
-                Resources {
-                    memory: 1 << 20,
-                    ..LARGE
-                },
-                "",
-                1,
-            ),
+            (with_processors(768), "", 512),
+            (with_files(1024), "", 16),
+            (with_threads(256), "", 58),
+            (with_memory(1 << 30), "", 32),
+            (with_memory(1 << 20), "", 1),
         ] {
             let counts = ThreadCounts::fit(resources, setting).expect("enough resources");
             assert_eq!(counts.workers, workers);
+            // Count a signing thread for each worker, and both kinds of blocking pools.
             assert!(FIXED_THREADS + 2 * counts.workers + 2 * counts.blocking <= resources.threads);
         }
     }

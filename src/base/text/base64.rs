@@ -63,13 +63,14 @@ pub fn decode(text: &[u8]) -> Result<Vec<u8>, IllegalBase64> {
         return Err(IllegalBase64 { offset });
     }
 
-    let stripped: Vec<u8> = text
+    let mut stripped: Vec<u8> = text
         .iter()
         .copied()
         .filter(|byte| !is_line_break(*byte))
         .collect();
     let decoded = ENGINE.decode(&stripped);
-    zeroize::Zeroize::zeroize(&mut { stripped });
+    // Wipe the copy, because the text may encode a secret.
+    zeroize::Zeroize::zeroize(&mut stripped);
     decoded.map_err(|_| IllegalBase64 { offset: text.len() })
 }
 
@@ -104,6 +105,7 @@ fn first_illegal_offset(text: &[u8]) -> Option<usize> {
         offset += 1;
     }
 
+    // Without padding, an incomplete last group is invalid. The error is at its start.
     (group != 0).then(|| offset - group)
 }
 
@@ -116,16 +118,22 @@ fn illegal_padding_offset(text: &[u8], offset: usize, group: usize) -> Option<us
             .unwrap_or(text.len())
     };
 
-    let mut next = skip_line_breaks(offset + 1);
-    // Two data characters need `==`, and three need `=`.
-    match group {
-        2 if next == text.len() => return Some(text.len()),
-        2 if text[next] != b'=' => return Some(next - 1),
-        2 => next = skip_line_breaks(next + 1),
-        3 => {}
+    let after_first_sign = skip_line_breaks(offset + 1);
+    let after_padding = match group {
+        // Three data characters need one `=`.
+        3 => after_first_sign,
+        // Two data characters need a second `=`.
+        2 => match text.get(after_first_sign) {
+            Some(b'=') => skip_line_breaks(after_first_sign + 1),
+            Some(_) => return Some(after_first_sign - 1),
+            None => return Some(text.len()),
+        },
+        // Fewer characters encode no byte, so no padding may follow them.
         _ => return Some(offset),
-    }
-    (next < text.len()).then_some(next)
+    };
+
+    // The padding must end the text.
+    (after_padding < text.len()).then_some(after_padding)
 }
 
 #[cfg(test)]

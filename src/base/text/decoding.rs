@@ -26,6 +26,7 @@ impl Deref for Utf8<'_> {
 /// Decodes a file according to its byte-order mark. Invalid text is returned unchanged, for the
 /// caller to reject.
 pub fn utf8(file: &[u8]) -> Utf8<'_> {
+    // The patterns are the byte-order marks of UTF-8, little-endian UTF-16 and big-endian UTF-16.
     let decoded = match file {
         [0xef, 0xbb, 0xbf, rest @ ..] => return Utf8::Same(rest),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
@@ -35,6 +36,7 @@ pub fn utf8(file: &[u8]) -> Utf8<'_> {
     decoded.map_or(Utf8::Same(file), Utf8::Decoded)
 }
 
+/// Converts UTF-16 to UTF-8, or returns `None` if it is invalid. `unit` applies the byte order.
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<Vec<u8>>> {
     let (pairs, []) = bytes.as_chunks::<2>() else {
         return None;

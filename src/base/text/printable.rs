@@ -13,15 +13,15 @@ pub fn is_deceptive(char: char) -> bool {
     char.is_control()
         || matches!(
             char,
-            '\u{ad}'
-                | '\u{61c}'
-                | '\u{180e}'
-                | '\u{200b}'..='\u{200f}'
-                | '\u{2028}'..='\u{202e}'
-                | '\u{2060}'..='\u{206f}'
-                | '\u{feff}'
-                | '\u{fff9}'..='\u{fffb}'
-                | '\u{e0000}'..='\u{e007f}'
+            '\u{ad}' // soft hyphen
+                | '\u{61c}' // Arabic letter mark
+                | '\u{180e}' // Mongolian vowel separator
+                | '\u{200b}'..='\u{200f}' // zero-width characters and direction marks
+                | '\u{2028}'..='\u{202e}' // line separators and direction overrides
+                | '\u{2060}'..='\u{206f}' // invisible operators and direction isolates
+                | '\u{feff}' // byte-order mark
+                | '\u{fff9}'..='\u{fffb}' // annotation marks
+                | '\u{e0000}'..='\u{e007f}' // tags
         )
 }
 

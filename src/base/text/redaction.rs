@@ -15,15 +15,7 @@ pub fn redact_urls(text: &str) -> String {
         let (before, url) = rest.split_at(index + 3);
         output.push_str(before);
 
-        let is_end = |char: char| char.is_whitespace() || matches!(char, '"' | '`' | '<' | '>');
-        let end = url.find(is_end).unwrap_or(url.len());
-        // An apostrophe ends a quoted URL, but can also be part of a password.
-        let host_start = url[..end].rfind('@').unwrap_or(0);
-        let end = url[host_start..end]
-            .find('\'')
-            .map_or(end, |index| host_start + index);
-
-        let (url, after) = url.split_at(end);
+        let (url, after) = url.split_at(url_length(url));
         output.push_str(&redact_url(url));
         rest = after;
     }
@@ -34,6 +26,19 @@ pub fn redact_urls(text: &str) -> String {
         .take(CHARS_MAX)
         .map(|char| if char.is_control() { ' ' } else { char })
         .collect()
+}
+
+/// Returns the length of the URL at the start of `text`, which begins after the URL's `://`.
+fn url_length(text: &str) -> usize {
+    let is_end = |char: char| char.is_whitespace() || matches!(char, '"' | '`' | '<' | '>');
+    let end = text.find(is_end).unwrap_or(text.len());
+
+    // An apostrophe ends a quoted URL, but can also be part of a password. Therefore look for one
+    // only after the credentials.
+    let host_start = text[..end].rfind('@').unwrap_or(0);
+    text[host_start..end]
+        .find('\'')
+        .map_or(end, |index| host_start + index)
 }
 
 /// Prefix of an API key in text form. The parser also accepts API keys without it.
@@ -57,6 +62,9 @@ pub const CHILD_TOKEN_PREFIX: &str = "kes:token:v1:";
 /// Prefix of the token that a login with a JWT returns.
 pub const LOGIN_TOKEN_PREFIX: &str = "kes:login:v1:";
 
+/// Text with which all [`KEY_PREFIXES`] start.
+const COMMON_PREFIX: &str = "kes:";
+
 const KEY_PREFIXES: [&str; 7] = [
     API_KEY_PREFIX,
     CHILD_TOKEN_PREFIX,
@@ -77,34 +85,29 @@ pub fn has_key_prefix(text: &str) -> bool {
 /// `text`, as in `kes:v1:…`.
 pub fn redact_keys(text: &str) -> Cow<'_, str> {
     // Fast path: most texts contain no key.
-    let Some(first) = text.find("kes:") else {
+    if !text.contains(COMMON_PREFIX) {
         return Cow::Borrowed(text);
-    };
-
-    let mut output = text[..first].to_owned();
-    let mut rest = &text[first..];
-    while !rest.is_empty() {
-        let prefix = KEY_PREFIXES
-            .iter()
-            .find(|prefix| rest.starts_with(**prefix));
-        // If no key starts here, advance by one byte, so that the search moves past this `kes:`.
-        let visible_length = prefix.map_or(1, |prefix| prefix.len());
-        let (before, after) = rest.split_at(visible_length);
-        output.push_str(before);
-
-        let secret_length = match prefix {
-            Some(_) => after.find(|char| !is_key_char(char)).unwrap_or(after.len()),
-            None => 0,
-        };
-        if secret_length > 0 {
-            output.push('…');
-        }
-        rest = &after[secret_length..];
-
-        let next = rest.find("kes:").unwrap_or(rest.len());
-        output.push_str(&rest[..next]);
-        rest = &rest[next..];
     }
+
+    let mut output = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some(start) = rest.find(COMMON_PREFIX) {
+        let key_prefix = KEY_PREFIXES
+            .into_iter()
+            .find(|prefix| rest[start..].starts_with(*prefix));
+
+        // Keep the text up to the end of the prefix.
+        let (visible, after) = rest.split_at(start + key_prefix.unwrap_or(COMMON_PREFIX).len());
+        output.push_str(visible);
+        rest = after;
+
+        // Replace the secret that follows the prefix of a key.
+        if key_prefix.is_some() && rest.starts_with(is_key_char) {
+            output.push('…');
+            rest = rest.trim_start_matches(is_key_char);
+        }
+    }
+    output.push_str(rest);
 
     Cow::Owned(output)
 }
@@ -112,18 +115,25 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
 /// Like [`redact_keys`], for a name or a request path. Also replaces a 256-bit key in base64 at its
 /// end, which a user has typed in the place of a name.
 pub fn redact_name(text: &str) -> Cow<'_, str> {
+    match (redact_keys(text), text_before_base64_key(text)) {
+        // A borrowed result means that `redact_keys` has found no `kes:` in the text.
+        (Cow::Borrowed(_), Some(start)) => Cow::Owned(format!("{start}…")),
+        (redacted, _) => redacted,
+    }
+}
+
+/// Returns what precedes the 256-bit key in base64 with which `text` ends, or `None` if it ends
+/// with no such key. The key's padding may be percent-encoded.
+fn text_before_base64_key(text: &str) -> Option<&str> {
     // Length of 32 bytes in base64, without the padding.
     const KEY_CHARACTERS: usize = 43;
 
-    let unpadded = text.strip_suffix('=').or_else(|| text.strip_suffix("%3D"));
-    let start_and_key = unpadded
-        .and_then(|text| text.split_at_checked(text.len().checked_sub(KEY_CHARACTERS)?))
-        .filter(|(_, key)| key.chars().all(is_key_char));
-
-    match (redact_keys(text), start_and_key) {
-        (Cow::Borrowed(_), Some((start, _))) => Cow::Owned(format!("{start}…")),
-        (redacted, _) => redacted,
-    }
+    let unpadded = text
+        .strip_suffix('=')
+        .or_else(|| text.strip_suffix("%3D"))?;
+    let key_start = unpadded.len().checked_sub(KEY_CHARACTERS)?;
+    let (start, key) = unpadded.split_at_checked(key_start)?;
+    key.chars().all(is_key_char).then_some(start)
 }
 
 /// Returns whether `char` can occur in an encoded key: any base64 alphabet, possibly

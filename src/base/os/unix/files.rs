@@ -168,12 +168,22 @@ pub fn is_same_regular_file(first: &File, second: &File) -> io::Result<bool> {
 
 /// Values of which at least one changes when a file is written or replaced.
 #[derive(Clone, PartialEq, Eq)]
-pub struct FileVersion(Option<Inode>, u64, i64, i64);
+pub struct FileVersion {
+    inode: Option<Inode>,
+    bytes: u64,
+    change_seconds: i64,
+    change_nanoseconds: i64,
+}
 
 impl FileVersion {
     /// Returns the current version of a file.
     pub fn of(file: &Metadata) -> Self {
-        Self(inode(file), file.len(), file.ctime(), file.ctime_nsec())
+        Self {
+            inode: inode(file),
+            bytes: file.len(),
+            change_seconds: file.ctime(),
+            change_nanoseconds: file.ctime_nsec(),
+        }
     }
 }
 

@@ -57,6 +57,7 @@ impl HiddenInput {
         let disabled_modes =
             LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG | LocalModes::IEXTEN;
         hidden_settings.local_modes.remove(disabled_modes);
+        // Deliver the Enter key as a newline, and let each read wait for one byte, without timeout.
         hidden_settings.input_modes.insert(InputModes::ICRNL);
         hidden_settings.special_codes[SpecialCodeIndex::VMIN] = 1;
         hidden_settings.special_codes[SpecialCodeIndex::VTIME] = 0;

@@ -109,6 +109,8 @@ impl Drop for Allocation {
 /// `inheritance` has the SDDL flags of the rule: with `OICI`, files and subdirectories inherit it.
 fn private_descriptor(inheritance: &str) -> io::Result<Allocation> {
     let user = user_id()?;
+    // In the Security Descriptor Definition Language (SDDL), `O:` names the owner, `D:P` starts
+    // rules that inherit nothing from the directory, and `(A;…;FA;;;USER)` allows full access.
     let text = format!("O:{user}D:P(A;{inheritance};FA;;;{user})\0");
     let text = text.encode_utf16().collect::<Vec<_>>();
 
@@ -158,6 +160,7 @@ fn user_id() -> io::Result<String> {
     let mut text = null_mut();
     // SAFETY: The previous call has written a `TOKEN_USER`, whose SID is in the same buffer.
     check(unsafe { ConvertSidToStringSidW((*user).User.Sid, &mut text) })?;
+    // Free the text when this function returns.
     let _text = Allocation(text.cast());
     // SAFETY: The text ends with a zero, and nothing after it is read.
     let units = (0..)
@@ -167,6 +170,7 @@ fn user_id() -> io::Result<String> {
     Ok(String::from_utf16_lossy(&units))
 }
 
+/// Returns [`BUFFER_BYTES`] of memory. Its elements are `u64`, so that it is aligned for pointers.
 fn aligned_buffer() -> Vec<u64> {
     vec![0; BUFFER_BYTES as usize / size_of::<u64>()]
 }
@@ -180,6 +184,8 @@ fn verbatim(path: &Path) -> io::Result<Vec<u16>> {
         _ => None,
     });
 
+    // `C:\dir` becomes `\\?\C:\dir`. `\\server\share` becomes `\\?\UNC\server\share`, for which its
+    // first backslash is skipped.
     let (start, skipped) = match prefix {
         Some(Prefix::Disk(_)) => (r"\\?\", 0),
         Some(Prefix::UNC(..)) => (r"\\?\UNC", 1),

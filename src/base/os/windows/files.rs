@@ -1,5 +1,5 @@
-//! Files and directories on Windows. The functions that only cluster nodes and audit logs need
-//! always fail.
+//! Files and directories on Windows. The functions of the same names in `unix/files.rs` describe
+//! the purpose of each. The functions that only cluster nodes and audit logs need always fail.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, OpenOptions};
@@ -22,6 +22,7 @@ pub fn check_file_name(path: &Path) -> io::Result<()> {
     let stem = name.split('.').next().unwrap_or_default();
     let stem = stem.trim_end().to_ascii_uppercase();
 
+    // `COM` or `LPT` and one digit name a serial or parallel port, whatever extension follows.
     let port = stem.strip_prefix("COM").or(stem.strip_prefix("LPT"));
     let is_port =
         port.is_some_and(|port| port.chars().count() == 1 && port.contains(char::is_numeric));

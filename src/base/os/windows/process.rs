@@ -1,4 +1,7 @@
 //! This process and its machine on Windows, which has no limits or protections that we could set.
+//!
+//! The functions of the same names in `unix/process.rs` and `linux.rs` describe the purpose of
+//! each. Most are stubs here, which do nothing or report that a value is unknown.
 
 use std::io;
 use std::net::SocketAddr;
