@@ -1,4 +1,7 @@
 //! Grants and revokes the access of named admins.
+//!
+//! The *configured admin* is the identity in the setting `admin.identity`. It can add *named
+//! admins* to a cluster, each of which has its own API key and no policy.
 
 use std::path::Path;
 
@@ -92,6 +95,7 @@ pub(super) async fn grant(
 
     let servers = Servers::find(client, args, directory).await?;
     match existing {
+        // The admin has this API key already, so only the files need an update.
         Some(existing) if existing == identity.as_str() => {}
         Some(_) => return refuse("this admin has another API key; run 'kes access revoke' first"),
         None if !credentials.is_new && !args.reuse => {
@@ -184,8 +188,8 @@ pub(super) async fn revoke(
         .or_report("whether a policy has the same name")
         .is_some_and(|policy| policy.is_some());
 
-    // List the grants after the revocation, when no more can be added. Admins who revoke themselves
-    // lose the right to do so, and must list them before.
+    // List the admin's grants after the revocation, when no more can be added. Admins who revoke
+    // themselves lose the right to list anything, so their grants must be listed before.
     let is_self_revocation =
         connect::used_identity().is_some_and(|current| current.as_str() == identity);
     let grants_before_revocation = if is_self_revocation {

@@ -1,4 +1,12 @@
-//! The directory with the credentials of an application.
+//! Reads and writes the directory with the credentials of an application: its API key, its
+//! certificates, the files with its variables, and the configuration of its sidecar, which is a
+//! key server on the application's own host.
+//!
+//! Each directory belongs to one identity. If an application gets a further identity, the new
+//! directory *inherits* the settings of the first one, but none of its credentials.
+//!
+//! Functions that write files return their *changes*: one sentence for each, for the report of
+//! `kes access grant`. [`warn_of`] also prints a change as a warning.
 
 use std::path::{Path, PathBuf};
 
@@ -30,6 +38,7 @@ use crate::terminal::output::{print_labeled_error, print_note};
 
 pub(super) const API_KEY_FILE: &str = "apikey";
 
+/// End of a warning about changed trusted certificates, which says where they come from.
 const TRUST_ORIGIN: &str = "they are those of KES_CA_FILE, or else those of the system";
 
 /// The result of writing the files of an identity.
@@ -167,16 +176,13 @@ impl Credentials {
         };
 
         let mut changes = self.server_changes(urls, args);
-        if self.create_identity_files()? || self.variables.shell.is_empty() {
+        let has_created_files = self.create_identity_files()?;
+        if has_created_files || self.variables.shell.is_empty() {
             changes.push("created the missing files".to_owned());
         }
 
         if let Some(certificates) = &servers.certificates {
-            let path = self.directory.join(SERVER_CERTIFICATES);
-            if !files::read(&path).is_ok_and(|old| old.expose() == certificates.as_bytes()) {
-                changes.push(format!("updated {SERVER_CERTIFICATES}"));
-            }
-            replace_or_create(&path, certificates)?;
+            changes.extend(self.write_server_certificates(certificates)?);
         }
 
         let sidecar_urls = self.sidecar.iter().map(Sidecar::url).collect::<Vec<_>>();
@@ -191,12 +197,14 @@ impl Credentials {
         };
         if let Some(sidecar) = &self.sidecar {
             changes.extend(self.write_sidecar(sidecar, &file)?);
-            // MinIO must know only the sidecar, or one error would make it avoid the sidecar.
+            // Point the application's variables at the sidecar alone. If MinIO also knew the
+            // servers, one error would make it avoid the sidecar.
             file.servers = &sidecar_urls;
             file.ca_file = Some(sidecar::CERTIFICATE_FILE);
         }
 
-        // All files of a new identity are new, so only its variables can differ from former ones.
+        // For a new identity, the changes so far only say that its files were created, so drop
+        // them. Report only how its variables differ from the inherited ones.
         if self.is_new {
             changes.clear();
         }
@@ -233,6 +241,16 @@ impl Credentials {
         Ok(Written { changes, loading })
     }
 
+    /// Replaces the file of the trusted `certificates`. Returns the change, or `None` if the file
+    /// had this content already.
+    fn write_server_certificates(&self, certificates: &str) -> Result<Option<String>, Failure> {
+        let path = self.directory.join(SERVER_CERTIFICATES);
+        let is_unchanged =
+            files::read(&path).is_ok_and(|old| old.expose() == certificates.as_bytes());
+        replace_or_create(&path, certificates)?;
+        Ok((!is_unchanged).then(|| format!("updated {SERVER_CERTIFICATES}")))
+    }
+
     /// Creates the directory and the missing files of the identity. Returns whether any was
     /// missing.
     fn create_identity_files(&self) -> Result<bool, Failure> {
@@ -266,7 +284,10 @@ impl Credentials {
         let old_servers = match self.sidecar.as_ref().and_then(Sidecar::old_servers) {
             Some(sidecar_servers) => sidecar_servers,
             None if shell_file.is_empty() || args.no_sidecar => return Vec::new(),
-            None => shell_file.split().0.servers(),
+            None => {
+                let (generated, _appended) = shell_file.split();
+                generated.servers()
+            }
         };
 
         let mut changes = servers
@@ -416,7 +437,7 @@ fn endpoints(
 
 /// Warns if the user's lines in `shell` override the servers or the default key of `file`.
 fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>) {
-    let appended = shell.split().1;
+    let (_generated, appended) = shell.split();
     let has_other_servers = shell.servers() != file.servers
         || (file.sets.contains(&VariableSet::Vault) && appended.has(VariableSet::Vault));
     let has_other_default_key = shell
@@ -440,10 +461,14 @@ fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>) {
 /// stop the application.
 fn changes_of_connection(old: &VariableFiles, new: &VariableFiles) -> Vec<String> {
     let mut changes = Vec::new();
-    let ca_files = [old, new].map(|files| files.shell.ca_file());
-    let is_sidecar_certificate = |path: &&str| path.ends_with(sidecar::CERTIFICATE_FILE);
-    let has_sidecar = ca_files.iter().flatten().any(is_sidecar_certificate);
-    if !old.shell.is_empty() && ca_files[0] != ca_files[1] && !has_sidecar {
+    let old_ca_file = old.shell.ca_file();
+    let new_ca_file = new.shell.ca_file();
+    // Adding or removing a sidecar always changes the trusted file, which needs no warning.
+    let has_sidecar = [old_ca_file, new_ca_file]
+        .into_iter()
+        .flatten()
+        .any(|path| path.ends_with(sidecar::CERTIFICATE_FILE));
+    if !old.shell.is_empty() && old_ca_file != new_ca_file && !has_sidecar {
         changes.push(warn_of(
             "changed which certificates 'env' trusts",
             TRUST_ORIGIN,

@@ -3,6 +3,10 @@
 //! MinIO encrypts its configuration with its default key. If it can't decrypt that at its start, it
 //! ignores `MINIO_KMS_AUTO_ENCRYPTION`. The servers don't know which keys these are, so their names
 //! are recorded in the policies, or else guessed from the key patterns.
+//!
+//! In this file, a *store* is an object store, represented by its policy. A key is *protected* if
+//! the server refuses to remove it. A *gap* is the reason why a check is incomplete, such as a
+//! missing right or a timeout.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +37,13 @@ enum Protection {
     NoSuchKey,
 }
 
+/// An object store that needs a certain key.
+struct DependentStore<'a> {
+    name: &'a str,
+    /// Words that say how certain this is, for the sentence "KEY … the default key of STORE".
+    verb: &'static str,
+}
+
 /// What is known about the default keys of the object stores.
 pub(crate) struct DefaultKeys {
     /// Policies of the object stores.
@@ -50,6 +61,9 @@ impl DefaultKeys {
     /// user's rights allow.
     pub(crate) async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
         let mut keys = Self::read_store_policies(client, SEARCH_TIMEOUT).await;
+
+        // Only its protection shows that a key is a former default key. Look that up for the keys
+        // that are no current default key, but with which a store may decrypt.
         let possibly_former = names
             .iter()
             .map(AsRef::as_ref)
@@ -112,7 +126,9 @@ impl DefaultKeys {
     /// Returns whether the user should confirm the key's withdrawal: if a store needs it, or if the
     /// check was not finished.
     pub(crate) fn warn_if_needed(&self, name: &str) -> bool {
-        if let Some((store, verb)) = self.current_store(name).or_else(|| self.former_store(name)) {
+        if let Some(DependentStore { name: store, verb }) =
+            self.current_store(name).or_else(|| self.former_store(name))
+        {
             let warning = format!(
                 "{} {verb} the default key of the object store {}, which needs all versions of \
                  that key. Without them, the store loses its users and settings at its next start, \
@@ -124,10 +140,7 @@ impl DefaultKeys {
             return true;
         }
 
-        let lookup_gap = self.lookup_gap.as_ref().filter(|_| {
-            !self.protections.contains_key(name) && self.store_that_decrypts_with(name).is_some()
-        });
-        let Some(gap) = self.stores.gap.as_ref().or(lookup_gap) else {
+        let Some(gap) = self.gap_for(name) else {
             return false;
         };
         if !self.has_reported_gap.replace(true) {
@@ -136,28 +149,44 @@ impl DefaultKeys {
         gap.is_unfinished()
     }
 
-    /// Returns the object store whose default key may be `name`, and a verb that says how certain
-    /// that is. Returns `None` if there is no such store.
-    fn current_store(&self, name: &str) -> Option<(&str, &'static str)> {
+    /// Returns why it is unknown whether a store needs the key `name`, or `None` if that is known.
+    fn gap_for(&self, name: &str) -> Option<&Unchecked> {
+        if let Some(gap) = &self.stores.gap {
+            return Some(gap);
+        }
+
+        // A failed lookup matters only if it has missed a key that could be a former default key.
+        let is_looked_up = self.protections.contains_key(name);
+        if is_looked_up || self.store_that_decrypts_with(name).is_none() {
+            return None;
+        }
+        self.lookup_gap.as_ref()
+    }
+
+    /// Returns the object store whose default key may be `name`, or `None` if there is none.
+    fn current_store(&self, name: &str) -> Option<DependentStore<'_>> {
         self.stores.found.iter().find_map(|store| {
             let keys = candidates(store);
             let verb = if keys.len() == 1 { "is" } else { "may be" };
             keys.iter()
                 .any(|key| key == name)
-                .then_some((&*store.name, verb))
+                .then_some(DependentStore {
+                    name: &store.name,
+                    verb,
+                })
         })
     }
 
     /// Like [`Self::current_store`], but for a former default key. No policy records such a key,
     /// but a grant has protected it.
-    fn former_store(&self, name: &str) -> Option<(&str, &'static str)> {
+    fn former_store(&self, name: &str) -> Option<DependentStore<'_>> {
         if self.protections.get(name) != Some(&Protection::Protected) {
             return None;
         }
-        Some((
-            self.store_that_decrypts_with(name)?,
-            "is protected, and may have been",
-        ))
+        Some(DependentStore {
+            name: self.store_that_decrypts_with(name)?,
+            verb: "is protected, and may have been",
+        })
     }
 
     /// Returns the first object store that may decrypt with the key `name`, if there is one.
@@ -224,7 +253,8 @@ pub(super) async fn existing_key(
 fn candidates(policy: &PolicyResponse) -> Vec<String> {
     match recorded_default_key(&policy.allow) {
         Some(key) => vec![key.to_owned()],
-        // The policy doesn't record which pattern was the first.
+        // A grant derives the default key from the first pattern of '--keys'. The rules are sorted,
+        // so any of their patterns may have been the first.
         None => keys_of(policy).into_iter().map(default_key).collect(),
     }
 }
@@ -251,7 +281,10 @@ pub(super) async fn record(
 ) -> Result<Option<String>, ClientError> {
     let policy = client.get_policy(store).await?;
     let recorded = recorded_default_key(&policy.allow);
-    if let Some(recorded_key) = recorded.filter(|recorded| *recorded != key && !is_given) {
+    if let Some(recorded_key) = recorded
+        && recorded_key != key
+        && !is_given
+    {
         let warning = format!(
             "these files have the default key '{key}', but the policy records '{recorded_key}'; \
              repeat this command with '--default-key' and the key that MinIO runs with"
@@ -271,7 +304,8 @@ pub(super) async fn record(
         ));
         Ok(None)
     };
-    // Writing the policy would activate its KV rules.
+    // Leave a custom policy alone. Also leave one with inactive KV rules, because writing it would
+    // activate them.
     if Preset::of(&policy) != Some(Preset::ObjectStore) || policy.kv_rules_inactive {
         return skip_with_note("the policy is a custom one");
     }
@@ -282,6 +316,8 @@ pub(super) async fn record(
     };
     match client.write_policy(store, &rules).await {
         Ok(()) => Ok(Some(format!("recorded the default key {key}"))),
+        // The policy can't be changed. That is harmless if the key is among the guessed ones,
+        // because 'kes key rm' warns of all of those.
         Err(
             ClientError::NotClustered
             | ClientError::Api {
@@ -341,19 +377,22 @@ pub(super) async fn protect_former(
         Err(error) => Err(error),
     };
 
-    let state = match &newly_protected {
+    // A client error or 501 (Not Implemented) would recur if the command were repeated.
+    let is_permanent = |error: &ClientError| {
+        error
+            .status()
+            .is_some_and(|status| status < 500 || status == 501)
+    };
+    let is_changed = matches!(newly_protected, Ok(true));
+    let state = match newly_protected {
         Ok(_) => "It is protected against removal".to_owned(),
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => "It does not exist".to_owned(),
-        Err(error)
-            if error
-                .status()
-                .is_some_and(|status| status < 500 || status == 501) =>
-        {
+        Err(error) if is_permanent(&error) => {
             format!("This command cannot protect it against removal: {error}")
         }
-        Err(_) => {
+        Err(error) => {
             let context = format!("failed to protect the former default key '{former}': ");
-            return newly_protected.map(|_| None).or_failure(&context);
+            return Err(error).or_failure(&context);
         }
     };
     let warning = format!(
@@ -363,7 +402,6 @@ pub(super) async fn protect_former(
     );
     print_labeled_error("WARNING:", &warning);
 
-    let is_changed = newly_protected.unwrap_or_default();
     Ok(is_changed.then(|| format!("protected the former default key {former} against removal")))
 }
 
@@ -376,7 +414,8 @@ async fn forbid_removal(client: &Client, name: &str) -> Result<(), ClientError> 
 }
 
 /// Protects the key `name` against removal, and makes it essential if a node decrypts without a
-/// quorum. Returns what has changed.
+/// quorum. Such a node also encrypts with an essential key, which MinIO needs in order to start.
+/// Returns what has changed.
 pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, Failure> {
     let context = format!("failed to protect the default key {}: ", quote(name));
     let key = match client.describe_key_with_versions(name).await {

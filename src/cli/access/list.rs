@@ -104,12 +104,9 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
         let preset = Preset::of(&policy);
         let application = applications.entry(policy.name.clone()).or_default();
         application.preset = Some(preset.map_or("custom", Preset::name));
-        application.keys = preset
-            .iter()
-            .flat_map(|_| keys_of(&policy))
-            .map(str::to_owned)
-            .collect();
-
+        if preset.is_some() {
+            application.keys = keys_of(&policy).into_iter().map(str::to_owned).collect();
+        }
         if preset.is_some() && !policy.kv_rules_inactive {
             application.kv = patterns_of(&policy)
                 .into_iter()

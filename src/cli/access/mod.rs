@@ -86,9 +86,12 @@ fn note_how_to_grant_again(policy: &PolicyResponse) {
         return;
     };
 
-    // '--kv' would activate rules that have given no access.
-    let mut kv = secrets::patterns_of(policy);
-    kv.retain(|_| !policy.kv_rules_inactive);
+    // Inactive KV rules have given no access, and a grant with '--kv' would activate them.
+    let kv = if policy.kv_rules_inactive {
+        Vec::new()
+    } else {
+        secrets::patterns_of(policy)
+    };
 
     let options = [
         ("--preset", preset.name().to_owned()),
@@ -112,8 +115,9 @@ fn note_how_to_grant_again(policy: &PolicyResponse) {
 
 /// Warns if the API key in `file` has access without the deleted policy `name`.
 ///
-/// A policy of the configuration hides an identity's assignment in the cluster, so only this file
-/// shows that the identity belongs to the application.
+/// A policy in the server's configuration file can also list the identity, and then takes
+/// precedence over the assignment in the cluster. The server reports only that policy, so the key
+/// file is the only way to find out that the identity belongs to the application.
 async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
     let lookup = async {
         let key = read_api_key(file).map_err(|error| Unchecked::Unavailable(error.to_string()))?;
@@ -138,20 +142,16 @@ async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
     }
 }
 
-async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
-    let name = application(&mut Arguments::new("kes access revoke", &args.rest))?;
-    let client = connect::connect(&args.connection)?.client;
-
-    let context = format!("failed to end the access of {}: ", quote(name));
-    if let Some(identity) = admins::identity_of(&client, name)
-        .await
-        .or_failure(&context)?
-    {
-        return admins::revoke(&client, name, &identity, args.json).await;
-    }
-
-    let policy = existing_policy(&client, name).await;
+/// Deletes the policy `name`, and returns whether it existed. `was_missing` says whether a lookup
+/// before the deletion has found no such policy. `context` is the start of error messages.
+async fn delete_policy(
+    client: &Client,
+    name: &str,
+    was_missing: bool,
+    context: &str,
+) -> Result<bool, Failure> {
     let deletion = match client.delete_policy(name).await {
+        // A server without a cluster can't delete policies. That matters only if it has this one.
         Err(ClientError::NotClustered) => match client.describe_policy(name).await {
             Ok(_) => {
                 return Err(Failure::Refused(format!(
@@ -164,15 +164,37 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         deletion => deletion,
     };
 
-    let existed = match deletion {
-        // An earlier attempt whose result is unknown may have deleted the policy.
+    match deletion {
+        // If the client has retried the request, an earlier attempt whose result is unknown may
+        // have deleted the policy.
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {
-            error.is_result_unknown() && !matches!(policy, Ok(None))
+            Ok(error.is_result_unknown() && !was_missing)
         }
-        deletion => deletion.map(|()| true).or_failure(&context)?,
-    };
+        deletion => deletion.map(|()| true).or_failure(context),
+    }
+}
 
-    // Check even if nothing has changed, so that a repeated command shows the progress.
+/// Runs `kes access revoke`: removes a named admin, or deletes the application's policy and warns
+/// of the access that remains.
+async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
+    let name = application(&mut Arguments::new("kes access revoke", &args.rest))?;
+    let client = connect::connect(&args.connection)?.client;
+
+    let context = format!("failed to end the access of {}: ", quote(name));
+    if let Some(identity) = admins::identity_of(&client, name)
+        .await
+        .or_failure(&context)?
+    {
+        return admins::revoke(&client, name, &identity, args.json).await;
+    }
+
+    // Read the rules before they are deleted, to tell the user how to grant them again.
+    let policy = existing_policy(&client, name).await;
+    let was_missing = matches!(policy, Ok(None));
+    let existed = delete_policy(&client, name, was_missing, &context).await?;
+
+    // Warn of cluster members that have not confirmed the deletion. Do so even if nothing has
+    // changed, so that a repeated command shows their progress.
     let unconfirmed = unconfirmed::warn_of_members(&client).await;
     if !existed {
         let warning = format!(

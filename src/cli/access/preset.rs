@@ -1,4 +1,8 @@
 //! The least-privilege policies of `kes access grant`.
+//!
+//! A *preset* is a template of rules, which patterns of key names and of KV secrets complete. The
+//! server stores only the resulting rules, so this module also derives the preset and the patterns
+//! from a policy. A policy whose rules equal those of no preset is *custom*.
 
 use std::str::FromStr;
 
@@ -73,11 +77,16 @@ impl Preset {
 
     /// Returns the preset that gives exactly the rules of `policy`, or `None` for a custom policy.
     pub(super) fn of(policy: &PolicyResponse) -> Option<Self> {
+        if !policy.deny.is_empty() || policy.allow.is_empty() {
+            return None;
+        }
+
         let keys = keys_of(policy);
         let secrets = secrets::patterns_of(policy);
         let may_have_sidecar = !keys.is_empty() && secrets.is_empty();
-        let preset = Self::ALL.into_iter().find(|preset| {
+        Self::ALL.into_iter().find(|preset| {
             let mut paths = preset.allowed_paths(&keys, &secrets);
+            // Two presets have an optional rule. Expect it if the policy has it.
             if *preset == Self::Encrypt && may_have_sidecar {
                 paths.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
             }
@@ -87,14 +96,18 @@ impl Preset {
                     .extend(recorded_default_key(&policy.allow).map(default_key_rule));
             }
             paths == policy.allow
-        });
-        preset.filter(|_| policy.deny.is_empty() && !policy.allow.is_empty())
+        })
     }
 
-    /// Returns the preset from which the custom `policy` was derived. Returns a usage error if that
-    /// preset would give back rights that the policy lacks.
+    /// Returns the preset from which the custom `policy` was probably derived: the one that differs
+    /// from it in the fewest rules. Returns a usage error if that preset is not the default,
+    /// `encrypt`, and has rules that the policy lacks.
     pub(super) fn underlying(policy: &PolicyResponse) -> Result<Self, &'static str> {
         let keys = keys_of(policy);
+        if keys.is_empty() {
+            return Ok(Self::Encrypt);
+        }
+
         let secrets = secrets::patterns_of(policy);
         let presets = [Self::Encrypt, Self::Sign, Self::ObjectStore, Self::RustFs];
         let candidates = presets.map(|preset| (preset, preset.allowed_paths(&keys, &secrets).0));
@@ -102,7 +115,7 @@ impl Preset {
         let closest = candidates
             .into_iter()
             .min_by_key(|(_, rules)| rules.symmetric_difference(&policy.allow.0).count());
-        match closest.filter(|_| !keys.is_empty()) {
+        match closest {
             None | Some((Self::Encrypt, _)) => Ok(Self::Encrypt),
             Some((preset, rules)) if rules.is_subset(&policy.allow.0) => Ok(preset),
             Some(_) => Err("the policy has the rules of no preset; choose one with '--preset'"),
@@ -209,7 +222,8 @@ pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
 
 fn is_valid_pattern(pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
-        // The start of a name may end with a character that a whole name can't end with.
+        // Validate a prefix by completing it to a name with an arbitrary letter, because a prefix
+        // may be empty, or end with a character that a whole name can't end with.
         Some(start) => is_valid_key_name(&format!("{start}x")),
         None => is_valid_key_name(pattern),
     }
@@ -240,8 +254,9 @@ pub(super) fn default_key(pattern: &str) -> String {
     }
 }
 
-/// Returns the rule that records `key` as an object store's default key. It grants nothing, because
-/// the preset allows every listing.
+/// Returns the rule that records `key` as an object store's default key. A policy has no field for
+/// that, so the name is stored in a rule that allows listing this key. The rule grants nothing new,
+/// because the preset `object-store` allows listing all keys.
 pub(super) fn default_key_rule(key: &str) -> String {
     format!("{}{key}", routes::KEY_LIST)
 }
@@ -263,6 +278,7 @@ pub(super) fn recorded_default_key(rules: &Patterns) -> Option<&str> {
         .iter()
         .filter_map(|rule| rule.strip_prefix(routes::KEY_LIST))
         .collect::<Vec<_>>();
+    // The rules are sorted, so the preset's own rule for listing all keys comes first.
     match listed[..] {
         ["*", key] if is_valid_key_name(key) => Some(key),
         _ => None,

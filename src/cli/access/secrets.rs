@@ -28,6 +28,8 @@ pub(super) fn patterns(lists: &[String]) -> Result<Vec<&str>, String> {
 
 fn is_valid_pattern(pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
+        // Validate a prefix by completing it to a path with an arbitrary letter, because a prefix
+        // may end with a slash.
         Some(start) => SecretPath::parse(&format!("{start}x")).is_ok(),
         None => SecretPath::parse(pattern).is_ok(),
     }
@@ -62,6 +64,7 @@ pub(super) fn warn_of_mistakes(patterns: &[&str], mounts: &[String]) {
 
 /// Says why `pattern` probably matches no request for one of the KV `mounts`, if that is so.
 pub(super) fn mistake(pattern: &str, mounts: &[String]) -> Option<String> {
+    // A pattern such as `sec*` matches all secrets of the mount `secret`.
     let is_matched_whole = |mount: &String| {
         let start = pattern.strip_suffix('*');
         start.is_some_and(|start| mount.starts_with(start))

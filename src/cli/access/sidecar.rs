@@ -1,5 +1,9 @@
 //! The files of a sidecar: an edge server on an application's host, with the application's
-//! identity.
+//! identity. It forwards the application's requests to the nodes of the cluster.
+//!
+//! The sidecar's configuration has two parts. Each `kes access grant` generates the first part
+//! again from `sidecar.template`, and takes over only the address and the mounts of the transit
+//! API. The second part, after [`LAST_LINE`], belongs to the user and is kept as it is.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -82,7 +86,8 @@ impl Sidecar {
         address.set_port(args.sidecar_port.unwrap_or(address.port()));
 
         let mut mounts = BTreeSet::from([DEFAULT_MOUNT.to_owned()]);
-        let settings = edit::values(split(&old_config).0).unwrap_or_default();
+        let (generated, _appended) = split(&old_config);
+        let settings = edit::values(generated).unwrap_or_default();
         let old_mounts = settings
             .into_iter()
             .filter_map(|(name, value)| (name == "transit.mount").then_some(value));
@@ -133,15 +138,20 @@ impl Sidecar {
     pub(super) fn config(&self, identity: &Identity, direct: &EnvironmentFile<'_>) -> SecretString {
         let (_, appended) = split(&self.old_config);
         let has_transit = appended.lines().any(|line| line.starts_with("transit:"));
-        let transit = match self.mounts.len() {
-            _ if has_transit || !direct.sets.contains(&VariableSet::Vault) => String::new(),
-            1 => "transit:\n  enabled: true\n".to_owned(),
-            _ => format!(
+        let is_vault_client = direct.sets.contains(&VariableSet::Vault);
+        let transit = if has_transit || !is_vault_client {
+            String::new()
+        } else if self.mounts.len() == 1 {
+            // The only mount is the default one, which needs no setting.
+            "transit:\n  enabled: true\n".to_owned()
+        } else {
+            format!(
                 "transit:\n  enabled: true\n  mount: {}\n",
                 json!(self.mounts)
-            ),
+            )
         };
-        // Keep the usual address without quotes, because older releases read only that form.
+        // YAML needs quotes for the brackets of an IPv6 address. Write an IPv4 address without
+        // quotes, because older releases read only that form.
         let address = match self.address {
             SocketAddr::V4(address) => address.to_string(),
             SocketAddr::V6(address) => format!("'{address}'"),
@@ -166,6 +176,7 @@ impl Sidecar {
         let old = edit::values(self.old_config.expose()).unwrap_or_default();
         let new = edit::values(config.expose()).unwrap_or_default();
         let identity_count = old.iter().filter(|(name, _)| name == IDENTITIES).count();
+        // An earlier grant could have written these values, so replacing them loses no edit.
         let is_generated = |(name, value): &(String, String)| match name.as_str() {
             "address" => value
                 .rsplit_once(':')
@@ -203,19 +214,21 @@ fn split(config: &SecretString) -> (&str, &str) {
 /// Splits after the last generated setting. Returns `None` if the settings were reordered.
 fn split_without_comments(text: &str) -> Option<(&str, &str)> {
     let last_setting = text.find("identities: [")?;
-    let parts = text.split_at(last_setting + text[last_setting..].find('\n')?);
+    let end_of_line = last_setting + text[last_setting..].find('\n')?;
+    let (generated, appended) = text.split_at(end_of_line);
 
-    let sections = edit::keys(parts.0, &[]).ok()?;
+    let sections = edit::keys(generated, &[]).ok()?;
     let has_sections = ["version", "address", "admin", "tls", "keystore"]
         .iter()
         .all(|name| sections.iter().any(|section| section == name));
-    let identities = edit::list(parts.0, &["policy", "application", "identities"]);
-    (has_sections && identities.is_some()).then_some(parts)
+    let identities = edit::list(generated, &["policy", "application", "identities"]);
+    (has_sections && identities.is_some()).then_some((generated, appended))
 }
 
 /// Returns a setting in the generated part of `config`, or `None` if it can't be read.
 fn setting(config: &SecretString, section: &[&str], name: &str) -> Option<String> {
-    edit::settings(split(config).0, section)
+    let (generated, _appended) = split(config);
+    edit::settings(generated, section)
         .ok()?
         .into_iter()
         .find_map(|(key, value)| (key == name).then_some(value))
@@ -241,7 +254,8 @@ fn supported_ip(host: &str) -> Option<IpAddr> {
 }
 
 fn servers_in(config: &SecretString) -> Option<Vec<String>> {
-    edit::list(split(config).0, &["keystore", "kes", "endpoint"])
+    let (generated, _appended) = split(config);
+    edit::list(generated, &["keystore", "kes", "endpoint"])
 }
 
 /// Returns the servers of the sidecar in `directory`, or `None` if they can't be read.
@@ -280,6 +294,7 @@ pub(super) fn allow_health_check(rules: &mut WritePolicyRequest) -> Result<(), &
     if !is_allowed(rules) {
         rules.allow.0.insert(SIDECAR_RULE.to_owned());
     }
+    // A 'deny' rule can override the added rule.
     if is_allowed(rules) {
         Ok(())
     } else {

@@ -3,6 +3,9 @@
 //! Both come from the admin's own files, which may be outdated. An application therefore keeps a
 //! certificate authority that the nodes are about to use, and gets none that all nodes have stopped
 //! using.
+//!
+//! An *own authority* is a certificate authority that this program has created. It is *retired*
+//! once every server that responds presents a certificate of a later authority.
 
 use std::path::{Path, PathBuf};
 
@@ -44,6 +47,7 @@ impl Servers {
         let urls = client.endpoints().to_vec();
         let own_file = match connect::ca_file() {
             Some(file) if !file.is_dir() => file,
+            // The user trusts a folder or the system's certificates, neither of which is copied.
             folder => {
                 let folder = folder.as_deref().map(absolute_directory).transpose()?;
                 return Ok(Self {
@@ -86,9 +90,12 @@ impl Servers {
     }
 }
 
-/// Returns the file of trusted certificates and the server URLs to pass on. These are usually the
-/// user's own. If a grant has written those, prefers the ones in `kes-cluster`, which follow
-/// changes of the cluster. Warns if the result may be outdated.
+/// Returns the file of trusted certificates and the server URLs that the application gets.
+///
+/// These are usually `own_file` and `own_urls`, with which the user connects. A named admin has
+/// received those from an earlier grant, as copies that are never updated. In that case, the
+/// settings in the directory `kes-cluster` are preferred, because they follow changes of the
+/// cluster. Warns if the result may be outdated.
 async fn choose_current_settings(
     own_file: PathBuf,
     own_urls: Vec<String>,
@@ -132,7 +139,12 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
         .iter()
         .filter(|member| member.voter && !member.api.is_empty())
         .partition(|voter| urls.contains(&voter.api));
-    for voter in unlisted.iter().filter(|_| !listed.is_empty()) {
+    // If no URL names a voter, the user reaches the cluster through other addresses.
+    if listed.is_empty() {
+        return;
+    }
+
+    for voter in unlisted {
         print_note(&format!(
             "the list of servers lacks the voter {}; your {ADMIN_ENVIRONMENT} may be outdated",
             quote(&voter.name)
@@ -184,26 +196,33 @@ async fn merge(
     };
     let lost_authorities = only_in(existing, &given);
     let added_authorities = only_in(&given, existing);
-    if lost_authorities.is_empty() && (added_authorities.is_empty() || given.len() == 1) {
+    // Query the servers only if an authority may have to be kept or left out. A single certificate
+    // is never left out.
+    let may_leave_out = !added_authorities.is_empty() && given.len() > 1;
+    if lost_authorities.is_empty() && !may_leave_out {
         return given;
     }
 
     let chains = chains_of(urls);
     let all_certificates = [existing, &given].concat();
-    let is_retired = |authority: &Certificate, order: &[Certificate]| {
+    // The position in `oldest_first` tells which of two authorities is the later one.
+    let is_retired = |authority: &Certificate, oldest_first: &[Certificate]| {
         !chains.is_empty()
             && chains
                 .iter()
-                .all(|chain| is_superseded(authority, chain, order))
+                .all(|chain| is_superseded(authority, chain, oldest_first))
     };
 
+    // Leave out retired authorities, unless a member that did not respond may still use them.
     for authority in added_authorities {
         if !is_retired(&authority, &given) {
             continue;
         }
 
         let status = client.find_member().await;
-        if status.is_ok_and(|(_, status)| chains.len() >= status.members.len().max(urls.len())) {
+        let have_all_responded =
+            status.is_ok_and(|(_, status)| chains.len() >= status.members.len().max(urls.len()));
+        if have_all_responded {
             print_note(&format!(
                 "left out {}: no node uses this authority anymore",
                 subject(&authority)
@@ -217,7 +236,8 @@ async fn merge(
         }
     }
 
-    // The files of another cluster have nothing worth keeping.
+    // Keep the authorities that only the application has, unless they are retired or belong to
+    // another cluster.
     let is_same_cluster = chains.iter().any(|chain| verifies(existing, chain, None));
     for authority in lost_authorities {
         if is_same_cluster && !is_retired(&authority, &all_certificates) {

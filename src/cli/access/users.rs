@@ -1,7 +1,10 @@
 //! `kes access ls --key` and `--kv`: shows who can use one key or secret, and for what.
 //!
 //! All requests go to one node, because the admin, login roles and some policies come from its
-//! configuration.
+//! configuration. What the user may not read becomes a *gap*: a note that the report is incomplete.
+//!
+//! A key is *reserved* if the secrets of AWS KMS clients are derived from it. Only the configured
+//! admin may use such a key, whatever the policies allow.
 
 use futures_util::future::select_ok;
 use keswick_access::authz::policy::Policy;
@@ -94,14 +97,16 @@ impl Target {
             Self::Kv(path) => (SecretRight::ALL.map(SecretRight::path).to_vec(), path),
         };
 
-        // A listing names the folder of a secret.
+        // The right to list applies to the folder of a secret, which ends at the last slash.
         let folder = name.trim_end_matches(|letter| letter != '/');
         routes
             .into_iter()
             .map(|route| {
                 let is_listing = route == SecretRight::List.path();
                 let path = [route, if is_listing { folder } else { name }].concat();
-                (route.rsplit('/').nth(1).unwrap_or(route), path)
+                // The route `/v1/key/decrypt/` has the operation `decrypt`.
+                let operation = route.rsplit('/').nth(1).unwrap_or(route);
+                (operation, path)
             })
             .collect()
     }
@@ -263,12 +268,12 @@ impl Report {
 
     fn add_admins(&mut self, list: &PolicyList, is_reserved: bool) {
         let operations = self.target.operations();
-        let named = list.admins.keys().filter(|_| !is_reserved);
-        let names = [ADMIN_POLICY.to_owned()]
-            .into_iter()
-            .chain(named.map(|name| policy_of_admin(name)));
+        let mut names = vec![ADMIN_POLICY.to_owned()];
+        if !is_reserved {
+            names.extend(list.admins.keys().map(|name| policy_of_admin(name)));
+        }
 
-        self.users.extend(names.map(|name| User {
+        self.users.extend(names.into_iter().map(|name| User {
             name,
             admin: true,
             operations: operations.iter().map(|(name, _)| *name).collect(),
@@ -298,11 +303,11 @@ impl Report {
         for policy in &policies.found {
             let rules = rules_of(policy);
             let operations = allowed_by(&rules);
-            if policy.kv_rules_inactive
-                && allowed_by(&Policy::new(policy.allow.0.clone(), policy.deny.0.clone()))
-                    != operations
-            {
-                inactive_policies.push(&*policy.name);
+            if policy.kv_rules_inactive {
+                let activated_rules = Policy::new(policy.allow.0.clone(), policy.deny.0.clone());
+                if allowed_by(&activated_rules) != operations {
+                    inactive_policies.push(&*policy.name);
+                }
             }
             if changes_policies(&rules) {
                 granting_policies.push(&*policy.name);
@@ -459,7 +464,9 @@ fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
     key == name || (node.is_some_and(|node| node.ignores_case) && key.eq_ignore_ascii_case(name))
 }
 
-/// Returns whether `rules` allow writing or assigning any policy.
+/// Returns whether `rules` allow writing or assigning at least one policy. Tests the name `*`,
+/// which stands for any policy, and the name in each rule for these routes, which a `deny` rule may
+/// override.
 fn changes_policies(rules: &Policy) -> bool {
     [routes::POLICY_WRITE, routes::POLICY_ASSIGN]
         .into_iter()

@@ -5,7 +5,12 @@
 //! * `tenant.env` has MinIO's variables of `service.env`. MinIO's Operator ignores lines without
 //!   `export`, whereas systemd ignores lines with it.
 //!
-//! The first two keep the lines that the user has added.
+//! Each `kes access grant` writes the generated variables again. The first two files keep the lines
+//! that the user has added. In `env`, the generated commands come first, and are followed by
+//! MinIO's default key and by what the user has appended.
+//!
+//! The files of a further identity of an application are *inherited*: they start as copies of the
+//! first identity's files, without its credentials.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -34,8 +39,11 @@ pub(super) const DIRECTORY_VARIABLE: &str = "KES_SERVICE_DIR";
 /// Variable that keeps the value of `--endpoints` for a repeated command.
 pub(super) const ENDPOINTS_VARIABLE: &str = "KES_SERVICE_ENDPOINTS";
 
-/// The variables that `kes identity aws` prints. The first has an identity as its value.
-const AWS_VARIABLES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+/// Variable whose value is an identity, if `kes identity aws` has printed it.
+const AWS_KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+
+/// The variables that `kes identity aws` prints.
+const AWS_VARIABLES: [&str; 2] = [AWS_KEY_ID, "AWS_SECRET_ACCESS_KEY"];
 
 /// The values of the generated variables.
 pub(super) struct Settings<'a> {
@@ -80,7 +88,7 @@ impl VariableFiles {
         };
         let has_former_identity = |line: &str| {
             let mut words = line.split(|letter: char| !letter.is_ascii_alphanumeric());
-            line.contains(AWS_VARIABLES[0]) && words.any(is_former)
+            line.contains(AWS_KEY_ID) && words.any(is_former)
         };
 
         let mut changed_files = Vec::new();
@@ -126,7 +134,8 @@ impl VariableFiles {
         let is_for_kes = if self.shell.is_empty() {
             self.service.value(VariableSet::Kes.api_key()).is_some()
         } else {
-            self.shell.split().0.has(VariableSet::Kes)
+            let (generated, _appended) = self.shell.split();
+            generated.has(VariableSet::Kes)
         };
 
         match (self.by_name().iter().any(is_for_minio), is_for_kes) {
@@ -175,6 +184,8 @@ impl VariableFiles {
         names
     }
 
+    /// Returns the new text of `env`: the generated commands, followed by the lines that the user
+    /// has inserted among the former ones or has appended.
     fn updated_shell_file(
         &self,
         settings: &Settings<'_>,
@@ -195,18 +206,24 @@ impl VariableFiles {
         let default_key = settings.file.default_key;
         let keeps_default_key = match appended.default_key() {
             Some(key) => Some(key) == default_key,
+            // The line may compute the key. Only '--default-key' replaces such a line.
             None => default_key.is_some() && !settings.is_default_key_given,
         };
-        kept_lines.retain(|line| keeps_default_key || !sets_only_default_key(line));
+        if !keeps_default_key {
+            kept_lines.retain(|line| !sets_only_default_key(line));
+        }
 
+        // Generate a line for the default key only if none was kept.
         let has_default_key = kept_lines.iter().any(|line| sets_only_default_key(line));
         let file = EnvironmentFile {
-            default_key: default_key.filter(|_| !has_default_key),
+            default_key: if has_default_key { None } else { default_key },
             ..settings.file
         };
         join_lines(&[&file.for_shell()], &kept_lines)
     }
 
+    /// Returns the new text of `service.env`: the generated variables, followed by the user's
+    /// lines.
     fn updated_service_file(
         &self,
         settings: &Settings<'_>,
@@ -253,8 +270,12 @@ impl VariableFiles {
         join_lines(&parts, &kept_lines)
     }
 
-    /// Returns what precedes the generated variables of `service.env`. A user who loads the file
-    /// into a shell has put `export` before them, and would lose the variables without it.
+    /// Returns the prefixes of the generated variables in `service.env`. Each variable is written
+    /// once for each prefix.
+    ///
+    /// The lines usually have no prefix. A user who loads the file into a shell has put `export`
+    /// before them, or before copies of them, and would lose the variables without it. The existing
+    /// lines with the API key show which forms are in use.
     fn service_prefixes(&self) -> Vec<&'static str> {
         let is_api_key = |name| VariableSet::ALL.iter().any(|set| set.api_key() == name);
         let export_flags = self
@@ -275,6 +296,10 @@ impl VariableFiles {
 
     /// Returns whether the user's `line` may be kept. The credentials of another identity may not.
     fn may_keep(&self, line: &str) -> bool {
+        if !self.is_inherited {
+            return true;
+        }
+
         let api_keys = VariableSet::ALL.map(VariableSet::api_key);
         let names = [
             &api_keys[..],
@@ -284,13 +309,14 @@ impl VariableFiles {
         ]
         .concat();
         let is_credential = |line: Assignment<'_>| {
+            // A line such as `A=$B` has no credential itself, and will get the new API key.
             let copies_api_key = api_keys.iter().any(|name| line.rest.contains(name));
             names.contains(&line.name) && !copies_api_key
         };
 
         let has_credential =
             line.contains("kes:v1:") || Assignment::parse(line).is_some_and(is_credential);
-        !(self.is_inherited && has_credential)
+        !has_credential
     }
 
     /// Describes how the `new` files differ from these. Warns of each variable of the user that
@@ -307,16 +333,16 @@ impl VariableFiles {
         }
 
         let generated = self.generated_names();
-        for ((file, old), (_, new)) in self.by_name().into_iter().zip(new.by_name()) {
-            let new = new.values();
-            let mut differing = old.values();
+        for ((file, old_file), (_, new_file)) in self.by_name().into_iter().zip(new.by_name()) {
+            let new_values = new_file.values();
+            let mut differing = old_file.values();
             differing.retain(|name, value| {
-                new.get(name) != Some(value) && !EnvironmentFile::is_local_variable(name)
+                new_values.get(name) != Some(value) && !EnvironmentFile::is_local_variable(name)
             });
 
             let (changed, dropped): (Vec<&str>, Vec<&str>) = differing
                 .into_keys()
-                .partition(|name| new.contains_key(name));
+                .partition(|name| new_values.contains_key(name));
             if !changed.is_empty() {
                 changes.push(format!("changed in {file}: {}", changed.join(", ")));
             }
@@ -361,6 +387,7 @@ fn join_lines(generated: &[&str], lines: &[&str]) -> WrittenEnvironment {
 /// Returns whether `line` sets MinIO's default key, and no other variable.
 fn sets_only_default_key(line: &str) -> bool {
     Assignment::parse(line).is_some_and(|line| {
+        // Ignore a trailing comment. Any other `=` would belong to a second assignment.
         let command = line.rest.split(" #").next().unwrap_or_default();
         line.name == DEFAULT_KEY && !command.contains('=')
     })

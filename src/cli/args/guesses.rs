@@ -39,9 +39,37 @@ pub(super) fn meant_flag(command: &str, flag: &str) -> Option<String> {
     Some(suggestion.to_owned())
 }
 
-/// Returns what `typed`, which is no subcommand of `parent`, probably stands for. Names two
-/// commands if both fit.
+/// Returns what `typed`, which is no subcommand of `parent`, probably stands for. If two commands
+/// fit, joins them with `' or '`, because the caller puts the result in quotes.
 pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
+    let paths = command_paths();
+    let synonyms = SYNONYMS
+        .iter()
+        .filter(|(words, _)| words.split(' ').any(|word| word == typed))
+        .flat_map(|(_, commands)| commands.iter().copied());
+
+    // Prefer a synonym that is a direct subcommand of `parent`.
+    let direct_subcommand = synonyms
+        .clone()
+        .map(|name| format!("{parent} {name}"))
+        .find(|path| paths.contains(path));
+    if direct_subcommand.is_some() {
+        return direct_subcommand;
+    }
+
+    // Otherwise search the lower levels for the word itself, and then for its synonyms. Skip the
+    // synonyms of very general words, which would fit several unrelated commands.
+    let mut names = vec![typed];
+    if !["add", "new", "create"].contains(&typed) {
+        names.extend(synonyms);
+    }
+    names
+        .into_iter()
+        .find_map(|name| commands_below(parent, name, &paths))
+}
+
+/// Returns the paths of all commands, such as `kes key ls`, those with the fewest words first.
+fn command_paths() -> Vec<String> {
     let root = Cli::command();
     let mut paths = Vec::new();
     let mut pending = VecDeque::<(_, &Command)>::from([("kes".to_owned(), &root)]);
@@ -53,32 +81,26 @@ pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
         );
         paths.push(path);
     }
+    paths
+}
 
-    let synonyms = SYNONYMS
+/// Names up to two of the `paths` that are below `parent` and end with `name`. Returns `None` if
+/// there is no such command.
+fn commands_below(parent: &str, name: &str, paths: &[String]) -> Option<String> {
+    let mut matches = paths
         .iter()
-        .filter(|(words, _)| words.split(' ').any(|word| word == typed))
-        .flat_map(|(_, commands)| commands.iter().copied());
-    let direct_subcommand = synonyms
-        .clone()
-        .map(|name| format!("{parent} {name}"))
-        .find(|path| paths.contains(path));
-
-    // These words would fit several unrelated commands at a lower level.
-    let synonyms = synonyms.filter(|_| !["add", "new", "create"].contains(&typed));
-    direct_subcommand.or_else(|| {
-        [typed].into_iter().chain(synonyms).find_map(|name| {
-            let matches = paths.iter().filter(|path| {
-                path.starts_with(&format!("{parent} ")) && path.ends_with(&format!(" {name}"))
-            });
-            // Keep one command of each top-level group, which is the shortest. Few users have KV
-            // secrets, so that group comes last.
-            let mut matches = matches.map(String::as_str).collect::<Vec<_>>();
-            matches.sort_by_key(|path| path.starts_with("kes kv "));
-            matches.dedup_by_key(|path| path.split(' ').nth(1));
-            matches.truncate(2);
-            (!matches.is_empty()).then(|| matches.join("' or '"))
+        .map(String::as_str)
+        .filter(|path| {
+            path.starts_with(&format!("{parent} ")) && path.ends_with(&format!(" {name}"))
         })
-    })
+        .collect::<Vec<_>>();
+
+    // Few users have KV secrets, so those commands come last.
+    matches.sort_by_key(|path| path.starts_with("kes kv "));
+    // Of neighbors in the same top-level group, such as `kes key`, keep the shorter command.
+    matches.dedup_by_key(|path| path.split(' ').nth(1));
+    matches.truncate(2);
+    (!matches.is_empty()).then(|| matches.join("' or '"))
 }
 
 #[cfg(test)]

@@ -173,7 +173,8 @@ fn selected_command(arguments: &[OsString]) -> (String, Command) {
     (path, command)
 }
 
-/// Returns the command followed by `flag`, if `arguments` have this long flag before its command.
+/// Returns the corrected command line if the long `flag` was typed before the command that it
+/// belongs to: `kes key ls --json` for `kes --json key ls`. Returns `None` otherwise.
 fn with_flag_after_command(flag: &str, arguments: &[OsString]) -> Option<String> {
     let mut path = "kes".to_owned();
     let mut command = &Cli::command();
@@ -238,37 +239,49 @@ fn unknown_flag(flag: &str, arguments: &[OsString]) -> String {
 fn invalid_value(error: &clap::Error, command: &Command, arguments: &[OsString]) -> String {
     let flag_text = context(error, ContextKind::InvalidArg);
     let value = context(error, ContextKind::InvalidValue);
-    let arg = command.get_arguments().find(|arg| {
-        arg.get_long().is_some_and(|long| {
-            let rest = flag_text
-                .strip_prefix("--")
-                .and_then(|flag_text| flag_text.strip_prefix(long));
-            rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-'))
-        })
-    });
-    let names = arg.map_or(flag_text, flag_names);
+    let arg = command
+        .get_arguments()
+        .find(|arg| is_shown_as(arg, &flag_text));
 
-    match error.source() {
-        Some(source) => format!(
-            "invalid argument {} for {} flag: {source}",
-            quote(&value),
-            quote(&names)
-        ),
-        None => {
-            let last = arguments
-                .last()
-                .and_then(|last| last.to_str())
-                .unwrap_or_default();
-            let short = arg
-                .and_then(Arg::get_short)
-                .filter(|_| !last.starts_with("--"));
-            match short {
-                Some(short) => format!("flag needs an argument: '{short}' in -{short}"),
-                None => {
-                    let long = arg.and_then(Arg::get_long).unwrap_or_default();
-                    format!("flag needs an argument: --{long}")
-                }
-            }
+    // Only an error from the parser of a value has a source. Otherwise the value is missing.
+    let Some(source) = error.source() else {
+        return missing_value(arg, arguments);
+    };
+
+    let names = arg.map_or(flag_text, flag_names);
+    format!(
+        "invalid argument {} for {} flag: {source}",
+        quote(&value),
+        quote(&names)
+    )
+}
+
+/// Returns whether `flag_text` is clap's way to show the flag `arg`: its long name, which a
+/// placeholder may follow, as in `--color <WHEN>`.
+fn is_shown_as(arg: &Arg, flag_text: &str) -> bool {
+    let Some(long) = arg.get_long() else {
+        return false;
+    };
+    let continues_name = |c: char| c.is_alphanumeric() || c == '-';
+    flag_text
+        .strip_prefix("--")
+        .and_then(|text| text.strip_prefix(long))
+        .is_some_and(|rest| !rest.starts_with(continues_name))
+}
+
+/// Formats the error for the flag `arg`, whose value is missing. Such a flag is the last of the
+/// `arguments`, which shows whether the user has typed its long or its short form.
+fn missing_value(arg: Option<&Arg>, arguments: &[OsString]) -> String {
+    let is_typed_long = arguments
+        .last()
+        .and_then(|last| last.to_str())
+        .is_some_and(|last| last.starts_with("--"));
+
+    match arg.and_then(Arg::get_short) {
+        Some(short) if !is_typed_long => format!("flag needs an argument: '{short}' in -{short}"),
+        _ => {
+            let long = arg.and_then(Arg::get_long).unwrap_or_default();
+            format!("flag needs an argument: --{long}")
         }
     }
 }

@@ -1,4 +1,9 @@
 //! Decides which gaps a search has, once all logs have been searched.
+//!
+//! A *gap* is a reason why matching requests may be missing from the result, and makes the command
+//! fail. A *note* is only printed. Each server has its own audit log, so a former cluster member
+//! whose log was not searched is a gap too. Such members are known from the *history* in which each
+//! node records all members that it has seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,18 +31,28 @@ pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches
 /// asks only for the records that still exist. Returns the earliest start of such a log, or `None`
 /// if no files were deleted.
 fn accept_retention(logs: &mut [SearchedLog], until: Option<i64>) -> Option<i64> {
-    let starts = logs.iter_mut().filter_map(|log| {
-        let start = start_of(log).filter(|start| until.is_none_or(|until| *start <= until))?;
-        log.gaps.remove(log.retention_gap.take()?);
+    let mut starts = Vec::new();
+    for log in logs {
+        let Some(start) = start_of(log) else {
+            continue;
+        };
+        // If the log starts after the period, all records of the period are lost. That stays a gap.
+        if until.is_some_and(|until| until < start) {
+            continue;
+        }
+        let Some(gap_index) = log.retention_gap.take() else {
+            continue;
+        };
 
+        log.gaps.remove(gap_index);
         log.notes.push(format!(
             "its records before {}Z were deleted or moved",
             log.covered.first
         ));
-        Some(start)
-    });
+        starts.push(start);
+    }
 
-    starts.min()
+    starts.into_iter().min()
 }
 
 /// Returns the Unix time of the oldest record, or `None` without records.
@@ -65,14 +80,17 @@ fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
     const START_SECONDS: i64 = 60;
 
     let Some(history) = &log.server.history else {
-        if !log.server.log_id.is_empty() {
+        // A local file has no server, and thus no history either.
+        let is_from_server = !log.server.log_id.is_empty();
+        if is_from_server {
             let note = "is starting, or runs an older release, which counts a batch as one use \
                         and notices fewer gaps";
             log.notes.push(note.to_owned());
         }
         return;
     };
-    if since > Some(history.since) {
+    let covers_period = since.is_some_and(|since| history.since < since);
+    if covers_period {
         return;
     }
 
@@ -90,15 +108,10 @@ fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
 /// Returns an entry for each node that may have served from `since` on, and is neither a member nor
 /// among the searched servers.
 fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> {
-    // A node that was stopped notices a departure late, so the earliest time counts.
-    let mut history_members = BTreeMap::<&String, SeenMember>::new();
-    let histories = logs.iter().filter_map(|log| log.server.history.as_ref());
-    for (id, member) in histories.flat_map(|history| &history.members) {
-        let entry = history_members.entry(id).or_insert_with(|| member.clone());
-        entry.until = entry.until.into_iter().chain(member.until).min();
-    }
+    let mut history_members = merged_histories(logs);
 
-    // Before the history began, only the record of the command shows a removal.
+    // A member that was removed before the histories began appears only in the audit record of its
+    // removal.
     let mut removed_names = logs
         .iter()
         .filter(|log| !log.server.node.is_empty())
@@ -112,7 +125,11 @@ fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> 
     history_members.retain(|id, member| {
         let is_listed =
             |log: &SearchedLog| log.server.node_id == **id || log.server.members.contains_key(*id);
-        !logs.iter().any(is_listed) && (member.until.is_none() || member.until >= since)
+        let has_left_before_period = member
+            .until
+            .zip(since)
+            .is_some_and(|(until, since)| until < since);
+        !logs.iter().any(is_listed) && !has_left_before_period
     });
 
     let missing_log = |name: &str, detail: &str| {
@@ -132,4 +149,17 @@ fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> 
         .iter()
         .map(|name| missing_log(name, "was a member during the period"));
     history_members.chain(removed_names).collect()
+}
+
+/// Returns the members in the histories of all servers, by their IDs.
+fn merged_histories(logs: &[SearchedLog]) -> BTreeMap<&String, SeenMember> {
+    let mut members = BTreeMap::<&String, SeenMember>::new();
+    let histories = logs.iter().filter_map(|log| log.server.history.as_ref());
+    for (id, member) in histories.flat_map(|history| &history.members) {
+        let merged = members.entry(id).or_insert_with(|| member.clone());
+        // A server that was stopped notices a member's departure late, so the earliest of the known
+        // times counts.
+        merged.until = [merged.until, member.until].into_iter().flatten().min();
+    }
+    members
 }

@@ -15,6 +15,7 @@ use keswick_wire::audit_search::{RESULT_UNKNOWN, admin_of_policy};
 use keswick_wire::kv::SecretRight;
 use keswick_wire::routes;
 
+/// Parses `--key`: the name of a key or the path of a secret, which may end with `*`.
 pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
     let text = text.trim_start_matches('/');
     let is_name = has_only_path_characters(text.strip_suffix('*').unwrap_or(text));
@@ -23,6 +24,7 @@ pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
         .ok_or("give the name of one key, or its beginning and a '*'")
 }
 
+/// Parses `--client`: a policy, an identity, `(admin:NAME)` or `login:MOUNT:ROLE`.
 pub(super) fn parse_client(text: &str) -> Result<String, &'static str> {
     // A value that ends with a colon is a prefix already, so a `*` after it changes nothing.
     let text = text
@@ -52,26 +54,27 @@ pub(super) fn is_without_key(operation: &str) -> bool {
         .any(|group| has_operation(operation, group))
 }
 
+/// Parses `--operation`: an operation such as `policy/write`, its leading segments (`policy`), or
+/// an operation with its arguments (`policy/write/my-app`). The error lists the valid names.
 pub(super) fn parse_operation(text: &str) -> Result<String, String> {
     let wanted = operation_of(text);
-    // Only the Vault and AWS APIs have these paths.
     let operations = kes_routes()
         .iter()
         .map(|route| operation_of(route.policy_path))
         // Requests to these routes are not recorded.
         .filter(|operation| ![routes::VERSION, "live"].contains(operation))
+        // Only the Vault and AWS APIs have the following operations.
         .chain(SecretRight::ALL.map(|right| operation_of(right.path())))
         .chain(["auth", "hash", "random"])
         .collect::<BTreeSet<_>>();
 
-    let has_arguments = |operation: &str| {
-        (operation == "auth" || operation.contains('/')) && has_operation(wanted, operation)
+    let is_selected = |operation: &str| {
+        let wanted_is_prefix = has_operation(operation, wanted);
+        let may_have_arguments = operation == "auth" || operation.contains('/');
+        let wanted_adds_arguments = may_have_arguments && has_operation(wanted, operation);
+        wanted_is_prefix || wanted_adds_arguments
     };
-    if !wanted.is_empty()
-        && operations
-            .iter()
-            .any(|operation| has_operation(operation, wanted) || has_arguments(operation))
-    {
+    if !wanted.is_empty() && operations.iter().copied().any(is_selected) {
         return Ok(wanted.to_owned());
     }
 

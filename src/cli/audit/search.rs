@@ -1,4 +1,9 @@
 //! `kes audit search`: combines the results of several logs.
+//!
+//! Each log sends its results in parts. With `--json`, the matching records are printed in the
+//! order of their times. Otherwise they are counted by *activity*: a combination of client,
+//! operation, key and outcome. At the end, the command prints each log's *gaps*, which are the
+//! reasons why matches may be missing.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +26,9 @@ use crate::terminal::output::{Output, print_note, print_stderr};
 /// Maximum number of rows in the summary.
 const ROWS_MAX: usize = 20_000;
 
+/// Number of leading digits that the summary shows of an identity that is a hash.
+const IDENTITY_DIGITS: usize = 12;
+
 /// Name of the key in a row that counts all keys.
 const MERGED_KEYS: &str = "*";
 
@@ -32,6 +40,7 @@ struct Matches<'a> {
 }
 
 impl Matches<'_> {
+    /// Records a match. Calls `activity`, which may parse a record, only while a client is unseen.
     fn add(&mut self, activity: impl FnOnce() -> Activity) {
         self.is_empty = false;
         if !self.unseen_clients.is_empty() {
@@ -44,7 +53,9 @@ impl Matches<'_> {
 
 pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
     let usage = |message| Err(Failure::usage("kes audit search", message));
-    if args.until.is_some() && args.until < args.since {
+    if let (Some(since), Some(until)) = (args.since, args.until)
+        && until < since
+    {
         return usage("'--until' is before '--since'");
     }
 
@@ -52,6 +63,7 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         return usage("'--key' cannot match an operation that has no key");
     }
 
+    // The query has one field for the first value of each filter, and one for its alternatives.
     let all_but_first = |values: &[String]| values.iter().skip(1).cloned().collect();
     let query = AuditQuery {
         key: args.key.first().cloned(),
@@ -155,6 +167,8 @@ async fn print_records(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
     let output = Output::detect();
     let mut text = String::new();
     loop {
+        // The earliest record is known only if each unfinished log has one ready. Print the
+        // buffered text whenever another part had to be received.
         for log in &mut *logs {
             while log.records.is_empty() && log.receive().await.is_some() {
                 output.print(&std::mem::take(&mut text))?;
@@ -208,6 +222,7 @@ impl Summary {
 
 async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> Result<(), Failure> {
     let mut summary = Summary::default();
+    // Turn each log into a stream of its parts, and read all of them concurrently.
     let parts = logs.iter_mut().map(|log| {
         Box::pin(stream::unfold(log, async |log| {
             Some((log.receive().await?, log))
@@ -265,7 +280,7 @@ async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
                 RESULT_UNKNOWN.clone_into(&mut outcome);
             }
             if Identity::from(&*identity).is_key_hash() {
-                identity.truncate(12);
+                identity.truncate(IDENTITY_DIGITS);
             }
             if !other_key.is_empty() && other_key != key {
                 key = format!("{key},{other_key}");

@@ -1,4 +1,7 @@
 //! Starts the searches of local logs and of servers, and receives their results.
+//!
+//! A result arrives as a stream of *parts*. A failure doesn't end the command, but becomes a *gap*
+//! of that log: a sentence that says why matching requests may be missing.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -21,21 +24,28 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// One log, and what is known of its result.
 #[derive(Default)]
 pub(super) struct SearchedLog {
+    /// Path of the file, or name or address of the server.
     pub(super) name: String,
     /// The remaining parts, or `None` after the last one.
     parts: Option<LocalBoxStream<'static, Result<SearchPart, String>>>,
+    /// The server that has searched the log. Its fields are empty for a local file.
     pub(super) server: SearchedServer,
+    /// ID of the log's hash chain, which a copy of the log shares.
     pub(super) chain: String,
+    /// Names of the cluster members whose removal the log records.
     pub(super) removed_members: Vec<String>,
+    /// Matching records that were received, but not printed yet.
     pub(super) records: VecDeque<String>,
     pub(super) gaps: Vec<String>,
-    /// Index of the gap before the oldest file, if there is one.
+    /// Index in `gaps` of the gap that deleted older files have left, if there is one.
     pub(super) retention_gap: Option<usize>,
     pub(super) notes: Vec<String>,
+    /// Period from the first to the last record of the whole log.
     pub(super) covered: RecordPeriod,
 }
 
 impl SearchedLog {
+    /// Returns an entry for a log that can't be searched, for the reason `gap`.
     pub(super) fn missing(name: &str, gap: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -130,6 +140,8 @@ pub(super) async fn search_servers(
             .map(|(index, endpoint)| search_server(client, index, endpoint, query)),
     )
     .await;
+
+    // Several addresses may lead to one server. Keep only the first search of each log.
     let mut ids = BTreeSet::new();
     logs.retain(|log| log.server.log_id.is_empty() || ids.insert(log.server.log_id.clone()));
 
@@ -149,10 +161,13 @@ pub(super) async fn search_servers(
         );
     }
 
+    // Add a gap for each member that has not responded. A node that is starting reports no ID yet,
+    // so it is recognized by its name.
     members.retain(|id, name| {
-        !servers.iter().any(|server| {
-            server.node_id == **id || server.node_id.is_empty() && server.node == **name
-        })
+        let is_this_member = |server: &SearchedServer| {
+            server.node_id == **id || (server.node_id.is_empty() && server.node == **name)
+        };
+        !servers.iter().any(is_this_member)
     });
     for name in members.into_values().collect::<BTreeSet<_>>() {
         logs.push(SearchedLog::missing(
@@ -161,6 +176,7 @@ pub(super) async fn search_servers(
         ));
     }
 
+    // Add a gap for each log that a server has found beside its own, and that no server searches.
     let other_files = servers
         .iter()
         .flat_map(|server| &server.other_files)
@@ -198,7 +214,7 @@ async fn search_server(
         ..SearchedLog::default()
     };
 
-    // The first part has no counts.
+    // Receive the first part, which describes the server. It has no counts that could get lost.
     log.receive().await;
     if !log.server.node.is_empty() {
         log.name.clone_from(&log.server.node);

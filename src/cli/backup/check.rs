@@ -27,7 +27,8 @@ pub(super) async fn run(args: &BackupArgs, path: &Path) -> Result<bool, Failure>
     let key_files = key_files(args, &configs)?;
     let snapshot = folder::choose(path, folder::cluster_id_of(&configs).as_deref())?;
 
-    // A restore needs every node to have the key.
+    // Open the snapshot with each key file, because a restore needs the key on every node. All
+    // files yield the same state.
     let mut state = State::default();
     for file in key_files {
         state = open(args, file, &snapshot).await?;

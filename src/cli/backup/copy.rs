@@ -27,8 +27,9 @@ const PACKAGED_DATA_DIRECTORY: &str = "/var/lib/kes/data";
 /// Space that the job leaves for a node whose data directory it doesn't know.
 const UNKNOWN_NODE_BYTES: u64 = 256 << 20;
 
-/// Returns the space that the job leaves free on `disk`, which has `folder`. It stops before a node
-/// on that disk has to give up its own snapshots.
+/// Returns the space that the job leaves free on `disk`, which has `folder`. A node may use the
+/// same disk, and the copies must not take the space that it needs for its own snapshots. Nothing
+/// is reserved on a disk that is smaller than the reserve.
 fn reserved_bytes(folder: &Path, disk: DiskSpace) -> u64 {
     if disk.total_bytes <= UNKNOWN_NODE_BYTES {
         return 0;
@@ -66,27 +67,28 @@ fn is_abandoned(entry: &fs::DirEntry) -> bool {
         .to_str()
         .and_then(|name| name.strip_prefix(TEMPORARY_NAME));
     let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
-    suffix.is_some_and(|suffix| suffix.strip_suffix(".tmp").is_some())
-        && age() > Some(ABANDONED_AFTER)
+    let is_unfinished = suffix.is_some_and(|suffix| suffix.strip_suffix(".tmp").is_some());
+    is_unfinished && age().is_some_and(|age| age > ABANDONED_AFTER)
 }
 
 /// Starts the file at `path`, which will have the size `bytes`.
 pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
     let create = || {
+        // Create the file under a name that `is_abandoned` recognizes. It gets `path` in `finish`.
         let temporary_path = path.with_file_name(TEMPORARY_NAME);
         let mut file = OutputFile::create(&temporary_path, PRIVATE, IfExists::Fail)?;
         file.set_path(path.to_owned());
 
-        // Some network file systems don't report their space.
-        let disk = system::disk_space_of_file(file.as_file()).ok();
-        let reserved = disk.map_or(0, |disk| reserved_bytes(parent_of(path), disk));
-        if reserved > 0 && disk.is_some_and(|disk| disk.free_bytes < reserved.saturating_add(bytes))
-        {
-            return Err(io::Error::other(format!(
-                "less than {} would be left on the disk; see 'Delete old copies' in \
-                 operate/backup.md",
-                size(reserved)
-            )));
+        // Ignore the error: some network file systems don't report their space.
+        if let Ok(disk) = system::disk_space_of_file(file.as_file()) {
+            let reserved = reserved_bytes(parent_of(path), disk);
+            if reserved > 0 && disk.free_bytes < reserved.saturating_add(bytes) {
+                return Err(io::Error::other(format!(
+                    "less than {} would be left on the disk; see 'Delete old copies' in \
+                     operate/backup.md",
+                    size(reserved)
+                )));
+            }
         }
         Ok(file)
     };

@@ -1,4 +1,9 @@
 //! Copies the snapshots that a folder lacks, until a member confirms the folder's newest one.
+//!
+//! Each attempt lists the snapshots of all cluster members, and fetches the missing ones. A member
+//! *confirms* a snapshot by reporting its *lag*: the time since the file last had all keys and
+//! changes of access. The job succeeds if the newest file in the folder has an acceptable lag.
+//! Otherwise the next attempt requests a newer snapshot.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,8 +25,8 @@ use crate::snapshot_files::folder::{Folder, SnapshotName};
 use crate::snapshot_files::names;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
 
-/// Pause between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Interval between two attempts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a member has confirmed.
 pub(super) struct Success {
@@ -29,6 +34,7 @@ pub(super) struct Success {
     pub(super) newest: String,
     /// Seconds for which the snapshot may lack changes.
     pub(super) lag: u64,
+    /// Whether the keys are in an external keystore, and thus not in the snapshot.
     pub(super) keys_elsewhere: bool,
 }
 
@@ -70,6 +76,7 @@ impl<'a> Job<'a> {
     /// after the first attempt, or if waiting can't help.
     pub(super) async fn run(&mut self, timeout: Duration) -> Result<Success, Failure> {
         let mut result = self.attempt().await?;
+        // If the listing was outdated, get a new one immediately.
         if self.has_missed_file {
             result = self.attempt().await?;
         }
@@ -83,7 +90,7 @@ impl<'a> Job<'a> {
         }
         let start = Instant::now();
         while result.is_err() && start.elapsed() < timeout {
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
             result = self.attempt().await?;
         }
 
@@ -93,7 +100,8 @@ impl<'a> Job<'a> {
         result.map_err(|reason| incomplete(&reason))
     }
 
-    /// Lists and copies once. The inner error says why the backup is not complete yet.
+    /// Lists and copies once. The outer error ends the job. The inner error says why the backup is
+    /// not complete yet, which another attempt may change.
     async fn attempt(&mut self) -> Result<Result<Success, String>, Failure> {
         let start = Instant::now();
         let source = match self.client.list_backup(self.unconfirmed_time.take()).await {
@@ -118,6 +126,7 @@ impl<'a> Job<'a> {
             ));
         }
 
+        // Record the names even if the copying has failed.
         let copy_result = self.copy_missing(&source).await;
         let record_result = self.record_names(listing);
         copy_result.and(record_result)?;
@@ -227,7 +236,9 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Fetches `file` from `member` as `copy`. The inner error is a failure of the cluster.
+    /// Fetches `file` from `member`, and stores it under the name `copy`. The outer error means
+    /// that the folder can't be written. The inner error means that the download has failed, so
+    /// that the caller can try another member.
     async fn copy(
         &mut self,
         source: &BackupSource,
@@ -247,8 +258,12 @@ impl<'a> Job<'a> {
                 .checked_sub(chunk.len() as u64)
                 .ok_or_else(size_mismatch)?;
             write_result = output.write_all(chunk);
-            // Any error stops the download. The error of the write is reported below.
-            write_result.as_ref().map_err(|_| size_mismatch()).copied()
+            if write_result.is_err() {
+                // The callback can stop the download only with a `ClientError`. This one is never
+                // shown, because `write_result` is checked first.
+                return Err(size_mismatch());
+            }
+            Ok(())
         };
         let fetch_result = self
             .client
@@ -315,7 +330,8 @@ fn missing_files<'a>(
     let mut missing = BTreeMap::<_, Vec<_>>::new();
     for member in &listing.members {
         for file in member.files.iter().filter(|file| file.bytes > 0) {
-            // A bucket doesn't rename a marked file, so only the listing has the mark.
+            // The name of the copy includes the file's state, such as lost keys. Take the state
+            // from the listing, because objects in a bucket are not renamed when it changes.
             let name = SnapshotName::parse(&file.name).map(|name| name.marked(file.state));
             if let Some(name) = name.filter(|name| !folder.contains(name)) {
                 missing.entry(name).or_default().push((&*member.name, file));

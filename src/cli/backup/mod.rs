@@ -54,8 +54,9 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
 
 /// Runs the job, and reports its success. Returns whether to warn of an external keystore.
 async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
-    // The alert must also fire for a job that has never succeeded. Ignore the error: it must not
-    // prevent the copies, and recurs after a success.
+    // Create the metric with the time 0, so that an alert on its age also fires for a job that has
+    // never succeeded. Ignore the error: it must not prevent the backup, and the write after a
+    // successful backup reports it.
     if let Some(file) = args.metrics.as_deref().filter(|file| !file.exists()) {
         let _ = write_metric(file, folder, 0);
     }
@@ -91,6 +92,8 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
             newest.display()
         ))?;
     }
+
+    // A scheduled job runs every minute, so it warns only if it has added a file.
     Ok(success.keys_elsewhere && (output.terminal || !job.added.is_empty()))
 }
 

@@ -1,4 +1,8 @@
 //! `kes cluster erase`, and the lines of the status that say where deleted keys may still be.
+//!
+//! A deleted key stays in a member's database file until that member rewrites the file, which is
+//! called an *erasure*. The command requests one through the Raft log, and waits until all members
+//! have finished it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,8 +32,11 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
         }
         result => result.or_failure(context)?,
     };
+    // The member has applied the request, so the request is at or before this index in the log.
     let request_index = member.cluster_status().await.or_failure(context)?.applied;
 
+    // Stop waiting when the only pending members are those that need the operator, or when a member
+    // is unreachable.
     let check = async || {
         let status = member.cluster_status().await?;
         let mut pending = pending_members(&status, request_index);
@@ -99,7 +106,11 @@ fn waits_for_operator(member: &MemberStatus) -> bool {
 /// `request_index`.
 fn pending_members(status: &ClusterStatus, request_index: u64) -> Vec<&str> {
     let pending = status.members.iter().filter(|member| {
-        member.applied < Some(request_index) || status.root_key.old_records.contains(&member.name)
+        let has_applied_request = member
+            .applied
+            .is_some_and(|applied| applied >= request_index);
+        let has_old_records = status.root_key.old_records.contains(&member.name);
+        !has_applied_request || has_old_records
     });
     pending.map(|member| member.name.as_str()).collect()
 }

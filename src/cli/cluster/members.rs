@@ -35,7 +35,8 @@ pub(super) struct MemberRemovalArgs<'a> {
     pub(super) directory: Option<&'a Path>,
 }
 
-/// A directory that belongs to the contacted cluster.
+/// A directory of `kes init` that belongs to the contacted cluster. It has the configuration of
+/// each node, and lists of the members.
 pub(super) struct OwnDirectory {
     path: PathBuf,
     /// Status of the cluster, without the members that this command has removed.
@@ -55,7 +56,8 @@ impl OwnDirectory {
 
         let nodes = NodeConfig::read_all(&path).unwrap_or_default();
         let mut cluster = RunningCluster::query(client, &nodes).await;
-        // Unlike the query, this request is retried while the servers are busy.
+        // The query is not retried while the servers are busy, but a status request is. If that
+        // succeeds, the servers are available again, so repeat the query.
         if matches!(cluster, Err(UnknownCluster::Unreachable(_)))
             && client.cluster_status().await.is_ok()
         {
@@ -120,7 +122,8 @@ impl OwnDirectory {
 /// Runs `kes cluster replace`, and returns the text to print.
 pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<String, Failure> {
     let context = format!("failed to replace member {}: ", quote(name));
-    // The empty node is usually among the servers, and its error would hide that of the members.
+    // Send the request to one current member. The empty replacement node is usually among the
+    // client's servers too, and its error would hide the error of a member.
     let (member, before) = client.find_member().await.or_failure(&context)?;
 
     match with_progress("Replacing the member", member.replace_member(name)).await {
@@ -135,7 +138,8 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     }
 
     let after = member.cluster_status().await.or_failure(&context)?;
-    // After `kes cluster remove`, the directory doesn't list the node anymore.
+    // If the node was no member before, `kes cluster remove` has also taken it off the lists in the
+    // directory of `kes init`. Add it there again.
     if let (None, Some(new)) = (before.member(name), after.member(name))
         && require_unix(loaded_directory::CHANGE).is_ok()
         && let Some(directory) = OwnDirectory::find(None, &member).await?
@@ -143,21 +147,20 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
         directory.record_join(name, &new.address);
     }
 
-    // A replaced member has a new ID.
-    let [before, after] = [&before, &after]
+    // A replaced member has a new ID. A repeated command may only have completed its promotion.
+    let [old_id_and_role, new_id_and_role] = [&before, &after]
         .map(|status| status.member(name).map(|member| (&member.id, member.voter)));
-    let role = match after {
-        Some((_, true)) => "voter",
-        _ => "learner",
-    };
+    let is_replaced = old_id_and_role != new_id_and_role;
+    let is_voter = after.member(name).is_some_and(|member| member.voter);
+    let role = if is_voter { "voter" } else { "learner" };
 
     warn_about_voters(&member, &[]).await;
     if json {
-        let result = json!({ "name": name, "role": role, "replaced": before != after });
+        let result = json!({ "name": name, "role": role, "replaced": is_replaced });
         return Ok(output::json(&result, false)? + "\n");
     }
 
-    if before == after {
+    if !is_replaced {
         return Ok(format!(
             "{} is a {role} with its data, so nothing was changed\n",
             quote(name)
@@ -172,7 +175,7 @@ pub(super) async fn remove(
     removal: &MemberRemovalArgs<'_>,
 ) -> Result<(), Failure> {
     let mut directory = OwnDirectory::find(removal.directory, client).await?;
-    // A removal must not depend on the status.
+    // The status only serves for the order and for warnings, so continue if it is unavailable.
     let (status, gap) = match client.cluster_status().await {
         Ok(status) => (status, None),
         Err(error) => (ClusterStatus::default(), Some(Unchecked::from(error))),
@@ -222,7 +225,7 @@ fn warn_if_still_serving(member: &MemberStatus) {
 
     let reason = if !member.reachable {
         "it did not respond"
-    } else if member.level < Some(STOPS_FROM_LEVEL) {
+    } else if member.level.is_none_or(|level| level < STOPS_FROM_LEVEL) {
         "its release does not notice that"
     } else {
         return;

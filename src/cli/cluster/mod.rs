@@ -69,11 +69,13 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::DeployStep(args) => block_on(deploy::run(args)),
         Plan::SaveId(args) => block_on(save_id::run(args)),
         Plan::Server(call, request) => {
-            // These two commands indent their JSON at a terminal.
+            // `with_json` makes a terminal count as a pipe, so that a command prints compact JSON.
+            // These two commands check '--json' themselves, and indent their JSON at a terminal.
             let is_indented = matches!(request, Request::Status(_) | Request::Save(..));
             let output = Output::detect().with_json(call.json && !is_indented);
             let command = server_request(call, &request, output);
             match request {
+                // An upload handles Ctrl-C itself, in order to remove its unfinished parts.
                 Request::Save(path, _) if snapshot_bucket::is_url(path) => {
                     super::block_on_without_ctrl_c_handler(command)
                 }
@@ -83,7 +85,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
     }
 }
 
-/// Names the function that `command` needs and that Windows lacks, or returns `None` if the command
+/// Names the feature that `command` needs and that Windows lacks, or returns `None` if the command
 /// runs everywhere.
 pub(crate) fn unix_function(command: &ClusterCommand) -> Option<&'static str> {
     match Plan::from_command(command).ok()? {
@@ -113,6 +115,7 @@ fn required_config<'a>(command: &str, config: Option<&'a Path>) -> Result<&'a Pa
     })
 }
 
+/// Connects, sends `request`, and prints its result. With `--watch`, repeats a status request.
 async fn server_request(
     call: &ServerCommandArgs,
     request: &Request<'_>,
@@ -179,6 +182,7 @@ enum Request<'a> {
     Erase {
         json: bool,
     },
+    /// Adds a member. The path is the value of `--directory`.
     Join(JoinRequest, Option<&'a Path>),
     Replace {
         name: &'a str,
@@ -322,6 +326,7 @@ impl<'a> Plan<'a> {
     }
 
     fn from_migrate_command(command: &'a MigrateCommand) -> Result<Self, Failure> {
+        // `command` is what the user has typed, and `step` the action that the server gets.
         let (command, step, args) = match command {
             MigrateCommand::IntoCluster(args) => ("into-cluster", "into-cluster", args),
             MigrateCommand::ToKeystore(args) => ("to-keystore", "to-keystore", args),

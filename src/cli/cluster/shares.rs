@@ -147,6 +147,7 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
             continue;
         }
 
+        // A share that is entered again replaces the earlier one.
         shares.retain(|earlier| earlier.number() != share.number());
         shares.push(share);
         if let Some(key) = combine(&shares).or_else(|| combine_all_but_one(&shares)) {
@@ -206,20 +207,29 @@ impl ShareReader {
     /// Reads the next key share, or returns `None` at the end of the input. On a terminal, prompts
     /// again after an invalid share and treats an empty line as the end.
     fn next(&mut self, prompt: &str) -> Result<Option<KeyShare>, Failure> {
-        loop {
-            if self.is_terminal {
-                let text = password::prompt_for_secret(prompt).map_err(ConnectError::KeyShare)?;
-                if text.expose().trim().is_empty() {
-                    return Ok(None);
-                }
+        if self.is_terminal {
+            Self::next_from_terminal(prompt)
+        } else {
+            self.next_from_lines()
+        }
+    }
 
-                match KeyShare::parse(without_label(text.expose())) {
-                    Ok(share) => return Ok(Some(share)),
-                    Err(error) => print_labeled_error("Error:", &error.to_string()),
-                }
-                continue;
+    fn next_from_terminal(prompt: &str) -> Result<Option<KeyShare>, Failure> {
+        loop {
+            let text = password::prompt_for_secret(prompt).map_err(ConnectError::KeyShare)?;
+            if text.expose().trim().is_empty() {
+                return Ok(None);
             }
 
+            match KeyShare::parse(without_label(text.expose())) {
+                Ok(share) => return Ok(Some(share)),
+                Err(error) => print_labeled_error("Error:", &error.to_string()),
+            }
+        }
+    }
+
+    fn next_from_lines(&mut self) -> Result<Option<KeyShare>, Failure> {
+        loop {
             // Reserve the capacity up front, because a reallocation would leave an unwiped copy of
             // the share.
             let mut line = Zeroizing::new(String::with_capacity(LINE_BYTES_MAX));
@@ -312,6 +322,7 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
                 ));
             }
 
+            // A person at a terminal enters one share, whereas a pipe may deliver several.
             if !source.is_terminal {
                 next_share = source.next(PROMPT)?;
             }

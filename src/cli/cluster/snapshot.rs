@@ -93,6 +93,7 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
         return Err(Failure::Refused(problem.to_owned()));
     }
 
+    // Fail early if standard output can't carry binary data, as with a pipe in PowerShell.
     system::binary_output().map_err(Failure::Output)?;
 
     let saved = with_transfer_progress("Saving the snapshot", client, client.print_snapshot())
@@ -165,7 +166,8 @@ pub(super) async fn restore(
     if path != argument && !output.terminal {
         print_note(&format!("the newest snapshot is '{}'", path.display()));
     }
-    // Read the records first, because a backup job adds one for the restored cluster.
+    // `kes backup` records the admins and essential keys beside its snapshots. Read these records
+    // before the restore, because a running backup job adds one for the restored cluster.
     let commands = names::commands_after_restore(path);
 
     let start = Instant::now();

@@ -1,4 +1,7 @@
 //! Lets the commands of `kes cluster snapshot` use an `s3://` URL instead of a file.
+//!
+//! After an upload, the snapshot is read back. An empty *marker* object beside it then records that
+//! it was verified.
 
 use std::io;
 use std::path::Path;
@@ -44,8 +47,9 @@ impl BucketPath {
     /// Returns the snapshot with the URL `path`, or `None` if `path` names a file. The
     /// configuration file `config`, or else the environment, describes the object store.
     pub(super) fn object(path: &Path, config: Option<&Path>) -> Result<Option<Self>, Failure> {
-        let Some(text) = path.to_str().filter(|_| is_url(path)) else {
-            return Ok(None);
+        let text = match path.to_str() {
+            Some(text) if is_url(path) => text,
+            _ => return Ok(None),
         };
 
         match parse(text)? {
@@ -137,7 +141,8 @@ impl BucketPath {
             .map_err(|error| self.error("list", error))?;
         let exists = |name: &str| objects_with_prefix.iter().any(|object| object.name == name);
 
-        // MinIO no longer lists a folder once an object has its name.
+        // Refuse the name of a folder: once an object has that name, MinIO no longer lists the
+        // snapshots in the folder.
         let folder_content = bucket.list(&format!("{}/", self.name)).await;
         if !exists(&self.name)
             && !folder_content
@@ -158,6 +163,7 @@ impl BucketPath {
 
         let write = async |chunk: &[u8]| writer.write(chunk).await.map_err(write_error);
         let saved = client.stream_snapshot(write).await?;
+        // The marker of a replaced snapshot must not vouch for the new one.
         if exists(&marker) {
             bucket.delete(&marker).await.map_err(write_error)?;
         }

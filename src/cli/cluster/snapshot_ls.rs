@@ -82,23 +82,27 @@ struct File {
 }
 
 impl File {
-    /// Describes the file. Without `has_folder`, the line fits a terminal of 100 columns.
-    fn line(&self, has_folder: bool) -> String {
+    /// Describes the file in one line. With `shows_folder`, the line has the whole path. Otherwise
+    /// it has only the name, and fits a terminal of 100 columns.
+    fn line(&self, shows_folder: bool) -> String {
         let time = format_in_local_zone(&self.time);
         let size = size(self.bytes);
         let name = match self.path.rsplit_once('/') {
-            Some((_, name)) if !has_folder => name,
+            Some((_, name)) if !shows_folder => name,
             _ => &self.path,
         };
-        let start = if has_folder {
+        let start = if shows_folder {
             format!("{time}  {size:>10}  {name}")
         } else {
             format!("{time} {size:>9} {name}")
         };
 
-        match self.state.name() {
-            state if self.state == SnapshotState::Verified || name.ends_with(state) => start,
-            state => format!("{start}  ({state})"),
+        // Append the state, unless it is the usual one or the file's name ends with it.
+        let state = self.state.name();
+        if self.state == SnapshotState::Verified || name.ends_with(state) {
+            start
+        } else {
+            format!("{start}  ({state})")
         }
     }
 }
@@ -145,6 +149,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
 
     let connection = connect::connect(&args.call.connection)?;
     let mut results = connection.client.survey_all(false).await;
+    // If no server has responded with a report, fail with the error of the first one.
     if results.iter().all(Result::is_err) {
         match results.swap_remove(0) {
             Err(ClientError::Api { status: 404, .. }) => Err(ClientError::NotClustered),
@@ -160,6 +165,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         connection.endpoints.into_iter().zip(results).collect();
     let observations = Observations::new(&responses, Timestamp::now().seconds);
 
+    // Only the nodes of a cluster have names.
     if observations
         .nodes
         .values()

@@ -295,6 +295,7 @@ fn migration_text(status: &ClusterStatus) -> String {
         text.push_str(&format!("; {}", migration.problem));
     }
     if !migration.skipped.is_empty() {
+        // The precision limits the number of names that are listed.
         text.push_str(&format!("; {:.20}", migration.skipped));
     }
     text
@@ -349,11 +350,11 @@ fn member_table(output: &Output, status: &ClusterStatus) -> String {
     let mut text = format!("{}\n", output.paint(Style::FAINT, &line(HEADER)));
     for cells in &lines {
         let line = line(cells.each_ref().map(String::as_str));
-        let health = cells[7].as_str();
-        let unhealthy_start = line.strip_suffix(health).filter(|_| health != OK);
-        text.push_str(&match unhealthy_start {
-            Some(start) => format!("{start}{}\n", output.paint(BAD, health)),
-            None => format!("{line}\n"),
+        // Highlight the last column unless the member is healthy.
+        let [.., health] = cells;
+        text.push_str(&match line.strip_suffix(health.as_str()) {
+            Some(start) if health != OK => format!("{start}{}\n", output.paint(BAD, health)),
+            _ => format!("{line}\n"),
         });
     }
     output.fit_table(text, HEADER, &lines)
@@ -365,16 +366,7 @@ fn number_or_unknown(number: Option<u64>) -> String {
 
 fn cells(status: &ClusterStatus, member: &MemberStatus) -> [String; 8] {
     let voter = if member.voter { "yes" } else { "no" };
-    let health = match (member.reachable, member.disk_full, member.phase.as_str()) {
-        _ if member.absence_cause() == AbsenceCause::HungDisk => Phase::DiskHung.as_str(),
-        (false, _, _) => "unreachable",
-        _ if member.rejects_leader => "rejects the leader",
-        _ if member.name == status.node && status.is_directory_lost() => "directory lost",
-        (true, true, _) => "disk full",
-        // Members that run an older release don't report their readiness, so the phase is empty.
-        (true, false, "" | "ready") => OK,
-        (true, false, phase) => phase,
-    };
+    let health = health_text(status, member);
 
     [
         member.name.clone(),
@@ -389,4 +381,25 @@ fn cells(status: &ClusterStatus, member: &MemberStatus) -> [String; 8] {
         number_or_unknown(member.lag),
         health.to_owned(),
     ]
+}
+
+/// Returns the most serious problem of `member`, or [`OK`].
+fn health_text<'a>(status: &ClusterStatus, member: &'a MemberStatus) -> &'a str {
+    if member.absence_cause() == AbsenceCause::HungDisk {
+        Phase::DiskHung.as_str()
+    } else if !member.reachable {
+        "unreachable"
+    } else if member.rejects_leader {
+        "rejects the leader"
+    } else if member.name == status.node && status.is_directory_lost() {
+        "directory lost"
+    } else if member.disk_full {
+        "disk full"
+    } else {
+        match member.phase.as_str() {
+            // Members that run an older release don't report their phase.
+            "" | "ready" => OK,
+            phase => phase,
+        }
+    }
 }

@@ -20,6 +20,8 @@ const TERMINAL: Output = Output {
     width: None,
 };
 
+/// Response of a degraded cluster with the leader `n1` and the unreachable learner `node-2`. Tests
+/// derive other responses from it by replacing parts of the text.
 const STATUS: &str = "{\"cluster_id\":\"c1\",\"node\":\"n1\",\"leader\":\"n1\",\"term\":7,\"health\":\"degraded\",\"applied\":41,\"committed\":42,\"keys\":3,\"policies\":2,\"identities\":1,\"keys_elsewhere\":false,\"pending\":0,\"root_key\":{\"epoch\":2,\"key_id\":\"ab12\",\"rotating\":true},\"members\":[{\"name\":\"node-2\",\"id\":\"1f\",\"address\":\"n2:7374\",\"api\":\"\",\"role\":\"learner\",\"voter\":false,\"applied\":9,\"lag\":33,\"reachable\":false,\"disk_full\":false,\"version\":\"\"},{\"name\":\"n1\",\"id\":\"2f\",\"address\":\"n1.example.org:7374\",\"api\":\"https://n1.example.org:7373\",\"role\":\"leader\",\"voter\":true,\"applied\":42,\"lag\":0,\"reachable\":true,\"disk_full\":false,\"version\":\"v\"}]}\n";
 
 fn command(line: &str) -> ClusterCommand {
@@ -244,6 +246,7 @@ async fn the_status_says_why_a_member_is_unreachable() {
 #[tokio::test]
 async fn a_full_disk_is_an_outage_only_if_it_blocks_changes() {
     let minority_line = "● disk full on a minority; the other members accept changes";
+    // The voters are `a`, `b` and `c`, and `a` leads. Each letter names one whose disk is full.
     for (full_members, expected) in [
         ("c", minority_line),
         ("a", "● disk full"),
@@ -533,6 +536,7 @@ async fn members_are_removed_in_order_and_if_exists_skips_missing_ones() {
     let failure = run_and_capture("kes cluster remove n5 n4 n3", &server, &PIPE).await;
     let expected = "failed to remove member \"n4\": member 'n4' not found";
     assert_eq!(failure, Err(expected.to_owned()));
+    // Each command requests the status before its removals.
     assert_eq!(server.request_lines()[1..], lines(&["n5", "n4"]));
     let line = "kes cluster remove --if-exists n5 n4 n3";
     assert_eq!(

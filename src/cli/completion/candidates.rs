@@ -53,10 +53,11 @@ pub(crate) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
 fn server_flag(line: &str) -> Option<&str> {
     let mut words = line.split_whitespace();
     while let Some(word) = words.next() {
-        match word.strip_prefix("--server=") {
-            None if ["-s", "--server"].contains(&word) => return words.next(),
-            None => {}
-            server => return server,
+        if let Some(server) = word.strip_prefix("--server=") {
+            return Some(server);
+        }
+        if ["-s", "--server"].contains(&word) {
+            return words.next();
         }
     }
     None
@@ -79,30 +80,45 @@ fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>)
     // The flag whose value is the next word.
     let mut pending_flag = None;
     for word in words {
-        match command.find_subcommand(word) {
-            _ if pending_flag.is_some() => pending_flag = None,
-            _ if word.starts_with('-') => pending_flag = flag_with_value(command, word),
-            Some(next) if argument_count == 0 => {
-                command = next;
-                path.push(next.get_name());
-            }
-            _ => argument_count += 1,
+        if pending_flag.is_some() {
+            pending_flag = None;
+        } else if word.starts_with('-') {
+            pending_flag = flag_with_value(command, word);
+        } else if argument_count == 0
+            && let Some(next) = command.find_subcommand(word)
+        {
+            command = next;
+            path.push(next.get_name());
+        } else {
+            argument_count += 1;
         }
     }
 
     let to_strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-    let all_candidates = match (pending_flag, path.as_slice(), argument_count) {
-        (Some(flag), ..) => to_strings(flag_values(flag)),
-        _ if last_word.starts_with('-') => flags(command),
-        (_, _, 0) if command.has_subcommands() => subcommands(command),
-        (_, ["completion"], 0) => to_strings(&["bash", "zsh", "fish"]),
-        (_, ["key", "create" | "import"], _) => Vec::new(),
-        (_, ["key", "restore" | "purge"], 0) => key_names(KeySelection::Removed, last_word),
-        (_, ["key", ..] | ["file", "encrypt"], 0)
-        | (_, ["key", "rm" | "rotate" | "disable" | "enable"], _) => {
-            key_names(KeySelection::Current, last_word)
+    let is_first_argument = argument_count == 0;
+    let all_candidates = if let Some(flag) = pending_flag {
+        to_strings(flag_values(flag))
+    } else if last_word.starts_with('-') {
+        flags(command)
+    } else if is_first_argument && command.has_subcommands() {
+        subcommands(command)
+    } else {
+        match path.as_slice() {
+            ["completion"] if is_first_argument => to_strings(&["bash", "zsh", "fish"]),
+            // These commands take the name of a key that doesn't exist yet.
+            ["key", "create" | "import"] => Vec::new(),
+            ["key", "restore" | "purge"] if is_first_argument => {
+                key_names(KeySelection::Removed, last_word)
+            }
+            // These commands take several keys.
+            ["key", "rm" | "rotate" | "disable" | "enable"] => {
+                key_names(KeySelection::Current, last_word)
+            }
+            ["key", ..] | ["file", "encrypt"] if is_first_argument => {
+                key_names(KeySelection::Current, last_word)
+            }
+            _ => Vec::new(),
         }
-        _ => Vec::new(),
     };
 
     all_candidates
@@ -121,8 +137,12 @@ fn flag_with_value<'a>(command: &'a Command, word: &str) -> Option<&'a str> {
     };
 
     let flag = command.get_arguments().find(is_named_by_word)?;
-    flag.get_long()
-        .filter(|_| flag.get_action().takes_values() && !flag.is_require_equals_set())
+    let takes_next_word = flag.get_action().takes_values() && !flag.is_require_equals_set();
+    if takes_next_word {
+        flag.get_long()
+    } else {
+        None
+    }
 }
 
 fn flag_values(flag: &str) -> &'static [&'static str] {
@@ -146,6 +166,7 @@ fn flag_values(flag: &str) -> &'static [&'static str] {
 /// Queries the server for the names of keys. Returns no names after an error, which a shell has no
 /// place to show.
 fn key_names(flags: &ConnectionFlags, selection: KeySelection, prefix: &str) -> Vec<String> {
+    // Protect the memory of this process, which is about to load the user's credentials.
     harden(true);
 
     let mut names = BTreeSet::new();

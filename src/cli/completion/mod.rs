@@ -105,7 +105,10 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
         .collect();
     // Completion is installed if the file has the last line. The other lines only prepare that one,
     // so appending them after it would have no effect.
-    if missing_lines.last().copied() != lines.last() {
+    let is_installed = lines
+        .last()
+        .is_some_and(|last| !missing_lines.contains(&last));
+    if is_installed {
         return Ok("Completion is already installed.\n".to_owned());
     }
 

@@ -1,4 +1,8 @@
 //! Makes the planned changes: first at the server, then in the files.
+//!
+//! For MinIO, a grant also looks after the *default key*, with which MinIO encrypts its own
+//! settings. It protects that key against removal if asked to, protects the keys that it replaces,
+//! and records the key's name in the policy.
 
 use keswick_client::ClientError;
 
@@ -25,12 +29,13 @@ impl Grant<'_> {
     /// rule to `plan`, so that the report shows it.
     pub(super) async fn execute(&self, plan: &mut Plan) -> Result<Outcome, Failure> {
         let default_key = plan.wanted.default_key.as_deref();
-        let mut protections = match default_key.filter(|_| self.args.protect) {
-            Some(key) => default_keys::protect(self.client, key).await?,
-            None => Vec::new(),
+        let mut protections = match default_key {
+            Some(key) if self.args.protect => default_keys::protect(self.client, key).await?,
+            _ => Vec::new(),
         };
 
-        // Protect the former keys first, because no later command would know them.
+        // Protect the former default keys before their names are overwritten in the files and in
+        // the policy, because no later command would know them.
         if let Some(key) = default_key {
             for former in &plan.former_default_keys {
                 protections.extend(default_keys::protect_former(self.client, former, key).await?);
@@ -50,8 +55,11 @@ impl Grant<'_> {
 
         // Don't record a guessed default key: commands such as `kes key rm` already warn of every
         // key that the guess could have chosen.
-        let certain_key = default_key.filter(|_| !plan.wanted.is_default_key_guessed);
-        if let Some(key) = certain_key.filter(|key| is_granted && plan.wanted.allows_key(key)) {
+        if let Some(key) = default_key
+            && !plan.wanted.is_default_key_guessed
+            && is_granted
+            && plan.wanted.allows_key(key)
+        {
             let is_given = self.args.default_key.is_some();
             let recorded = default_keys::record(self.client, self.name, key, is_given).await;
             let context = "failed to record the default key; repeat the command: ";

@@ -40,8 +40,9 @@ impl Grant<'_> {
     /// Returns `None` if not all policies could be read.
     pub(super) async fn warn_of_overlaps(&self, wanted: &Wanted) -> Option<Vec<String>> {
         let own_rules = Policy::new(wanted.rules.allow.0.clone(), wanted.rules.deny.0.clone());
-        // Rules that don't overlap with themselves allow no use of a key or secret.
-        if describe_overlap(&own_rules, &own_rules).is_none() {
+        // Comparing the rules with themselves yields all keys and secrets that they can use.
+        let uses_keys_or_secrets = describe_overlap(&own_rules, &own_rules).is_some();
+        if !uses_keys_or_secrets {
             return Some(Vec::new());
         }
 
@@ -56,7 +57,8 @@ impl Grant<'_> {
         for (other, overlap) in overlaps.iter().take(WARNINGS_MAX) {
             warn(other, overlap, wanted.default_key.as_deref());
         }
-        if let Some(omitted_count @ 1..) = overlaps.len().checked_sub(WARNINGS_MAX) {
+        if overlaps.len() > WARNINGS_MAX {
+            let omitted_count = overlaps.len() - WARNINGS_MAX;
             let warning = format!("{omitted_count} more policies overlap; '--json' lists them");
             print_labeled_error("WARNING:", &warning);
         }

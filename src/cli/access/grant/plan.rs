@@ -42,22 +42,26 @@ impl Grant<'_> {
             policy => Some(policy.or_failure(&self.context)?),
         };
 
-        // An additional identity inherits the settings of the application's first identity, if its
-        // directory is available. That also applies after a revocation, but not in another cluster.
+        // A new identity inherits the settings of the application's first identity, if the
+        // directory of that one is available. Without a policy, the directory is either left from
+        // a revocation or belongs to another cluster, so inherit only if it names these servers.
         let first_directory = usual_directory(self.name);
         if credentials.is_new && (policy.is_some() || servers.are_those_of(&first_directory)) {
             credentials.inherit_from(&first_directory, self.args)?;
         }
 
         let mut wanted = self.wanted(policy.as_ref(), &credentials.variables)?;
-        if credentials.sidecar.is_some() {
-            match wanted.add_sidecar() {
-                // The revoked identity had a sidecar, which can't serve the new rights.
-                Err(_) if credentials.is_new && policy.is_none() && !self.asks_for_sidecar() => {
-                    credentials.sidecar = None;
-                }
-                result => result.map_err(usage)?,
+        if credentials.sidecar.is_some()
+            && let Err(problem) = wanted.add_sidecar()
+        {
+            // No sidecar can serve the wanted rights. If the sidecar was only inherited from a
+            // revoked identity, continue without it.
+            let is_from_revoked_identity =
+                credentials.is_new && policy.is_none() && !self.asks_for_sidecar();
+            if !is_from_revoked_identity {
+                return Err(usage(problem));
             }
+            credentials.sidecar = None;
         }
         if let Some(sidecar) = &mut credentials.sidecar
             && wanted.kind != ClientKind::Minio
@@ -65,7 +69,8 @@ impl Grant<'_> {
             sidecar.add_mounts_of(self.client).await;
         }
 
-        // Warn now, so that the user reads it before adding '--force'.
+        // Print these warnings before `rule_changes` refuses the grant, so that the user reads them
+        // before repeating the command with '--force'.
         if let Some(policy) = &policy {
             wanted.warn_of_withdrawn_keys(self.client, policy).await;
         }
@@ -110,11 +115,15 @@ impl Grant<'_> {
             return BTreeSet::new();
         };
 
-        // Only '--default-key' replaces a recorded key.
-        let replaced = policy.filter(|policy| {
-            self.args.default_key.is_some() || recorded_default_key(&policy.allow).is_none()
-        });
-        let mut keys = BTreeSet::from_iter(replaced.and_then(default_keys::of_policy));
+        let mut keys = BTreeSet::new();
+        if let Some(policy) = policy {
+            // A key that the policy records stays its default key, unless '--default-key' is given.
+            let keeps_recorded_key =
+                self.args.default_key.is_none() && recorded_default_key(&policy.allow).is_some();
+            if !keeps_recorded_key {
+                keys.extend(default_keys::of_policy(policy));
+            }
+        }
         keys.extend(files.default_keys().into_iter().map(str::to_owned));
         keys.extend(files.tenant.default_key().map(str::to_owned));
 
@@ -149,20 +158,14 @@ impl Grant<'_> {
             return Ok(vec!["created the policy".to_owned()]);
         };
 
-        let differences = [
-            ("new rule", &rules.allow, &policy.allow),
-            ("removed rule", &policy.allow, &rules.allow),
-            ("removed 'deny' rule", &policy.deny, &rules.deny),
-        ];
-        let mut changes = differences
-            .iter()
-            .flat_map(|(kind, patterns, excluded)| {
-                patterns
-                    .0
-                    .difference(&excluded.0)
-                    .map(move |rule| format!("{kind} {rule}"))
-            })
-            .collect::<Vec<_>>();
+        let added_rules = rules.allow.0.difference(&policy.allow.0);
+        let removed_rules = policy.allow.0.difference(&rules.allow.0);
+        let removed_denials = policy.deny.0.difference(&rules.deny.0);
+
+        let mut changes = Vec::new();
+        changes.extend(added_rules.map(|rule| format!("new rule {rule}")));
+        changes.extend(removed_rules.map(|rule| format!("removed rule {rule}")));
+        changes.extend(removed_denials.map(|rule| format!("removed 'deny' rule {rule}")));
 
         if policy.kv_rules_inactive && !self.args.kv.is_empty() {
             changes.push("activated the KV rules, for all identities of the policy".to_owned());
@@ -200,8 +203,9 @@ impl Grant<'_> {
                 )))
             }
             Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {
-                // A server without a cluster gets no assignment from this command, so nothing can
-                // be revived there.
+                // The API key may have been revoked, so giving it access needs '--reuse'. A server
+                // without a cluster needs no such guard, because this command can't assign a policy
+                // there.
                 let may_reuse = self.args.reuse
                     || matches!(
                         self.client.cluster_status().await,

@@ -26,7 +26,8 @@ use crate::unconfirmed;
 impl Grant<'_> {
     /// Prints the warnings and the result. Fails if the identity has no access yet.
     pub(super) async fn report(&self, plan: &Plan, outcome: &Outcome) -> Result<(), Failure> {
-        // A member that lacks new rights catches up before it denies them.
+        // A cluster member that has not yet applied changed rules may still allow what they have
+        // withdrawn. A new policy needs no warning: a member catches up before it denies a request.
         if outcome.is_granted && plan.has_policy && !plan.rule_changes.is_empty() {
             unconfirmed::warn_of_members(self.client).await;
         }
@@ -274,14 +275,13 @@ impl Wanted {
         }
     }
 
-    /// Warns if this shell has another default key. `env` keeps that one, but `service.env`
-    /// doesn't.
+    /// Warns if the user's shell sets MinIO's default key to another key than the wanted one.
+    /// Loading the file `env` keeps the shell's value, whereas `service.env` has the wanted key.
     fn warn_if_default_key_is_overridden(&self) {
         let shell_key = std::env::var(DEFAULT_KEY).unwrap_or_default();
-        if let Some(key) = self
-            .default_key
-            .as_ref()
-            .filter(|key| !shell_key.is_empty() && **key != shell_key)
+        if let Some(key) = &self.default_key
+            && !shell_key.is_empty()
+            && *key != shell_key
         {
             let warning = format!(
                 "this shell has {DEFAULT_KEY}={shell_key}, but 'service.env' and '--protect' use \

@@ -1,4 +1,9 @@
 //! Derives an application's rules and default key from the flags, its policy and its files.
+//!
+//! A flag overrides what the application has, and everything without a flag is kept. A *preset* is
+//! a template of rules, which patterns of key names and of KV secrets complete. A policy whose
+//! rules equal those of no preset is *custom*. The *default key* is the key with which MinIO
+//! encrypts its own settings.
 
 use keswick_access::authz::policy::Policy;
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
@@ -37,67 +42,57 @@ impl Wanted {
         files: &VariableFiles,
     ) -> Result<Self, &'static str> {
         let former_kind = files.client_kind();
+        // Without a flag for rights, the existing policy keeps its rules.
+        let has_rights_flags = given_preset.is_some() || !keys.is_empty() || !kv.is_empty();
+        let unchanged_policy = if has_rights_flags { None } else { policy };
+
+        // Take the preset from the flag, or else from the policy, or else from the files.
         let preset_from_files =
             (former_kind == Some(ClientKind::Minio)).then_some(Preset::ObjectStore);
-        // Without a flag for rights, the existing policy keeps its rules.
-        let unchanged_policy =
-            policy.filter(|_| given_preset.is_none() && keys.is_empty() && kv.is_empty());
         let known_preset = given_preset
             .or(policy.and_then(Preset::of))
             .or(preset_from_files);
         let preset = match (known_preset, policy) {
             (Some(preset), _) => preset,
-            (None, Some(custom)) if unchanged_policy.is_none() => Preset::underlying(custom)?,
+            (None, Some(custom)) if has_rights_flags => Preset::underlying(custom)?,
             (None, _) => Preset::Encrypt,
         };
 
+        // Take the patterns that no flag gives from the policy.
         let uses_keys = !matches!(preset, Preset::Monitor | Preset::Backup);
         if keys.is_empty() && uses_keys {
             keys = policy.map(preset::keys_of).unwrap_or_default();
         }
 
-        // Only '--kv' activates rules that no admin has confirmed.
+        // Don't take over inactive KV rules: writing them would activate them, which only '--kv'
+        // may do.
         if kv.is_empty() && uses_keys {
             let active_policy = policy.filter(|policy| !policy.kv_rules_inactive);
             kv = active_policy.map(secrets::patterns_of).unwrap_or_default();
         }
 
-        if let Some(policy) =
-            policy.filter(|_| given_preset.is_none() && unchanged_policy.is_none())
+        if let Some(policy) = policy
+            && has_rights_flags
+            && given_preset.is_none()
         {
             check_patterns_are_known(policy, &keys, &kv)?;
         }
 
-        let is_only_for_kv = !kv.is_empty() && preset == Preset::Encrypt;
-        let lacks_keys = keys.is_empty() && !is_only_for_kv;
-        let (mut allow, deny) = match (unchanged_policy, preset, lacks_keys) {
-            (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
-            (None, Preset::Monitor, false) => {
-                return Err(
-                    "the preset 'monitor' uses no keys; leave out '--keys', or choose another \
-                     '--preset'",
-                );
+        let (mut allow, deny) = match unchanged_policy {
+            Some(policy) => (policy.allow.clone(), policy.deny.clone()),
+            None => {
+                check_patterns_fit_preset(preset, &keys, &kv)?;
+                (preset.allowed_paths(&keys, &kv), Patterns::default())
             }
-            (None, Preset::Backup, _) if !keys.is_empty() || !kv.is_empty() => {
-                return Err("the preset 'backup' uses no keys; leave out '--keys' and '--kv'");
-            }
-            (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore | Preset::RustFs, true) => {
-                return Err(
-                    "no keys specified; use '--keys' with the application's '--preset', or \
-                     '--preset admin' or '--preset monitor'",
-                );
-            }
-            (None, Preset::RustFs, _) if kv.is_empty() => {
-                return Err("RustFS also needs secrets, usually --kv 'secret/rustfs/*'");
-            }
-            (None, ..) => (preset.allowed_paths(&keys, &kv), Patterns::default()),
         };
 
-        // Another identity of the application may have a sidecar.
+        // Keep the rule for a sidecar's health check, because another identity of the application
+        // may have a sidecar.
         if let Some(policy) = policy.filter(|policy| Preset::of(policy) == Some(preset)) {
             allow.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
         }
 
+        // Keep the rule that records the name of the default key.
         let recorded_default_key =
             policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
         if preset == Preset::ObjectStore {
@@ -106,9 +101,10 @@ impl Wanted {
                 .extend(recorded_default_key.map(preset::default_key_rule));
         }
 
-        // Only '--preset' removes the variables of MinIO, whatever has happened to the policy.
         let custom = unchanged_policy.filter(|policy| Preset::of(policy).is_none());
         let kind = match (given_preset, former_kind) {
+            // Files with MinIO's variables keep them, even if the policy was edited or deleted.
+            // Only '--preset' removes them.
             (None, Some(kind @ (ClientKind::Minio | ClientKind::Unknown))) => kind,
             _ if preset == Preset::ObjectStore => ClientKind::Minio,
             (None, None) if custom.is_some_and(preset::may_be_of_minio) => ClientKind::Unknown,
@@ -140,7 +136,8 @@ impl Wanted {
         let policy_key = policy.and_then(default_keys::of_policy);
         let derived_key = preset::default_key(pattern);
 
-        // If the files disagree, the user has edited the one that differs from the policy.
+        // The files usually have the same default key. If they disagree, the user has edited one of
+        // them, so prefer the key that differs from what a grant would have written.
         let file_keys = files.default_keys();
         let expected_key = policy_key.as_ref().unwrap_or(&derived_key);
         let edited_key = file_keys.iter().find(|key| *key != expected_key);
@@ -173,7 +170,8 @@ impl Wanted {
         Ok(())
     }
 
-    /// Returns whether MinIO can use `key`. With data keys alone, it would store plain text.
+    /// Returns whether MinIO can use `key`, for which it must both generate and decrypt data keys.
+    /// A MinIO that can only generate them can't read its settings, and would store plain text.
     pub(super) fn allows_key(&self, key: &str) -> bool {
         [routes::KEY_GENERATE, routes::KEY_DECRYPT]
             .iter()
@@ -208,6 +206,35 @@ impl Wanted {
             );
         }
         sidecar::allow_health_check(&mut self.rules)
+    }
+}
+
+/// Returns a usage error if `preset` needs patterns that `keys` and `kv` lack, or can't use the
+/// ones that they have.
+fn check_patterns_fit_preset(
+    preset: Preset,
+    keys: &[&str],
+    kv: &[&str],
+) -> Result<(), &'static str> {
+    const NO_KEYS: &str = "no keys specified; use '--keys' with the application's '--preset', or \
+                           '--preset admin' or '--preset monitor'";
+
+    let has_keys = !keys.is_empty();
+    let has_secrets = !kv.is_empty();
+    match preset {
+        Preset::Monitor if has_keys => Err(
+            "the preset 'monitor' uses no keys; leave out '--keys', or choose another '--preset'",
+        ),
+        Preset::Backup if has_keys || has_secrets => {
+            Err("the preset 'backup' uses no keys; leave out '--keys' and '--kv'")
+        }
+        // An application that uses only KV secrets has this preset too.
+        Preset::Encrypt if !has_keys && !has_secrets => Err(NO_KEYS),
+        Preset::Sign | Preset::ObjectStore | Preset::RustFs if !has_keys => Err(NO_KEYS),
+        Preset::RustFs if !has_secrets => {
+            Err("RustFS also needs secrets, usually --kv 'secret/rustfs/*'")
+        }
+        _ => Ok(()),
     }
 }
 

@@ -171,28 +171,26 @@ fn help_is_found_for_every_command() {
 
 #[test]
 fn booleans_are_grouped_and_take_values_only_after_an_equals_sign() {
-    // Returns the values of `--insecure`, `--identity` and `--json`, and the other arguments.
-    let list = |line: &str| match read(line).map(|cli| cli.command) {
-        Ok(Some(Command::Ls(ls))) => (ls.connection.insecure, ls.identity, ls.json, ls.rest),
-        _ => panic!("{line}"),
-    };
-    assert_eq!(
-        list("kes ls -ki a"),
-        (true, true, false, vec!["a".to_owned()])
-    );
-    assert_eq!(
-        list("kes ls --json false"),
-        (false, false, true, vec!["false".to_owned()])
-    );
-    assert_eq!(
-        list("kes ls a --json=F -k=T"),
-        (true, false, false, vec!["a".to_owned()])
-    );
-    assert_eq!(list("kes ls -k -k=0"), (false, false, false, vec![]));
-    assert_eq!(
-        list("kes ls -- -k"),
-        (false, false, false, vec!["-k".to_owned()])
-    );
+    for (line, expected_flags, expected_rest) in [
+        ("kes ls -ki a", &["insecure", "identity"][..], &["a"][..]),
+        ("kes ls --json false", &["json"], &["false"]),
+        ("kes ls a --json=F -k=T", &["insecure"], &["a"]),
+        ("kes ls -k -k=0", &[], &[]),
+        ("kes ls -- -k", &[], &["-k"]),
+    ] {
+        let Ok(Some(Command::Ls(ls))) = read(line).map(|cli| cli.command) else {
+            panic!("{line}");
+        };
+
+        for (flag, is_set) in [
+            ("insecure", ls.connection.insecure),
+            ("identity", ls.identity),
+            ("json", ls.json),
+        ] {
+            assert_eq!(is_set, expected_flags.contains(&flag), "{line}: {flag}");
+        }
+        assert_eq!(ls.rest, expected_rest, "{line}");
+    }
 }
 
 #[test]

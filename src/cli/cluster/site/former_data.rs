@@ -1,4 +1,8 @@
 //! Gets and prints the members' comparisons of their old data with the cluster.
+//!
+//! After one site has taken over from another, the nodes of the lost site may have keys that the
+//! cluster lacks. When such a node rejoins, it keeps this *old data* as snapshot files, compares
+//! them with the cluster in the background, and reports the results among its *facts*.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,6 +30,7 @@ pub(super) async fn compared_facts(
     status: &ClusterStatus,
     single_member: Option<(&str, &[PathBuf])>,
 ) -> Result<BTreeMap<String, MemberFacts>, Failure> {
+    // The comparisons must include all that the leader or the responding node has applied.
     let required_index = status
         .members
         .iter()
@@ -78,9 +83,15 @@ fn is_comparing(facts: &MemberFacts, applied: u64, files: Option<&[PathBuf]>) ->
         None => data.awaits_listing,
     };
 
-    // A member compares its scheduled snapshots only after it has applied the takeover.
-    let has_no_data = data.applied > 0 && data.snapshots.is_empty() && facts.snapshots.is_none();
-    lacks_file || (!has_no_data && data.applied < applied)
+    if lacks_file {
+        return true;
+    }
+
+    // A member that has looked for old data and found none needn't catch up. That doesn't hold for
+    // a member with scheduled snapshots, which it compares only after it has applied the takeover.
+    let has_nothing_to_compare =
+        data.applied > 0 && data.snapshots.is_empty() && facts.snapshots.is_none();
+    !has_nothing_to_compare && data.applied < applied
 }
 
 /// Returns the facts of all members that report to a server whose cluster has the member `node`.

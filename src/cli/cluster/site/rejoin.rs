@@ -1,5 +1,10 @@
 //! `kes cluster site rejoin`: keeps the data of a node that a takeover has left behind, and adds
 //! the node again as a learner.
+//!
+//! In a *takeover*, the second site has continued the cluster without the nodes of the lost site,
+//! whose data may have keys that the cluster lacks. The command moves that data aside, saves it as
+//! a snapshot, adds the emptied node, and prints how the snapshot differs from the cluster. A
+//! repeated command skips the steps that are done.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -50,12 +55,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     let name = &node.name;
     let data_path = node.path.display();
     let member = status.members.iter().find(|member| member.name == *name);
-    // The member was silent during a forced takeover, and has returned with newer data.
-    let rejects_leader = |member: &&MemberStatus| {
-        let rejecting_id = data_directory::node_that_rejected_leader(&node.path);
-        member.rejects_leader || rejecting_id.is_some_and(|id| format!("{id:016x}") == member.id)
-    };
-    let rejecting_member = member.filter(rejects_leader);
+    let rejecting_member = member.filter(|member| rejects_leader(member, &node));
 
     let mut steps = Vec::new();
     if let Some(member) = rejecting_member {
@@ -87,24 +87,15 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
 
     if rejecting_member.is_some() {
-        client
-            .remove_member(name, true)
-            .await
-            .or_failure("failed to remove the member: ")?;
-
-        // The server that confirms the removal may be a follower.
-        let is_removed = async || {
-            let status = client.cluster_status().await?;
-            if status.members.iter().any(|member| member.name == *name) {
-                Err(NotYet::Pending(format!("{name} is still a member")))
-            } else {
-                Ok(())
-            }
-        };
-        wait_until("Removing the member", REMOVAL_TIMEOUT, is_removed).await?;
+        remove_member(&client, name).await?;
     }
 
-    let is_running = !is_member && set_data_aside(&client, &node).await?;
+    // If this command is repeated, the node may be running already, with its new data directory.
+    let is_running = !is_member && data_directory::is_in_use(&node.path);
+    if !is_member && !is_running {
+        reset::run(&client, &node.path, false).await?;
+    }
+
     // A failure to read the old data must not keep the node out of the cluster, so it is reported
     // last.
     let save_result = save_former_data(path, &node).await;
@@ -142,19 +133,37 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
 }
 
-/// Moves the node's data directory aside. Returns `true` instead if the node is running, as it is
-/// if this command is repeated.
-async fn set_data_aside(client: &Client, node: &ClusterConfig) -> Result<bool, Failure> {
-    let is_running = data_directory::is_in_use(&node.path);
-    if !is_running {
-        reset::run(client, &node.path, false).await?;
-    }
-    Ok(is_running)
+/// Returns whether `member`, whose configuration is `node`, rejects the leader, according to the
+/// cluster or to its own data directory. That happens if it was unreachable during a forced
+/// takeover, and has returned with newer data than the leader.
+fn rejects_leader(member: &MemberStatus, node: &ClusterConfig) -> bool {
+    let rejecting_id = data_directory::node_that_rejected_leader(&node.path);
+    member.rejects_leader || rejecting_id.is_some_and(|id| format!("{id:016x}") == member.id)
+}
+
+/// Removes the member `name` by force, and waits until the status shows that. The server that
+/// responds may be a follower, which learns of the removal later than the leader.
+async fn remove_member(client: &Client, name: &str) -> Result<(), Failure> {
+    client
+        .remove_member(name, true)
+        .await
+        .or_failure("failed to remove the member: ")?;
+
+    let is_removed = async || {
+        let status = client.cluster_status().await?;
+        if status.members.iter().any(|member| member.name == name) {
+            Err(NotYet::Pending(format!("{name} is still a member")))
+        } else {
+            Ok(())
+        }
+    };
+    wait_until("Removing the member", REMOVAL_TIMEOUT, is_removed).await
 }
 
 /// Saves each former data directory of the node as a snapshot file, unless that was done before.
 async fn save_former_data(config: &Path, node: &ClusterConfig) -> Result<(), Failure> {
-    // The search below finds nothing in a directory that can't be listed.
+    // Fail if the parent directory can't be listed, because `with_data` would silently find
+    // nothing in it.
     let parent = parent_of(&node.path);
     std::fs::read_dir(parent).map_err(keswick_base::os::files::failed("list", parent))?;
 
@@ -250,8 +259,12 @@ async fn compare(
         .unwrap_or_default()
         .snapshots;
 
-    let can_restore =
-        status.takeover_excluded.is_empty() || status.level >= Some(TAKEOVER_RESTORES_LEVEL.into());
+    // During a takeover, deleted keys can be restored only from a certain feature level on.
+    let is_takeover_over = status.takeover_excluded.is_empty();
+    let can_restore = is_takeover_over
+        || status
+            .level
+            .is_some_and(|level| level >= u64::from(TAKEOVER_RESTORES_LEVEL));
     if status.keys_elsewhere {
         print_line(
             "The keys are in an external keystore, and were not compared. Keep the first site's \
@@ -262,6 +275,7 @@ async fn compare(
     print_uncompared(client).await?;
 
     for file in files {
+        // Compare the keys with a dry run of a merge.
         let mut steps = Vec::new();
         if !status.keys_elsewhere {
             let summary = client
@@ -273,6 +287,7 @@ async fn compare(
             steps = next_steps(&summary, file, can_restore);
         }
 
+        // The member itself has compared the policies, identities and key states.
         match snapshots
             .iter()
             .find(|comparison| Path::new(&comparison.file).file_name() == file.file_name())

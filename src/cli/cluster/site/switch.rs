@@ -181,6 +181,7 @@ mod tests {
             Step::Demote("a1".to_owned()),
             Step::Demote("a2".to_owned()),
         ];
+        // The voters and the leader before each of the steps, and after the last one.
         let states = [
             ("a1 a2", "a1"),
             ("a1 a2 b1", "a1"),

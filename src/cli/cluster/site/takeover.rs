@@ -1,5 +1,9 @@
 //! `kes cluster site take-over` and `end-takeover`, which continue a cluster at its second site
 //! after the first one was lost.
+//!
+//! [`begin`] prepares the data directory of one stopped node, which excludes the members of the
+//! lost site when it starts. Those members may have keys that the cluster lacks, so the cluster
+//! rejects new keys until the operator has compared their old data, and calls [`end`].
 
 use std::collections::BTreeSet;
 
@@ -63,6 +67,8 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     }
 
     let question = "Are all nodes of the other site stopped, and will they stay stopped?";
+    // `confirm` fails if the user declines, and returns `false` only for a dry run. Continue in
+    // that case too, because a dry run of the recovery still checks the other members.
     args.plan
         .confirm(&plan(&node, &site_member_ids), question)
         .await?;
@@ -74,6 +80,16 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     })
     .await?;
 
+    if args.plan.dry_run {
+        // With '--force', the dry run succeeds even if a member objects.
+        return print_line(if args.force {
+            "Nothing was changed."
+        } else {
+            "No member objects; nothing was changed."
+        });
+    }
+
+    // A damaged database has been replaced already. Otherwise the next start does the takeover.
     let result = match outcome.replaced {
         Some(_) => format!(
             "Site {site} has taken over. Start {name} at once: because of the damage, it does not \
@@ -84,17 +100,10 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
              then, '--cancel' undoes this."
         ),
     };
-    let text = if args.plan.dry_run && args.force {
-        "Nothing was changed.".to_owned()
-    } else if args.plan.dry_run {
-        "No member objects; nothing was changed.".to_owned()
-    } else {
-        format!(
-            "{result}\nWhen the other site returns, run 'kes cluster site rejoin' on each of its \
-             hosts before you start their nodes."
-        )
-    };
-    print_line(&text)
+    print_line(&format!(
+        "{result}\nWhen the other site returns, run 'kes cluster site rejoin' on each of its hosts \
+         before you start their nodes."
+    ))
 }
 
 fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
@@ -113,6 +122,7 @@ fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
 
 /// Returns the steps of a takeover by `node`. `site_member_ids` has the other members of its site.
 fn plan(node: &RecoveryPreview, site_member_ids: &BTreeSet<u64>) -> Vec<String> {
+    // Lists the other members of this site, which are kept, or else those of the lost site.
     let names = |are_kept: bool| {
         node.remains
             .others
@@ -155,8 +165,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
 
     let status = current_status(&client).await?;
-    let mut uncompared_nodes = status.takeover_excluded.clone();
-    if uncompared_nodes.is_empty() {
+    if status.takeover_excluded.is_empty() {
         return print_line("No takeover is in progress.");
     }
     if let Some(member) = status.members.iter().find(|member| member.rejects_leader) {
@@ -177,6 +186,8 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
         ));
     }
 
+    // The old data of an excluded node is compared only after that node has rejoined.
+    let mut uncompared_nodes = status.takeover_excluded.clone();
     uncompared_nodes.retain(|name| status.members.iter().all(|member| member.name != *name));
     // A member that has been silent since a forced takeover may have newer keys too.
     let silent_members = status
@@ -226,6 +237,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
 /// should not end yet.
 async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String>, Failure> {
     let members = compared_facts(client, status, None).await?;
+    // A current member that the takeover has excluded must have rejoined since.
     let has_rejoined = |name: &String| status.takeover_excluded.contains(name);
     let silent_members = status
         .members
@@ -275,11 +287,13 @@ async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<S
         }
 
         let data = facts.former_data.unwrap_or_default();
-        for directory in data.unsaved.iter().filter(|_| has_rejoined(&name)) {
-            reasons.push(format!(
-                "{} on {name} was not compared; run 'kes cluster site rejoin' there",
-                shell_word(directory)
-            ));
+        if has_rejoined(&name) {
+            for directory in &data.unsaved {
+                reasons.push(format!(
+                    "{} on {name} was not compared; run 'kes cluster site rejoin' there",
+                    shell_word(directory)
+                ));
+            }
         }
 
         for snapshot in data.snapshots {
