@@ -40,6 +40,7 @@ impl Glob {
                 '[' => {
                     let negated = chars.next_if_eq(&'^').is_some();
                     let mut ranges = Vec::new();
+                    // A class needs at least one range, so `class_char` rejects a `]` at its start.
                     while ranges.is_empty() || chars.next_if_eq(&']').is_none() {
                         let low = class_char(&mut chars)?;
                         let is_range = chars.next_if_eq(&'-').is_some();
@@ -68,7 +69,8 @@ impl Glob {
         let name: Vec<char> = name.chars().collect();
         let mut token = 0;
         let mut position = 0;
-        // Position to backtrack to if the last `*` has to consume one more character.
+        // After a mismatch, the last `*` consumes one more character. This holds the index of the
+        // token after that `*`, and the position in the name up to which the `*` has matched.
         let mut retry = None;
 
         loop {

@@ -1,5 +1,9 @@
 //! Finds the directory of `kes init` that the user works with, and adds members that have rejoined
 //! the cluster to its lists.
+//!
+//! The user *loads* a directory by sourcing its `admin.env`. That sets `KES_CA_FILE` to a file in
+//! the directory, by which later commands find it. The directory's *lists* are the files that
+//! enumerate the nodes, such as `admin.env`.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +17,7 @@ use crate::connect::{self, Connection, credentials_without_prompt};
 use crate::failure::Failure;
 use crate::terminal::output::{print_labeled_error, print_note, with_warnings};
 
-/// Names a change of such a directory for [`require_unix`].
+/// Name of the feature in the error of [`require_unix`]: only Unix can change such a directory.
 pub(crate) const CHANGE: &str = "writing the directory of 'kes init'";
 
 /// Returns `explicit_path`, or else the directory of the loaded `admin.env`, or else `kes-cluster`.
@@ -58,13 +62,17 @@ pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
     returned_nodes
 }
 
-/// Connects as `flags` say. If the servers are those of the usual directory, adds the members that
-/// [`list_returned`] finds.
+/// Builds a client from `flags` and the environment. If its servers include all nodes of the
+/// directory that [`find`] returns, the client also gets the members that [`list_returned`] finds.
+/// Servers that the user has named with `--server` are never extended.
 pub(crate) async fn connect_to_all(flags: &ConnectionFlags) -> Result<Connection, Failure> {
     let mut connection = connect::connect(flags)?;
-    let Some(directory) = find(None)?.filter(|_| flags.server.is_none()) else {
+    let Some(directory) = find(None)? else {
         return Ok(connection);
     };
+    if flags.server.is_some() {
+        return Ok(connection);
+    }
 
     let urls_of = |nodes: Vec<NodeConfig>| {
         nodes

@@ -45,8 +45,15 @@ const CA_FILE: &str = "KES_CA_FILE";
 /// Endpoint that is used if no server is configured.
 const DEFAULT_SERVER: &str = "127.0.0.1:7373";
 
-/// Identity and endpoints of the first client that the command has built.
-static FIRST_CLIENT: OnceLock<(Option<Identity>, Vec<String>)> = OnceLock::new();
+/// The first client that the command has built.
+static FIRST_CLIENT: OnceLock<ClientRecord> = OnceLock::new();
+
+/// Records with which identity a client contacts which servers.
+struct ClientRecord {
+    /// Identity of the client's credentials, or `None` if it is unknown.
+    identity: Option<Identity>,
+    endpoints: Vec<String>,
+}
 
 /// Error while building a client.
 #[derive(Debug, thiserror::Error)]
@@ -155,8 +162,11 @@ pub(crate) fn connect_with_api_key(
     connection(flags, &settings, settings.credentials()?)
 }
 
-/// Builds a client like [`connect`] for a process that runs for months. It uses a renewed client
-/// certificate, unless the private key is encrypted.
+/// Builds a client like [`connect`] for a process that runs for months.
+///
+/// The client gets the paths of the certificate and the private key instead of their content, so
+/// that it picks up a renewed certificate. An encrypted private key is read only once, because it
+/// needs a password.
 pub(crate) fn connect_for_service(flags: &ConnectionFlags) -> Result<Connection, Failure> {
     let settings = Settings::from_environment(flags, None);
     let credentials = match settings.credentials()? {
@@ -226,16 +236,16 @@ pub(crate) fn ca_file() -> Option<PathBuf> {
 /// Returns the identity with which the command has contacted a server, or `None` if that is
 /// unknown.
 pub(crate) fn used_identity() -> Option<&'static Identity> {
-    FIRST_CLIENT.get()?.0.as_ref()
+    FIRST_CLIENT.get()?.identity.as_ref()
 }
 
 /// Returns whether the command has contacted this user's development server.
 pub(crate) fn has_used_development_server() -> bool {
-    let mut endpoints = FIRST_CLIENT
-        .get()
-        .into_iter()
-        .flat_map(|(_, endpoints)| endpoints);
-    ca_file().is_none() && endpoints.any(|endpoint| dev_trust::certificate_for(endpoint).is_some())
+    let Some(client) = FIRST_CLIENT.get() else {
+        return false;
+    };
+    let is_development_server = |endpoint: &String| dev_trust::certificate_for(endpoint).is_some();
+    ca_file().is_none() && client.endpoints.iter().any(is_development_server)
 }
 
 fn connection(
@@ -251,7 +261,10 @@ fn connection(
         _ => None,
     };
     let endpoints = settings.endpoints();
-    FIRST_CLIENT.get_or_init(|| (identity, endpoints.clone()));
+    FIRST_CLIENT.get_or_init(|| ClientRecord {
+        identity,
+        endpoints: endpoints.clone(),
+    });
 
     let config = ClientConfig {
         trust: trust(flags, &endpoints),
@@ -391,6 +404,7 @@ fn parse_api_key(text: &str) -> Result<ApiKey, ConnectError> {
     if text.contains(char::REPLACEMENT_CHARACTER) {
         Err(ConnectError::ApiKeyEncoding)
     } else if Identity::from(text).is_key_hash() {
+        // The text looks like an identity, which users confuse with their API key.
         ApiKey::parse(text).map_err(ConnectError::IdentityAsApiKey)
     } else {
         Ok(ApiKey::parse(text)?)

@@ -1,5 +1,7 @@
-//! The rights of the user. A command checks them before a request that it can do without, because
-//! denied requests cause alerts.
+//! Finds out which requests the user's policy allows.
+//!
+//! Some commands send optional requests, for example to print a warning. They check the user's
+//! rights first and skip a request that would be denied, because denied requests cause alerts.
 
 use keswick_access::authz::policy::Policy;
 use keswick_client::{Client, ClientError};

@@ -44,6 +44,7 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
         may_interrupt: args.serving == "restart",
     };
 
+    // Only some steps need `--node`, so this error is returned only by those steps.
     let node = nodes
         .configs
         .iter()

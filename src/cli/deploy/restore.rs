@@ -1,4 +1,8 @@
 //! The steps of `restore.yml`, which restores the snapshot that `kes init` has checked.
+//!
+//! `kes init --snapshot` records the snapshot's path and digest in the deployment directory, as a
+//! [`PlannedRestore`]. The playbook calls [`describe`] before it changes any host, and [`run`] once
+//! the nodes are started. It may be repeated after an interruption.
 
 use std::io;
 use std::path::Path;
@@ -41,7 +45,7 @@ pub(super) fn describe(directory: &Path) -> Result<String, Failure> {
 }
 
 /// Restores the snapshot, unless an earlier run has, and saves the cluster's ID in the directory.
-/// Returns the changes in words.
+/// Returns a description of the changes, for the output of the playbook.
 pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
     let directory = steps.nodes.directory;
     let planned = read_planned_restore(directory)?;
@@ -55,8 +59,11 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
     let RunningCluster { client, status, .. } = steps.await_cluster(reason_to_wait).await?;
 
     let is_restoring = status.health == ClusterHealth::Restoring;
-    if !is_restoring && status.keys + status.policies > 0 {
-        if planned.is_begun && status.cluster_id == planned.cluster_id {
+    let has_data = status.keys + status.policies > 0;
+    if !is_restoring && has_data {
+        // A restore gives the cluster the ID in the snapshot.
+        let was_restored_earlier = planned.is_begun && status.cluster_id == planned.cluster_id;
+        if was_restored_earlier {
             return steps.complete().await;
         }
         return Err(Failure::Refused(
@@ -95,7 +102,8 @@ async fn upload(client: &Client, planned: &PlannedRestore) -> Result<RestoreSumm
     let mut file = DigestReader::open(&planned.file)?;
     let next_part = async || {
         let part = file.next_part().and_then(|part| {
-            if part.is_empty() && file.digest() != planned.sha256 {
+            let is_end_of_file = part.is_empty();
+            if is_end_of_file && file.digest() != planned.sha256 {
                 return Err(io::Error::other(HAS_CHANGED));
             }
             Ok(part)

@@ -1,4 +1,8 @@
 //! The steps of a playbook that wait for the nodes: reloads, health checks, joins and rotations.
+//!
+//! `kes cluster deploy-step` runs one step, and prints the string that the step returns. The
+//! playbook chooses its next task by that output. Once a node is known to use its new files, the
+//! step records that in the deployment directory with `Nodes::confirm`.
 
 use std::time::Duration;
 
@@ -15,6 +19,19 @@ use keswick_wire::reload::ReloadResult;
 
 use crate::failure::{Failure, OrFailure};
 use crate::wait::{NotYet, wait_until};
+
+/// Output that lets the playbook continue as usual.
+const PROCEED: &str = "";
+
+/// Output of a reload after which the node must be restarted to use its new files.
+const RESTART_NEEDED: &str = "restart";
+
+/// Output for a node that has loaded its new files without a restart after all.
+const RESTART_UNNEEDED: &str = "unneeded";
+
+/// Output for a node that only has to respond after its restart, because it may need other repaired
+/// nodes in order to serve.
+const RESTART_AS_REPAIR: &str = "repair";
 
 /// Performs the steps for the nodes of a directory.
 pub(super) struct Steps<'a> {
@@ -72,12 +89,13 @@ impl Steps<'_> {
         wait_until(&format!("Waiting for {}", node.name()), self.timeout, check).await
     }
 
-    /// Reloads `node`. Returns `restart` if a setting needs that, and otherwise an empty string.
+    /// Reloads `node`. Returns [`RESTART_NEEDED`] or [`PROCEED`].
     pub(super) async fn reload(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
+        // The client has only this node as its endpoint, so there is exactly one result.
         let reload = async |client: &Client| Ok(client.reload_all().await.remove(0)?);
         let report = match self.await_node(node, reload).await {
             Ok(report) => report,
-            Err(_) if self.may_interrupt => return Ok("restart"),
+            Err(_) if self.may_interrupt => return Ok(RESTART_NEEDED),
             Err(error) => {
                 return Err(Failure::Refused(format!(
                     "{error}. If only its restart helps, add '-e kes_restart_serving=true'"
@@ -85,14 +103,16 @@ impl Steps<'_> {
             }
         };
 
+        // A cluster node reports its name from the start, but its ID only once it has started.
+        let is_still_starting = report.node_id.is_empty() && !report.node.is_empty();
         match report.result {
             ReloadResult::Applied => {
                 self.nodes.confirm(node)?;
-                Ok("")
+                Ok(PROCEED)
             }
-            ReloadResult::Partial if !report.needs_restart.is_empty() => Ok("restart"),
+            ReloadResult::Partial if !report.needs_restart.is_empty() => Ok(RESTART_NEEDED),
             // A node whose start is blocked serves nothing, and reads its files at a restart.
-            _ if report.node_id.is_empty() && !report.node.is_empty() => Ok("restart"),
+            _ if is_still_starting => Ok(RESTART_NEEDED),
             _ => Err(Failure::Refused(format!(
                 "{} rejects its files: {}",
                 node.name(),
@@ -108,8 +128,8 @@ impl Steps<'_> {
             .map(drop)
     }
 
-    /// Waits until `node` may be restarted. Returns `repair` if it need not serve afterwards,
-    /// `unneeded` if it uses its new files by now, and otherwise an empty string.
+    /// Waits until `node` may be restarted. Returns [`PROCEED`] for a rolling restart, or else
+    /// [`RESTART_AS_REPAIR`] or [`RESTART_UNNEEDED`].
     pub(super) async fn check_restart(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
         let check = async || {
             let status = self.nodes.cluster().await.map(|cluster| cluster.status);
@@ -124,18 +144,19 @@ impl Steps<'_> {
                 .map_err(NotYet::Pending)
         };
 
-        // A node whose start was blocked notices a corrected `unseal` section by itself. It may
-        // have completed the quorum since its reload.
-        if Box::pin(check()).await.is_err() && matches!(self.reload(node).await, Ok("")) {
-            return Ok("unneeded");
+        // If a restart is not allowed right now, try another reload before waiting. A node whose
+        // start was blocked notices a corrected `unseal` section by itself, so it may have started
+        // and completed the quorum since the first reload.
+        let must_wait = Box::pin(check()).await.is_err();
+        if must_wait && matches!(self.reload(node).await, Ok(PROCEED)) {
+            return Ok(RESTART_UNNEEDED);
         }
 
-        Ok(
-            match Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await? {
-                Restart::Rolling => "",
-                Restart::Repair => "repair",
-            },
-        )
+        let restart = Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await?;
+        Ok(match restart {
+            Restart::Rolling => PROCEED,
+            Restart::Repair => RESTART_AS_REPAIR,
+        })
     }
 
     /// Waits until `node` responds. It may need the other nodes in order to become ready.
@@ -169,7 +190,7 @@ impl Steps<'_> {
     }
 
     /// Adds the new nodes, waits for all members, and saves the cluster's ID in the directory.
-    /// Returns the changes in words.
+    /// Returns one line for each change.
     pub(super) async fn complete(&self) -> Result<String, Failure> {
         let mut deployed = Deployed::read(self.nodes.directory)?;
         let RunningCluster { client, status, .. } = self.await_quorum().await?;
@@ -197,7 +218,7 @@ impl Steps<'_> {
             }
         }
 
-        // A restore replaces the ID of the empty cluster.
+        // Don't save the ID of an empty cluster that awaits a restore, which will replace the ID.
         let is_empty =
             status.keys + status.policies == 0 || status.health == ClusterHealth::Restoring;
         let awaits_restore = deployed.awaits_restore && is_empty;
@@ -222,8 +243,11 @@ impl Steps<'_> {
         };
         let reason_to_wait = |status: &ClusterStatus| {
             let hint = "'kes diagnose' names the next step, such as 'kes cluster unseal'";
-            let problems = unhealthy_members(status, dead)?;
-            (!status.members.iter().any(lacks_data)).then(|| format!("{problems}; {hint}"))
+            if status.members.iter().any(lacks_data) {
+                // Stop waiting. The check after the wait reports the member.
+                return None;
+            }
+            unhealthy_members(status, dead).map(|problems| format!("{problems}; {hint}"))
         };
 
         let cluster = self.await_cluster(reason_to_wait).await?;
@@ -234,7 +258,7 @@ impl Steps<'_> {
     }
 
     /// Encrypts all records with the first root key, unless that is done, and waits until no member
-    /// needs the former key. Returns the change in words, or an empty string.
+    /// needs the former key. Returns a line about the rotation, or an empty string.
     pub(super) async fn rotate(&self) -> Result<String, Failure> {
         let cluster = self.await_quorum().await?;
         let root = &cluster.status.root_key;
@@ -242,6 +266,7 @@ impl Steps<'_> {
             .reports
             .values()
             .filter_map(|report| report.cluster.as_ref()?.secrets.as_ref());
+        // The rotation is done if the key in use is the first one that a node has loaded.
         let is_done = !root.rotating
             && secrets.any(|secrets| secrets.root_keys.loaded.first() == Some(&root.key_id));
 

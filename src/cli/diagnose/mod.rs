@@ -1,4 +1,9 @@
 //! `kes diagnose` and `kes cluster diagnose`: print what is wrong, and what to do.
+//!
+//! The command requests a *survey* from each server: its own report, and those of the members that
+//! it reaches. `keswick_diagnosis` turns the surveys into findings. This module adds the checks
+//! that need local files or further requests, and prints the result. With `--store`, the module
+//! `store` examines an object store instead.
 
 pub(crate) mod args;
 pub(crate) mod bundle;
@@ -80,24 +85,32 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         ))
     });
 
-    let mut gap = None;
+    // Why the check of the default keys is incomplete, if it is.
+    let mut default_keys_gap = None;
     if observations.is_ready_cluster_with_keys() {
-        (observations.unprotected_object_stores, gap) =
+        (observations.unprotected_object_stores, default_keys_gap) =
             DefaultKeys::unprotected_stores(&connection.client, DEFAULT_KEYS_TIMEOUT).await;
     }
 
     let mut findings = diagnose(&observations);
-    let question = "whether the default keys of all object stores are protected";
-    findings.extend(gap.map(|gap| incomplete_check(&gap, question)));
+    if let Some(gap) = default_keys_gap {
+        let question = "whether the default keys of all object stores are protected";
+        findings.push(incomplete_check(&gap, question));
+    }
     if let Some(directory) = &args.sidecar {
         findings.iter_mut().for_each(sidecar::adapt_advice);
-        let surveys = responses.iter().flat_map(|(_, survey)| survey);
+        let surveys = responses
+            .iter()
+            .filter_map(|(_, result)| result.as_ref().ok());
         findings
             .extend(surveys.filter_map(|survey| sidecar::missed_reload(directory, &survey.server)));
     }
 
-    // Don't delay the findings about an outage.
-    if let Some(directory) = directory.filter(|_| observations.has_ready_member()) {
+    // Compare the directory of `kes init` with the cluster. Skip that if no member is ready,
+    // because its requests would only delay the findings about the outage.
+    if let Some(directory) = directory
+        && observations.has_ready_member()
+    {
         match Comparison::with_client(&directory, &connection.client).await {
             Ok(comparison) => findings.extend(comparison.iter().flat_map(Comparison::findings)),
             Err(reason) => {

@@ -1,4 +1,6 @@
-//! Adapts a diagnosis to a sidecar, which has no admin, and one client.
+//! Adapts a diagnosis to a sidecar: a server that runs beside one application, and forwards its
+//! requests to the cluster. A sidecar has no admin and only that one client, so the usual advice
+//! often doesn't fit.
 
 use std::path::Path;
 
@@ -7,10 +9,13 @@ use keswick_wire::diagnosis::NodeReport;
 
 use crate::access::sidecar::{RENEW_CERTIFICATE, configured_servers};
 
-/// Replaces the advice that only fits other servers.
+/// Replaces the advice in `finding` if a sidecar needs different steps than other servers.
 pub(super) fn adapt_advice(finding: &mut Finding) {
+    if finding.action == CORRECT_CLOCKS {
+        return;
+    }
+
     let action = match finding.code {
-        _ if finding.action == CORRECT_CLOCKS => return,
         "server_certificate" => RENEW_CERTIFICATE,
         "server_unreachable" if finding.action == CHECK_DATES => {
             "check this machine's clock. If it is right, sidecar.crt has expired: see 'Replace the \

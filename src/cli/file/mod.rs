@@ -98,6 +98,8 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
     };
 
     let name = input.name.clone();
+    // Read the start of the file, whose header has the encrypted data key. The decryption below
+    // needs the whole file, so it reads these bytes again before the rest of the input.
     let mut start = Vec::new();
     input
         .by_ref()

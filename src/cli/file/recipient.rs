@@ -45,11 +45,13 @@ impl EncryptedDataKey {
     /// an invalid header.
     pub(super) fn read(start: &[u8]) -> Result<Self, DecryptError> {
         let finder = StanzaFinder::default();
-        // age shows its stanzas only to an identity, so start a decryption that is expected to
-        // fail.
+        // age shows the stanzas of a header only to an identity, so start a decryption with the
+        // finder as the identity. The decryption always fails, but the finder keeps what it saw.
         let attempt = header::read(start)?.decrypt(std::iter::once(&finder as _));
-        let data_key = finder.0.into_inner();
-        data_key.ok_or_else(|| attempt.err().unwrap_or(DecryptError::InvalidHeader))
+        match finder.0.into_inner() {
+            Some(data_key) => Ok(data_key),
+            None => Err(attempt.err().unwrap_or(DecryptError::InvalidHeader)),
+        }
     }
 
     fn parse(stanza: &Stanza) -> Option<Self> {
@@ -71,6 +73,7 @@ impl age::Identity for StanzaFinder {
     fn unwrap_stanza(&self, stanza: &Stanza) -> Option<Result<FileKey, DecryptError>> {
         (stanza.tag == TAG).then(|| {
             self.0.replace(EncryptedDataKey::parse(stanza));
+            // Any error makes age stop at this stanza.
             Err(DecryptError::InvalidHeader)
         })
     }
@@ -120,6 +123,7 @@ mod tests {
     /// In quadratic time, this header would take far longer than the timeout.
     #[test]
     fn a_header_with_many_lines_is_read_in_linear_time() {
+        // 100,000 stanzas of other recipients precede ours. A dummy MAC and nonce end the file.
         let file = format!(
             "age-encryption.org/v1\n{}-> keswick my-key YWJj\n\n--- {}\n{}",
             "-> a\n\n".repeat(100_000),

@@ -1,5 +1,9 @@
 //! Streams one file into another on a separate thread, with progress at a terminal. An output file
 //! appears only when it is complete, and is removed after an error or a signal.
+//!
+//! Ctrl-C also stops a program that writes to this command's input pipe, so the end of a pipe may
+//! mean an interruption. The worker thread therefore doesn't accept it as the end of the file until
+//! the main task has had time to notice a signal. [`EndCheck`] is this handshake.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal as _, Read, Write};
@@ -25,7 +29,7 @@ use crate::terminal::units::size;
 /// Size of the copy buffer, which is that of a chunk of the age format.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Pause between two syncs of an output file that is being written.
+/// Interval between two syncs of an output file that is being written.
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Delay before the end of a piped input counts as the end of the file. Ctrl-C also stops the
@@ -40,8 +44,16 @@ pub(super) struct Input {
     pub(super) name: PathBuf,
     /// Number of bytes that have been read.
     position: Arc<AtomicU64>,
-    /// Reports the end of a pipe, and receives the confirmation that no signal has caused it.
-    end_check: Option<(oneshot::Sender<()>, oneshot::Receiver<()>)>,
+    /// The pending handshake at the end of a pipe. It is `None` for a regular file.
+    end_check: Option<EndCheck>,
+}
+
+/// The worker thread's side of the handshake at the end of a pipe.
+struct EndCheck {
+    /// Notifies the main task that the pipe has ended.
+    end_sender: oneshot::Sender<()>,
+    /// Receives the confirmation that no signal has caused the end.
+    confirmation_receiver: oneshot::Receiver<()>,
 }
 
 impl Input {
@@ -71,7 +83,10 @@ impl Input {
             .file
             .metadata()
             .is_ok_and(|metadata| metadata.is_file());
-        self.end_check = (!is_file).then_some((end_sender, confirmation_receiver));
+        self.end_check = (!is_file).then_some(EndCheck {
+            end_sender,
+            confirmation_receiver,
+        });
 
         async {
             if end_receiver.await.is_ok() {
@@ -86,12 +101,12 @@ impl Input {
 impl Read for Input {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
-        if let Some((end_sender, confirmation_receiver)) =
-            self.end_check.take_if(|_| count == 0 && !buffer.is_empty())
-        {
+        let is_at_end = count == 0 && !buffer.is_empty();
+        if is_at_end && let Some(check) = self.end_check.take() {
             // Ignore the error: the confirmation then fails too.
-            let _ = end_sender.send(());
-            confirmation_receiver
+            let _ = check.end_sender.send(());
+            check
+                .confirmation_receiver
                 .blocking_recv()
                 .map_err(io::Error::other)?;
         }
@@ -160,12 +175,12 @@ pub(super) async fn run(
     let name = input.name.clone();
     let details = progress_details(&input);
 
-    // Don't use the blocking pool: after a signal, the runtime would wait for its threads.
-    let (sender, result) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
+    // This future also completes without the end of a pipe, once the worker drops the input.
     let end_of_input = input.hold_back_end();
     let result = async {
         end_of_input.await;
-        result.await
+        receiver.await
     };
 
     let is_file = output.is_some();
@@ -183,6 +198,7 @@ pub(super) async fn run(
         what: "failed to process the file",
         source,
     };
+    // Don't use the blocking pool: after a signal, the runtime would wait for its threads.
     std::thread::Builder::new()
         .spawn(work)
         .map_err(thread_failure)?;

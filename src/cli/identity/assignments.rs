@@ -66,5 +66,6 @@ pub(super) fn table(output: &Output, assignments: &[Assignment]) -> String {
         rows.iter()
             .map(|[identity, policy]| line([identity, policy]) + "\n"),
     );
+    // If the table is too wide for the terminal, print each row as a record instead.
     output.fit_table(table, HEADER, &rows)
 }

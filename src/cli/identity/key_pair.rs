@@ -86,14 +86,15 @@ pub(super) struct KeyPairFiles<'a> {
 impl KeyPairFiles<'_> {
     /// Fails if one of the files exists, unless `force` is set.
     pub(super) fn check_unused(&self, force: bool) -> Result<(), IdentityError> {
-        let files = [(self.key, "private key"), (self.cert, "certificate")];
-        match files
-            .iter()
-            .find(|(path, _)| !force && path.symlink_metadata().is_ok())
-        {
-            Some((_, what)) => Err(IdentityError::Exists(what)),
-            None => Ok(()),
+        if force {
+            return Ok(());
         }
+        for (path, what) in [(self.key, "private key"), (self.cert, "certificate")] {
+            if path.symlink_metadata().is_ok() {
+                return Err(IdentityError::Exists(what));
+            }
+        }
+        Ok(())
     }
 
     /// Writes both files or none. With `force`, existing files are replaced.

@@ -81,26 +81,7 @@ pub(crate) enum IdentityError {
 /// Runs `kes identity`.
 pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
     match &args.command {
-        None => {
-            let output = Output::detect_captured().with_json(args.json);
-            let text = match args.rest.as_slice() {
-                [] => new_api_key_text(&output, &ApiKey::generate().map_err(IdentityError::from)?),
-                [argument] => computed_identity_text(&output, argument)?,
-                _ => return Err(Failure::usage("kes identity", "too many arguments")),
-            };
-
-            if args.json {
-                // Outside of terminal mode, the text is a bare API key or a bare identity.
-                match ApiKey::parse(&text) {
-                    Ok(key) if text.starts_with(API_KEY_PREFIX) => {
-                        print_api_key_json(&output, &key)
-                    }
-                    _ => output.print_fields(&[("identity", &text)]),
-                }
-            } else {
-                output.print(&text)
-            }
-        }
+        None => run_without_subcommand(args),
         Some(IdentityCommand::Cert(cert)) => key_pair::run(cert),
         Some(IdentityCommand::New(new)) => create(new),
         Some(IdentityCommand::Of(of_args)) => {
@@ -114,6 +95,26 @@ pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
         Some(IdentityCommand::Ls(ls)) => server::list(ls).await,
         Some(IdentityCommand::Aws(aws)) => aws::run(aws).await,
         Some(IdentityCommand::Rm(rm)) => change::remove_identity(rm).await,
+    }
+}
+
+/// Runs `kes identity [KEY | FILE]`. Without an argument, it creates an API key.
+fn run_without_subcommand(args: &IdentityArgs) -> Result<(), Failure> {
+    let output = Output::detect_captured().with_json(args.json);
+    let text = match args.rest.as_slice() {
+        [] => new_api_key_text(&output, &ApiKey::generate().map_err(IdentityError::from)?),
+        [argument] => computed_identity_text(&output, argument)?,
+        _ => return Err(Failure::usage("kes identity", "too many arguments")),
+    };
+    if !args.json {
+        return output.print(&text);
+    }
+
+    // `with_json` has turned off the formatting for terminals, so the text is either a bare API key
+    // or a bare identity. Parse it to find out which fields the JSON needs.
+    match ApiKey::parse(&text) {
+        Ok(key) if text.starts_with(API_KEY_PREFIX) => print_api_key_json(&output, &key),
+        _ => output.print_fields(&[("identity", &text)]),
     }
 }
 
@@ -294,7 +295,10 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
         return Err(Failure::usage("kes identity new", "too many arguments"));
     }
 
-    if let Some(files) = files.as_ref().filter(|_| args.p256) {
+    // A P-256 key has no API key, so only its identity is printed.
+    if args.p256
+        && let Some(files) = &files
+    {
         let key = CertificateKey::generate().map_err(IdentityError::from)?;
         write_key_pair(args, files, &key)?;
         return print_identity(&key.identity(), args.json);

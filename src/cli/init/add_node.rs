@@ -1,7 +1,12 @@
-//! `kes cluster add`: extends a directory of `kes init` by a node, and adds that node to the
-//! running cluster.
+//! `kes cluster add`: adds a node to a directory of `kes init`, and then to the running cluster.
 //!
-//! Every step can be repeated. Existing secrets are never replaced.
+//! The command compares the directory with the cluster, writes the new node's files as a copy of
+//! those of a *model* node, waits until the operator has started the node, and joins it. Every step
+//! can be repeated, so the node's files may already exist. Existing secrets are never replaced.
+//!
+//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
+//! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
+//! the packages, and has no `home`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -72,7 +77,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         learner: args.learner,
     };
 
-    // Compare the files of a former member too.
+    // `nodes` lacks a member that was removed. If it is added again, compare its files too.
     if !nodes.iter().any(|other| other.directory.ends_with(name)) {
         nodes.extend(existing.clone());
     }
@@ -96,6 +101,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         .find(|other| !comparison.has(Subject::NotMember, &other.name()));
     // The node whose files the new node copies.
     let model = existing.as_ref().or(member).unwrap_or(&nodes[0]);
+    // Fail if the directory differs from the cluster in something that the new node would inherit.
     comparison.refuse(|subject, node_name| match subject {
         Subject::Admin | Subject::Secret => node_name == model.name(),
         // The operator may have adjusted the settings of a node after `--files-only`.
@@ -114,9 +120,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
 
     if let Some(existing) = &existing {
         check_rights(existing, &nodes, &comparison)?;
-    }
-
-    if existing.is_none() {
+    } else {
         let config = new_config(args, &node, model, status)?;
         write_node(&args.directory, &node, model, config, &nodes)?;
     }
@@ -242,62 +246,73 @@ fn plan(
         check_site(site, existing, model).map_err(usage)?;
     }
 
-    let mut node = model.node()?;
+    let node = model.node()?;
     let others: Vec<_> = nodes
         .iter()
         .map(NodeConfig::node)
         .collect::<Result<_, _>>()?;
-    let problem = match (existing, &args.host, &node.home) {
-        (Some(_), Some(host), _) if !host.eq_ignore_ascii_case(&node.host) => {
-            format!(
+
+    if existing.is_some() {
+        return match &args.host {
+            Some(host) if !host.eq_ignore_ascii_case(&node.host) => Err(usage(format!(
                 "the directory already has {name}, on host {}",
                 quote(&node.host)
-            )
-        }
-        (Some(_), ..) => return Ok(node),
-        _ if nodes.iter().any(|other| other.name() == name) => {
-            format!("another node in the directory has the name {name}")
-        }
-        (None, _, Some(home)) if !model.is_local() => {
-            format!(
+            ))),
+            _ => Ok(node),
+        };
+    }
+    if nodes.iter().any(|other| other.name() == name) {
+        return Err(usage(format!(
+            "another node in the directory has the name {name}"
+        )));
+    }
+
+    // A local node gets a folder beside that of the model, and ports of its own.
+    if let Some(home) = &node.home {
+        if !model.is_local() {
+            return Err(usage(format!(
                 "this is a copy: {} runs from {}; use that directory",
                 node.name,
                 quote(home)
-            )
+            )));
         }
-        (None, Some(_), Some(_)) => {
-            "the nodes of this directory run on one machine, so '--host' cannot be used; to move \
-             them with 'kes init --from', see 'Move to three hosts' in operate/restore.md"
-                .to_owned()
+        if args.host.is_some() {
+            return Err(usage(
+                "the nodes of this directory run on one machine, so '--host' cannot be used; to \
+                 move them with 'kes init --from', see 'Move to three hosts' in operate/restore.md"
+                    .to_owned(),
+            ));
         }
-        (None, None, None) => "no host specified; use '--host'".to_owned(),
-        (None, None, Some(home)) => {
-            node.home = Some(
-                Path::new(home)
-                    .with_file_name(name)
-                    .to_string_lossy()
-                    .into_owned(),
-            );
-            node.port = next_port(&args.directory)?;
-            name.clone_into(&mut node.name);
-            return Ok(node);
-        }
-        (None, Some(host), None) => match others
-            .iter()
-            .find(|other| other.host.eq_ignore_ascii_case(host))
-        {
-            Some(other) => format!("host {} already has {}", quote(host), other.name),
-            None => {
-                check_host(host).map_err(usage)?;
-                return Ok(PlannedNode {
-                    name: name.to_owned(),
-                    host: host.clone(),
-                    ..node
-                });
-            }
-        },
+
+        let new_home = Path::new(home).with_file_name(name);
+        return Ok(PlannedNode {
+            name: name.to_owned(),
+            host: node.host,
+            port: next_port(&args.directory)?,
+            home: Some(new_home.to_string_lossy().into_owned()),
+        });
+    }
+
+    // A service gets a host of its own, and keeps the ports of the model.
+    let Some(host) = &args.host else {
+        return Err(usage("no host specified; use '--host'".to_owned()));
     };
-    Err(usage(problem))
+    if let Some(other) = others
+        .iter()
+        .find(|other| other.host.eq_ignore_ascii_case(host))
+    {
+        return Err(usage(format!(
+            "host {} already has {}",
+            quote(host),
+            other.name
+        )));
+    }
+    check_host(host).map_err(usage)?;
+    Ok(PlannedNode {
+        name: name.to_owned(),
+        host: host.clone(),
+        ..node
+    })
 }
 
 /// Returns the port for another local node. A removed member keeps its port, and may still run.
@@ -342,7 +357,9 @@ fn check_members(
     nodes: &[NodeConfig],
 ) -> Result<(), Failure> {
     for member in &status.members {
-        if (member.name == request.name) != (member.address == request.address) {
+        let has_same_name = member.name == request.name;
+        let has_same_address = member.address == request.address;
+        if has_same_name != has_same_address {
             return Err(refused(&format!(
                 "the cluster already has a member {} at {}",
                 quote(&member.name),
@@ -373,6 +390,7 @@ fn new_config(
 ) -> Result<NodeConfig, Failure> {
     let mut config = model.clone();
     if let Some(status) = status {
+        // List the members of the cluster, and the nodes that are still waiting to join it.
         let mut deployed = Deployed::read(&args.directory)?;
         deployed.nodes.retain(|_, other| other.is_new);
         config.add_missing_members(&status.members)?;
@@ -421,6 +439,7 @@ fn write_node(
 
     let mut contents = BTreeMap::<PathBuf, _>::new();
     let mut folders = vec![home.clone()];
+    // Copy the files that the configuration names from the folder of the model.
     for (setting, path) in config.named_files()? {
         let file = path.file_name().unwrap_or_default();
         let is_in_home = path.parent() == Some(installed_home);
@@ -428,6 +447,7 @@ fn write_node(
             "cluster.snapshots.directory" if is_in_home && node.home.is_some() => {
                 folders.push(home.join(file));
             }
+            // The node gets a key pair of its own below.
             "tls.key" | "tls.cert" if !shares_certificate => {}
             // Each node has its own data and its own key for the audit log.
             _ if setting == "cluster.path" || setting.starts_with("audit.file.") => {}
@@ -471,7 +491,8 @@ fn uses_certificate_of(node: &NodeConfig, authority: &Authority) -> bool {
     node.reads_own_key_pair() && chain.is_ok_and(|chain| is_signed_by(authority, &chain[0]))
 }
 
-/// Returns the names of `node`, with those that all `others` share, such as a load balancer's.
+/// Returns the names for the certificate of `node`: its host, and the names that the certificates
+/// of all `others` share, such as that of a load balancer.
 fn served_names(node: &PlannedNode, others: &[NodeConfig]) -> ServerNames {
     let lists = others
         .iter()
@@ -512,8 +533,10 @@ fn add_to_lists(
 
     let chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
     let needs_trust = !has_keswick_issuer(&chain[0]);
-    for certificate in chain.iter().filter(|_| needs_trust) {
-        add_trusted(&args.directory, certificate)?;
+    if needs_trust {
+        for certificate in &chain {
+            add_trusted(&args.directory, certificate)?;
+        }
     }
     Ok(needs_trust)
 }

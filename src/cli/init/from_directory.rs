@@ -1,6 +1,13 @@
 //! `kes init --from`: prepares an empty cluster for a restore. The new directory gets the secrets
 //! and settings of the *kept directory*, the operator's copy of the lost cluster's directory, so
 //! that the admin and all clients keep their credentials. The kept directory is only read.
+//!
+//! Each new node gets the configuration of one former node, adapted to its paths and addresses.
+//! [`NewDirectory`] collects all files in memory, and writes them at the end.
+//!
+//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
+//! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
+//! the packages, and has no `home`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -58,6 +65,7 @@ pub(super) fn prepare(
     let nodes = layout::plan_like(&args.layout(), directory, &former_nodes)
         .map_err(|message| Failure::usage("kes init", message))?;
 
+    // Whether the names or addresses of the nodes differ from the former ones.
     let has_moved = !nodes
         .iter()
         .map(|node| (&node.name, node.url()))
@@ -77,17 +85,20 @@ pub(super) fn prepare(
         warnings: Vec::new(),
     };
 
-    let configured_names = configs
-        .iter()
-        .filter_map(|config| config.get("cluster.name").filter(|_| !has_moved));
-    let members = nodes
-        .iter()
-        .map(|node| node.name.clone())
-        .chain(configured_names)
-        .collect::<Vec<_>>();
+    // Names that stay in `cluster.members`. A node that has not moved keeps its `cluster.name`,
+    // which may differ from the name of its folder.
+    let mut members: Vec<_> = nodes.iter().map(|node| node.name.clone()).collect();
+    if !has_moved {
+        members.extend(
+            configs
+                .iter()
+                .filter_map(|config| config.get("cluster.name")),
+        );
+    }
 
     let mut has_postponed_settings = false;
     for (index, node) in nodes.iter().enumerate() {
+        // Copy the former service on the same host. Without one, use the former nodes in turn.
         let same_host_index = former_nodes
             .iter()
             .position(|old| old.home.is_none() && old.host == node.host);
@@ -112,6 +123,7 @@ pub(super) fn prepare(
         config.comment_out("cluster.id", "# ")?;
         // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
         config.comment_out("cluster.site", "# ")?;
+        // These sections would hinder the restore. The operator removes the marker afterwards.
         config.comment_out("keys", POSTPONED_MARKER)?;
         config.comment_out("aws_kms", POSTPONED_MARKER)?;
 
@@ -301,14 +313,20 @@ impl NewDirectory<'_> {
         }
 
         let chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
-        let authority = self
-            .authority
-            .as_ref()
-            .filter(|_| has_keswick_issuer(&chain[0]) || self.trusted.contains(&chain[0]));
+        // The directory's authority may replace a certificate that this program has issued, or that
+        // clients trust directly, but not one from the operator's own CA.
+        let is_replaceable = has_keswick_issuer(&chain[0]) || self.trusted.contains(&chain[0]);
+        let authority = if is_replaceable {
+            self.authority.as_ref()
+        } else {
+            None
+        };
 
-        // Clients may not trust an authority yet that the node has not used.
+        // If the node has not used the authority, clients may not trust the authority yet. So keep
+        // the former key pair in that case, provided that it is valid for the new host.
         let is_in_use = authority.is_some_and(|authority| is_signed_by(authority, &chain[0]));
-        let (key, chain) = if !is_in_use && verifies(&self.trusted, &chain, Some(host)) {
+        let keeps_key_pair = !is_in_use && verifies(&self.trusted, &chain, Some(host));
+        let (key, chain) = if keeps_key_pair {
             (files::read_text(&config.directory.join(KEY_FILE))?, chain)
         } else {
             if authority.is_some() && !is_in_use {
@@ -353,7 +371,11 @@ impl NewDirectory<'_> {
     ) -> Result<(), Failure> {
         let home = Path::new(former.home.as_deref().unwrap_or(SERVICE_HOME));
         // Nodes on one machine may share files beside their directories.
-        let shared_folder = former.home.as_ref().and(home.parent());
+        let shared_folder = if former.home.is_some() {
+            home.parent()
+        } else {
+            None
+        };
 
         for (_, path) in config.named_files()? {
             let file = path.file_name().unwrap_or_default().to_string_lossy();
@@ -363,6 +385,7 @@ impl NewDirectory<'_> {
                 _ => continue,
             };
 
+            // Never copy the private key of an authority into a node's folder.
             if source.is_file() && !file.ends_with(AUTHORITY_FILE) {
                 let target = Path::new(&node.name).join(&*file);
                 self.files.entry(target).or_insert(files::read(&source)?);

@@ -1,5 +1,9 @@
 //! `kes init`: writes everything that a new cluster needs into one directory. `kes cluster add`,
 //! `kes cluster save-id` and `kes cert renew` change these files later.
+//!
+//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
+//! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
+//! the packages, and has no `home`. All nodes of a directory are of the same kind.
 
 pub(crate) mod add_node;
 pub(crate) mod args;
@@ -69,6 +73,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     }
 
     let (root, directory) = absolute_directory(Path::new(argument))?;
+    // `root` and `directory` are the same absolute path, as a path and as text.
     let directory = directory.as_str();
     let nodes =
         layout::plan(&args.layout(), directory).map_err(|message| arguments.usage(message))?;
@@ -98,10 +103,12 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         ));
     }
 
-    let note = root_key.as_ref().map_or("", |_| {
+    let note = if root_key.is_some() {
         "\nThe admin and the certificates are new, so existing clients reject this cluster. To \
          keep them, use '--from' instead.\n"
-    });
+    } else {
+        ""
+    };
 
     let mut root_key = match root_key {
         Some(text) => text,
@@ -114,6 +121,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     let mut restore = None;
     if let Some(path) = &args.snapshot {
         let mut snapshot = ChosenSnapshot::new(path, None)?;
+        // Check that the root key opens the snapshot.
         root_key = snapshot.fit(&root_key, None)?;
         restore = snapshot.plan()?;
     }
@@ -153,11 +161,9 @@ fn directories(root: &Path, nodes: &[PlannedNode]) -> Vec<PathBuf> {
     }
     for node in nodes {
         directories.push(root.join(&node.name));
-        directories.extend(
-            node.home
-                .iter()
-                .map(|home| Path::new(home).join("snapshots")),
-        );
+        if let Some(home) = &node.home {
+            directories.push(Path::new(home).join("snapshots"));
+        }
     }
     directories
 }
@@ -307,7 +313,8 @@ fn instructions(nodes: &[PlannedNode], directory: &str) -> String {
     )
 }
 
-/// Returns the next commands after `kes init --from`. `directory` is quoted for a shell.
+/// Returns the next commands for a directory that awaits a restore. `directory` is quoted for a
+/// shell. `has_given_key` is whether the root key comes from `--root-key`.
 fn restore_instructions(
     Prepared {
         nodes,

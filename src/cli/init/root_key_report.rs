@@ -1,5 +1,9 @@
 //! Tells the operator what opens the root keys of newly written nodes, and what these nodes still
 //! need to start.
+//!
+//! A root key can be in its file in plain form, *wrapped* by external services, or split into
+//! *shares* that people hold. To open a wrapped key, a node needs one of its services in the
+//! section `cluster.root_key.unseal` of its configuration.
 
 use std::path::Path;
 
@@ -19,8 +23,11 @@ enum Line {
 pub(super) fn print(nodes: &[NodeConfig]) {
     let lines = nodes.iter().flat_map(lines).collect::<Vec<_>>();
     for (index, line) in lines.iter().enumerate() {
+        let is_printed_already = lines[..index].contains(line);
+        if is_printed_already {
+            continue;
+        }
         match line {
-            _ if lines[..index].contains(line) => {}
             Line::Note(text) => print_note(text),
             Line::Warning(text) => print_labeled_error("WARNING:", text),
         }
@@ -44,7 +51,8 @@ fn lines(node: &NodeConfig) -> Vec<Line> {
         }
 
         let missing = key.unconfigured_services(&services);
-        if key.shares().is_some() && missing.len() == key.services().count() {
+        let has_no_configured_service = missing.len() == key.services().count();
+        if key.shares().is_some() && has_no_configured_service {
             lines.push(Line::Note(format!(
                 "after the start, enter the shares of root key {} with 'kes cluster unseal'",
                 key.id()

@@ -19,9 +19,14 @@ use crate::terminal::output::{Output, print_warnings};
 
 /// Runs `kes cluster save-id`. No file is changed unless all of them pass the checks.
 pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
+    // Without arguments, use `kes-cluster` if it exists, and else the directory of the loaded
+    // `admin.env`.
     let default_directory = PathBuf::from(DEFAULT_DIRECTORY);
-    let loaded_path = loaded_directory::find(None)?.filter(|_| !default_directory.exists());
-    let default_paths = [loaded_path.unwrap_or(default_directory)];
+    let default_paths = match loaded_directory::find(None)? {
+        Some(loaded_path) if !default_directory.exists() => [loaded_path],
+        _ => [default_directory],
+    };
+
     let mut paths = Vec::new();
     let arguments = if args.rest.is_empty() {
         &default_paths[..]
@@ -118,8 +123,9 @@ fn with_id(
             .find(|(key, _)| key == name)
             .map(|(_, value)| value)
     };
-    if let Some(other_id) =
-        setting("id").filter(|old| !force && !old.is_empty() && !old.eq_ignore_ascii_case(id))
+    let other_id = setting("id").filter(|old| !old.is_empty() && !old.eq_ignore_ascii_case(id));
+    if let Some(other_id) = other_id
+        && !force
     {
         return Err(refusal(format!(
             "the file has the ID {other_id} instead of {id}, which only '--force' replaces"
@@ -140,14 +146,17 @@ fn with_id(
         directory: parent_of(path).to_owned(),
         text: SecretString::new(text.to_owned()),
     };
-    let problem =
-        if !addresses.any(|address| members.iter().any(|member| member.address == *address)) {
-            "names no member"
-        } else if !cluster.is_origin_of(&node) {
-            "has neither the admin nor a root key"
-        } else {
-            return Ok(new_text);
-        };
+    let names_a_member =
+        addresses.any(|address| members.iter().any(|member| member.address == *address));
+    if names_a_member && cluster.is_origin_of(&node) {
+        return Ok(new_text);
+    }
+
+    let problem = if names_a_member {
+        "has neither the admin nor a root key"
+    } else {
+        "names no member"
+    };
     Err(refusal(format!(
         "the file {problem} of the contacted cluster; name the directory of that cluster, or use \
          '--id {id}' if the file belongs to it anyway"

@@ -15,11 +15,18 @@ use crate::terminal::progress::with_blocking_progress;
 /// The snapshot that the new cluster will restore.
 pub(super) struct ChosenSnapshot {
     path: PathBuf,
-    /// Each root key file that was checked, and the same file with all keys that the snapshot
-    /// needs.
-    checked: Vec<(SecretString, SecretString)>,
+    /// Earlier results of [`Self::fit`], so that the snapshot is read only once for all nodes that
+    /// have the same root key file.
+    checked: Vec<CheckedKeyFile>,
     /// Whether the whole file was decrypted, and not only its header was read.
     is_opened: bool,
+}
+
+/// A root key file that was checked against the snapshot.
+struct CheckedKeyFile {
+    original: SecretString,
+    /// The same file, with all keys that the snapshot needs.
+    fitted: SecretString,
 }
 
 impl ChosenSnapshot {
@@ -44,34 +51,41 @@ impl ChosenSnapshot {
         })
     }
 
-    /// Returns the root key file `text` with the keys that the snapshot needs. Former keys come
-    /// from the archive in `kept_directory`.
+    /// Checks that the root key file `text` opens the snapshot, and returns that file with all keys
+    /// that the snapshot needs. Former root keys come from the archive in `kept_directory`, the
+    /// operator's copy of the lost cluster's directory.
     pub(super) fn fit(
         &mut self,
         text: &SecretString,
         kept_directory: Option<&Path>,
     ) -> Result<SecretString, Failure> {
-        let is_same = |(known, _): &&(SecretString, _)| known.expose() == text.expose();
-        if let Some((_, fitted)) = self.checked.iter().find(is_same) {
-            return Ok(fitted.clone());
+        let is_same = |file: &&CheckedKeyFile| file.original.expose() == text.expose();
+        if let Some(file) = self.checked.iter().find(is_same) {
+            return Ok(file.fitted.clone());
         }
 
         let fitted = with_blocking_progress("Checking the snapshot", || {
             root_keys::fit(text.clone(), kept_directory, &self.path)
         })?;
         self.is_opened |= fitted.state.is_some();
-        self.checked.push((text.clone(), fitted.text.clone()));
+        self.checked.push(CheckedKeyFile {
+            original: text.clone(),
+            fitted: fitted.text.clone(),
+        });
         Ok(fitted.text)
     }
 
-    /// Returns the record for the playbook, or `None` if the snapshot comes from a pipe.
+    /// Returns the record for the playbook. Returns `None` if the playbook could not use the
+    /// snapshot: if it comes from a pipe, shows no cluster ID, or has a path that is not UTF-8.
     pub(super) fn plan(&self) -> Result<Option<PlannedRestore>, Failure> {
-        let cluster_id = folder::cluster_id_in(&self.path)
-            .filter(|_| !input_file::is_standard_input(&self.path));
+        let cluster_id = folder::cluster_id_in(&self.path);
         let file = std::path::absolute(&self.path).map_err(files::failed("open", &self.path))?;
-        let Some(cluster_id) = cluster_id.filter(|_| file.to_str().is_some()) else {
+        let Some(cluster_id) = cluster_id else {
             return Ok(None);
         };
+        if input_file::is_standard_input(&self.path) || file.to_str().is_none() {
+            return Ok(None);
+        }
 
         if !self.is_opened {
             print_note(

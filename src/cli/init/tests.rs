@@ -1,12 +1,13 @@
 //! Tests the files that `kes init` writes. `cluster-tests/commands/first_steps.rs` starts servers
 //! with them.
 
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use keswick_config as config;
+use keswick_deployment::directory::certificates::{read_certificates, verifies};
 
 use super::*;
-use std::fs;
 
 fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
     init_with(directory, hosts, None)
@@ -102,6 +103,8 @@ fn a_failure_leaves_nothing_behind() {
         let error = init(&root, &[hosts]).expect_err(hosts);
         assert!(error.contains(message) && !root.exists(), "{error}");
     }
+
+    // The second file cannot be written, because its folder is missing.
     let files =
         ["a", "missing/b"].map(|name| (root.join(name), SecretString::new("text".to_owned())));
     assert!(files::create_tree(std::slice::from_ref(&root), &files).is_err());
@@ -147,6 +150,7 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     };
 
     init(&path("old"), &["a,b,c"]).expect("files");
+    // Add a cluster ID and a section `keys`, which must be disabled, and a secret, which must move.
     let extra_settings = format!(
         "  id: '{:032}'\n  join_secret:\n    file: /etc/kes/join.secret\nkeys:\n  \
          - name: ${{UNSET}}\n",
@@ -180,20 +184,13 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     assert!(config.keys.is_empty() && cluster.id.is_none() && cluster.join_secrets.is_some());
     assert_eq!(cluster.members, [("node1".to_owned(), "d:7374".to_owned())]);
 
-    let [trusted, chain] = ["old/servers.crt", "new/node1/server.crt"].map(|file| {
-        keswick_deployment::directory::certificates::read_certificates(&path(file))
-            .expect("certificates")
-    });
-    assert_eq!(
-        ["a", "d", "e"].map(
-            |host| keswick_deployment::directory::certificates::verifies(
-                &trusted,
-                &chain,
-                Some(host)
-            )
-        ),
-        [true, true, false]
-    );
+    // The new certificate is valid for the former host "a" and the new host "d", but for no other.
+    let [trusted, chain] = ["old/servers.crt", "new/node1/server.crt"]
+        .map(|file| read_certificates(&path(file)).expect("certificates"));
+    let is_valid_for = |host: &str| verifies(&trusted, &chain, Some(host));
+    assert!(is_valid_for("a"));
+    assert!(is_valid_for("d"));
+    assert!(!is_valid_for("e"));
 
     fs::remove_file(path("old/node1/root.key")).expect("removed");
     assert!(

@@ -422,12 +422,21 @@ pub(crate) struct KeyRemoveArgs {
 
 /// Parses a duration of whole hours. Returns 0 for `never`.
 fn parse_hours(text: &str) -> Result<u32, String> {
+    const HOURS_MAX: u32 = 10 * 365 * 24;
+
     if text == "never" {
         return Ok(0);
     }
     let time = duration::parse(text).ok().and_then(|time| time.to_std());
-    let whole_hours = time.filter(|time| time.as_secs() % 3600 == 0 && time.subsec_nanos() == 0);
-    checked_hours(whole_hours.map_or(0, |time| time.as_secs() / 3600))
+    let hours = time
+        .filter(|time| time.as_secs() % 3600 == 0 && time.subsec_nanos() == 0)
+        .and_then(|time| u32::try_from(time.as_secs() / 3600).ok());
+    match hours {
+        Some(hours @ 1..=HOURS_MAX) => Ok(hours),
+        _ => Err(
+            "use days or whole hours up to ten years, such as 90d or 2160h, or never".to_owned(),
+        ),
+    }
 }
 
 fn parse_unused(text: &str) -> Result<u32, &'static str> {
@@ -442,16 +451,6 @@ fn parse_rate(text: &str) -> Result<u32, &'static str> {
         .ok()
         .filter(|rate| (1..=10_000).contains(rate))
         .ok_or("must be a number from 1 to 10000")
-}
-
-fn checked_hours(hours: u64) -> Result<u32, String> {
-    const HOURS_MAX: u64 = 10 * 365 * 24;
-    let hours = u32::try_from(hours).ok();
-    hours
-        .filter(|hours| (1..=HOURS_MAX).contains(&u64::from(*hours)))
-        .ok_or_else(|| {
-            "use days or whole hours up to ten years, such as 90d or 2160h, or never".to_owned()
-        })
 }
 
 /// Arguments of `kes key import`.

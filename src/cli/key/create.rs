@@ -42,10 +42,14 @@ pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
     .await
 }
 
-/// Returns whether the key is new.
+/// Creates the key `name`. Returns `false` if it exists already, and `--if-missing` allows that.
 async fn create(client: &Client, name: &str, args: &KeyCreateArgs) -> Result<bool, Failure> {
     let context = format!("failed to create key {}: ", quote(name));
-    let is_unchecked = args.if_missing && !check_not_removed(client, name, &context).await?;
+    let removal_check = if args.if_missing {
+        Some(check_not_removed(client, name, &context).await?)
+    } else {
+        None
+    };
 
     let result = match args.signing_type {
         Some(key_type) => client.create_signing_key(name, key_type.as_str()).await,
@@ -59,7 +63,7 @@ async fn create(client: &Client, name: &str, args: &KeyCreateArgs) -> Result<boo
         result => result.or_failure(&context)?,
     }
 
-    if is_unchecked {
+    if removal_check == Some(RemovalCheck::Denied) {
         let warning = format!(
             "created key {}, but this identity may not check whether a key of this name was \
              removed; the admin sees that with 'kes key ls --deleted'",
@@ -70,25 +74,36 @@ async fn create(client: &Client, name: &str, args: &KeyCreateArgs) -> Result<boo
     Ok(true)
 }
 
+/// Result of [`check_not_removed`] that allows creating the key.
+#[derive(PartialEq)]
+enum RemovalCheck {
+    Passed,
+    /// The client lacks the rights for the check.
+    Denied,
+}
+
 /// Fails if a new key would take the name of a restorable one, and so hide an accidental removal.
-/// Returns `false` if the client lacks the rights to find that out.
-async fn check_not_removed(client: &Client, name: &str, context: &str) -> Result<bool, Failure> {
+async fn check_not_removed(
+    client: &Client,
+    name: &str,
+    context: &str,
+) -> Result<RemovalCheck, Failure> {
     let removal = match client.describe_key_with_versions(name).await {
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => removal_text(client, name).await,
         result => result.map(|_| None),
     };
 
     match removal {
-        Ok(None) => Ok(true),
+        Ok(None) => Ok(RemovalCheck::Passed),
         Ok(Some(removal)) => Err(Failure::Refused(format!(
             "{context}for another key of this name, leave out '--if-missing'\n{removal}"
         ))),
-        Err(error) if error.status() == Some(403) => Ok(false),
+        Err(error) if error.status() == Some(403) => Ok(RemovalCheck::Denied),
         Err(error) => Err(error).or_failure(context),
     }
 }
 
-/// Checks that the existing key `name` has the `wanted` type.
+/// Checks that the existing key `name` has the `wanted` type. `None` is an encryption key.
 async fn check_type(
     client: &Client,
     name: &str,

@@ -17,6 +17,7 @@ use crate::terminal::output::Output;
 pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key import", &args.rest);
     let name = arguments.required("key name")?;
+    // The key in base64, or "-" to read it from the file of `--in`, or else from standard input.
     let text = match &args.input.file {
         Some(_) => "-",
         None => arguments.required("crypto key")?,
@@ -43,9 +44,15 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
         text => SecretBytes::new(arguments.base64("key", text)?),
     };
 
-    // Hexadecimal digits are also valid base64, but decode to 48 bytes.
-    let text = SecretString::new(base64::encode(key.expose()));
-    if text.expose().len() == 64 && text.expose().bytes().all(|digit| digit.is_ascii_hexdigit()) {
+    // A 32-byte key in hexadecimal has 64 digits. These are also valid base64, and were decoded to
+    // 48 wrong bytes above. Encode the bytes again to see what the input was.
+    let input = SecretString::new(base64::encode(key.expose()));
+    if input.expose().len() == 64
+        && input
+            .expose()
+            .bytes()
+            .all(|digit| digit.is_ascii_hexdigit())
+    {
         return Err(Failure::Refused(format!(
             "failed to import {}: the key is hexadecimal, but must be base64; convert it with 'xxd \
              -r -p | base64'",

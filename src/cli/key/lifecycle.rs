@@ -51,6 +51,7 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     })
     .await;
 
+    // `--every never` is parsed as 0 hours, and leads to no new version.
     if args.every != Some(0) {
         note_rotations(&client, &rotated_names).await;
     }
@@ -167,6 +168,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         quote(name)
     );
 
+    // `--id` selects a removed key that was merged into the current key. Expand it to the full ID.
     let id = match id {
         Some(_) => Some(resolve_deleted_key_id(&client, name, id, true, &context).await?),
         None => None,
@@ -223,18 +225,14 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         }
     };
 
-    if verb == "disable" && change_result.is_ok() {
+    if matches!(command, KeyVersionCommand::Disable(_)) && change_result.is_ok() {
         unconfirmed::warn_of_members(&client).await;
-    }
-    if verb == "disable"
-        && number == FIRST_VERSION
-        && change_result.is_ok()
-        && is_signing_key(&client, name).await
-    {
-        print_note(
-            "clients of the AWS KMS API can no longer use this signing key, because they need \
-             version 1",
-        );
+        if number == FIRST_VERSION && is_signing_key(&client, name).await {
+            print_note(
+                "clients of the AWS KMS API can no longer use this signing key, because they need \
+                 version 1",
+            );
+        }
     }
 
     match change_result {
@@ -260,6 +258,7 @@ async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchec
     Rights::of(client).await?.require(routes::DIAGNOSE, "")?;
 
     let mut reports = Vec::new();
+    // Starts with all members. Those that have a report are removed after the loop.
     let mut silent_members = BTreeSet::new();
     let mut error = None;
     for survey in client.survey_all(false).await {
@@ -551,7 +550,8 @@ pub(crate) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     };
 
     let at = time::format_in_server_zone(&last.at);
-    // The time has the form `2026-11-22 05:00:00`. Cut off the seconds.
+    // The time has the form `2026-11-22 05:00:00`, and becomes `2026-11-22 05:00-05:59`. Cut off
+    // the seconds, and extract the hour.
     let at = at.get(..16).unwrap_or(&at);
     let operations = last.operations.join(", ");
     let hour = at.get(11..13).unwrap_or_default();

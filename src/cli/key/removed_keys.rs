@@ -167,11 +167,14 @@ pub(crate) fn report_purge(
     Ok(())
 }
 
-/// Starts the scheduled erasure now if the key `name` may have expired, or was deleted at once. The
-/// purge still fails, because the name may also be mistyped.
+/// Handles the purge of a name that no removed key has. Such a key may have expired or been deleted
+/// at once, and then stays on the nodes' disks until a scheduled erasure. Starts that erasure now.
+/// The purge still fails, because the name may also be mistyped.
 async fn erase_if_already_deleted(client: &Client, name: &str) {
-    let removed = client.deleted_keys(name).await;
-    if !removed.is_ok_and(|keys| keys.iter().all(|key| key.name != name)) {
+    let Ok(removed) = client.deleted_keys(name).await else {
+        return;
+    };
+    if removed.iter().any(|key| key.name == name) {
         return;
     }
 
@@ -228,7 +231,9 @@ pub(super) async fn resolve_deleted_key_id(
         .filter(|deleted| deleted.purge_in_hours.is_some())
         .copied()
         .collect();
-    if let ([added, ..], []) = (matches.as_slice(), candidates.as_slice()) {
+    if candidates.is_empty()
+        && let Some(added) = matches.first()
+    {
         if !with_added {
             return Err(Failure::Refused(format!(
                 "{context}the removed key {} is part of the current key, and cannot be restored or \
@@ -358,9 +363,8 @@ pub(crate) fn format_hours(hours: u64) -> String {
         (0, 1) => "1 hour".to_owned(),
         (0, hours) => format!("{hours} hours"),
         (1, 0) => "1 day".to_owned(),
-        (days, 0) => format!("{days} days"),
-        (days, _) if days >= 2 => format!("{days} days"),
-        _ => format!("{hours} hours"),
+        (1, _) => format!("{hours} hours"),
+        (days, _) => format!("{days} days"),
     }
 }
 

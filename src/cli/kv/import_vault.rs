@@ -47,7 +47,8 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", &warning);
     }
 
-    // The token may lack the right, which the copy doesn't need.
+    // The Vault token may lack the right to read the mount's settings. They are only needed for a
+    // warning, so continue without them.
     match source.settings().await {
         Ok(settings) => warn_of_settings(mount, &settings),
         Err(error) => Unchecked::Unavailable(error.to_string()).report("the mount's settings"),
@@ -68,6 +69,14 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
     copy_all("Secret", args.common.json, copies).await
 }
 
+/// The versions of one secret at the source.
+struct SourceVersions {
+    /// Creation time of each version, and its JSON if it is readable.
+    versions: Vec<(Timestamp, Option<SecretString>)>,
+    /// Number of the first version that is deleted but can be undeleted, if there is one.
+    first_deleted: Option<u32>,
+}
+
 /// The two sides of a copy, and its options.
 struct Copier<'a> {
     source: KvSource,
@@ -77,9 +86,13 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Returns the sorted paths below the mount that start with `prefix`. A folder that can't be
-    /// copied is returned instead of its secrets.
+    /// Walks the source, and returns the sorted paths below the mount that start with `prefix`.
+    ///
+    /// These are the paths of secrets, with one exception: if a folder can't be listed, the result
+    /// has the path of the folder itself (see [`is_folder`]). The folder thus gets a failed entry
+    /// in the report, like a secret that can't be copied, and the other secrets are still copied.
     async fn paths(&self, prefix: &str) -> Result<Vec<String>, Failure> {
+        // The prefix may end within a name, so start at the folder up to its last slash.
         let top_folder = prefix.trim_end_matches(|char| char != '/');
         let mut folders = vec![top_folder.to_owned()];
         let mut paths = Vec::new();
@@ -113,15 +126,20 @@ impl Copier<'_> {
         Ok(paths)
     }
 
+    /// Returns the names in `folder` at the source. Those of subfolders end with a slash.
     async fn list(&self, folder: &str) -> Result<Vec<String>, CopyError> {
-        // Check that the folder can have a valid secret. That also bounds the depth.
-        SecretPath::parse(&format!("{}/{folder}x", self.mount))?;
+        // Check that the folder can contain a valid secret, by parsing the path of a secret with
+        // the dummy name `x`. Paths have a maximum length, so this also bounds the walk's depth.
+        let shortest_path = format!("{}/{folder}x", self.mount);
+        SecretPath::parse(&shortest_path)?;
+
         Ok(self.source.list(folder).await?)
     }
 
     /// Copies the secret at `path` below the mount, or compares it with its earlier copy.
     async fn copy(&self, path: &str) -> CopyResult {
-        // `paths` returns a folder only if it can't be listed. List it again to get the error.
+        // `Self::paths` returns a folder only if its listing has failed, and doesn't keep the
+        // error. Repeat the listing, so that the report shows why the folder was not copied.
         if is_folder(path) {
             self.list(path).await?;
         }
@@ -133,8 +151,15 @@ impl Copier<'_> {
             return Ok((SKIPPED, "it has no version".to_owned()));
         }
 
-        let (versions, first_deleted) = self.read_versions(path, &metadata).await?;
-        if let Some(number) = first_deleted.filter(|_| !self.args.skip_deleted) {
+        let SourceVersions {
+            versions,
+            first_deleted,
+        } = self.read_versions(path, &metadata).await?;
+        // A deleted version can't be read, so the copy would lose it for good. Only
+        // `--skip-deleted` allows that.
+        if !self.args.skip_deleted
+            && let Some(number) = first_deleted
+        {
             if versions.iter().all(|(_, json)| json.is_none()) {
                 let reason = "it is deleted at the source; an earlier copy stays readable here";
                 return Ok((SKIPPED, reason.to_owned()));
@@ -151,11 +176,16 @@ impl Copier<'_> {
             .collect::<Vec<_>>();
 
         let is_dry_run = self.args.dry_run;
-        let import = self.cluster.import_secret(&target, &versions, is_dry_run);
-        let result = match (import.await?, is_dry_run) {
-            (true, _) => "already copied",
-            (false, true) => "would be copied",
-            (false, false) => "copied",
+        let existed = self
+            .cluster
+            .import_secret(&target, &versions, is_dry_run)
+            .await?;
+        let result = if existed {
+            "already copied"
+        } else if is_dry_run {
+            "would be copied"
+        } else {
+            "copied"
         };
 
         let version_count = versions.len();
@@ -166,13 +196,12 @@ impl Copier<'_> {
         Ok((result, remark))
     }
 
-    /// Returns the creation time of each version, and its JSON if it is readable. Also returns the
-    /// number of the first version that is deleted but can be undeleted, if there is one.
+    /// Reads all versions of the secret at `path` from the source.
     async fn read_versions(
         &self,
         path: &str,
         metadata: &KvMetadata,
-    ) -> Result<(Vec<(Timestamp, Option<SecretString>)>, Option<u32>), CopyError> {
+    ) -> Result<SourceVersions, CopyError> {
         let copy_error = |reason: &str| CopyError::Single(reason.to_owned());
         if metadata.current_version > KEY_VERSIONS_MAX {
             return Err(copy_error(&format!(
@@ -207,7 +236,10 @@ impl Copier<'_> {
             versions.push((time, json));
         }
 
-        Ok((versions, first_deleted))
+        Ok(SourceVersions {
+            versions,
+            first_deleted,
+        })
     }
 
     /// Reads a version that is not destroyed. Returns `None` if it is deleted.
@@ -226,8 +258,9 @@ impl Copier<'_> {
         }
     }
 
-    /// Names the cluster's secrets with `prefix` that are not among the sorted `paths` of the
-    /// source, or below one of its folders that could not be listed.
+    /// Prints a note about the cluster's secrets with `prefix` that are not among the sorted
+    /// `paths` of the source. Leaves out those below a folder that could not be listed, because the
+    /// source may still have them.
     async fn note_secrets_deleted_at_source(&self, prefix: &str, paths: &[String]) {
         let mount_prefix = format!("{}/", self.mount);
         let full_prefix = format!("{mount_prefix}{prefix}");

@@ -77,6 +77,7 @@ pub(crate) fn print(header: &str, mut names: Vec<String>, args: &ListArgs) -> Re
 fn show(header: &str, mut names: Vec<String>, json: bool, output: &Output) -> Result<(), Failure> {
     names.sort_unstable();
     if json {
+        // For compatibility with scripts, an empty list is `null`, and not `[]`.
         return if names.is_empty() {
             output.print("null\n")
         } else {

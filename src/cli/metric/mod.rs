@@ -18,6 +18,15 @@ const OK: Style = Style::rgb(0x0000_fe00).bold();
 const CLIENT_ERROR: Style = Style::rgb(0x00fe_de00).bold();
 const SERVER_ERROR: Style = Style::rgb(0x00fe_0000).bold();
 
+const HIDE_CURSOR: &str = "\x1b[?25l";
+const SHOW_CURSOR: &str = "\x1b[?25h";
+
+/// Erases the current line, and moves the cursor to the start of the previous one.
+const ERASE_LINE_AND_MOVE_UP: &str = "\x1b[2K\x1b[F\r";
+
+/// Number of lines that [`table`] returns.
+const TABLE_LINES: usize = 8;
+
 /// Runs `kes metric` until Ctrl-C or the first failure.
 pub(crate) async fn run(args: &MetricArgs) -> Result<(), Failure> {
     if !args.rest.is_empty() {
@@ -36,8 +45,7 @@ pub(crate) async fn run(args: &MetricArgs) -> Result<(), Failure> {
     };
 
     if output.terminal {
-        // Show the cursor again.
-        output.print("\x1b[?25h")?;
+        output.print(SHOW_CURSOR)?;
     }
     result
 }
@@ -65,17 +73,13 @@ async fn sample_repeatedly(
         if output.terminal {
             let frequency = previous.as_ref().map_or(0.0, |(earlier, sampled_at)| {
                 let requests = sample.requests().saturating_sub(earlier.requests());
-                ratio(requests, 1)
-                    / now
-                        .duration_since(*sampled_at)
-                        .as_secs_f64()
-                        .max(f64::EPSILON)
+                let seconds = now.duration_since(*sampled_at).as_secs_f64();
+                to_f64(requests) / seconds.max(f64::EPSILON)
             });
-            // Erase the eight lines of the previous table, or else hide the cursor.
             let start = if previous.is_some() {
-                "\x1b[2K\x1b[F\r".repeat(8)
+                ERASE_LINE_AND_MOVE_UP.repeat(TABLE_LINES)
             } else {
-                "\x1b[?25l".to_owned()
+                HIDE_CURSOR.to_owned()
             };
             output.print(&format!("{start}{}", table(output, &sample, frequency)))?;
             previous = Some((sample, now));
@@ -172,6 +176,7 @@ impl Sample {
             .collect();
         buckets.sort_unstable();
 
+        // The counts are cumulative, so subtract the requests of the lower buckets from each.
         let mut sum = 0_u128;
         let mut request_count = 0;
         for &(bound, count) in &buckets {
@@ -188,6 +193,7 @@ impl Sample {
 /// Truncates a metric value to an integer. Returns `None` if the value is negative, too large or
 /// not finite.
 fn truncate_to_u64(value: f64) -> Option<u64> {
+    // Convert through text, because a cast would saturate instead of failing.
     format!("{:.0}", value.trunc()).parse().ok()
 }
 
@@ -197,18 +203,23 @@ fn bucket_nanos(labels: &str) -> Option<u64> {
     truncate_to_u64((bound.parse::<f64>().ok()? * 1e9).round())
 }
 
+/// Returns the nearest floating-point number.
+fn to_f64(value: u64) -> f64 {
+    value as f64
+}
+
 /// Returns `part / total`, or 0 if `total` is 0.
 fn ratio(part: u64, total: u64) -> f64 {
-    let float = |value: u64| value.to_string().parse::<f64>().unwrap_or(0.0);
     if total == 0 {
         0.0
     } else {
-        float(part) / float(total)
+        to_f64(part) / to_f64(total)
     }
 }
 
 /// Formats the eight-line table that is shown on a terminal.
 fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
+    // The style, the column width and the number of each kind of response.
     let counts = [
         (OK, 19, sample.kes_http_request_success),
         (CLIENT_ERROR, 16, sample.kes_http_request_error),

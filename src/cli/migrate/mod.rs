@@ -165,6 +165,7 @@ impl Migration<'_> {
         };
 
         if has_printed_progress && output.terminal {
+            // Erase the progress bar.
             output.print("\r\x1b[2K")?;
         }
         result
@@ -179,7 +180,8 @@ impl Migration<'_> {
         self.waiter.run_while(|| !self.stopping.get(), call).await
     }
 
-    /// Copies every key that the pattern selects.
+    /// Copies every key that the pattern selects. If it selects all keys, also marks an empty
+    /// target as incomplete at the start, and removes that mark at the end.
     async fn run(&self) -> Result<(), Failure> {
         let copies_all_keys = !self.dry_run && self.glob.matches_everything();
         if copies_all_keys {
@@ -216,7 +218,9 @@ impl Migration<'_> {
             self.copy_all(names).await?;
         }
 
-        // A server would report an unread key as absent, and let clients create it again.
+        // Remove the mark only if every key could be read. Otherwise, a server that uses the target
+        // would report an unread key as absent, and let clients create it again. `check_in_use`
+        // fails while the target has the mark.
         let has_all_keys = copies_all_keys && self.counts.damaged.borrow().is_empty();
         if has_all_keys && check_in_use(self.to).await.is_err() {
             self.check_complete().await?;
@@ -268,7 +272,8 @@ impl Migration<'_> {
         let mut first_error = None;
         while let Some(result) = copies.next().await {
             match result {
-                // The copy has stopped waiting for a quota, which is not the reason for the stop.
+                // The stop has made this copy give up its wait for a quota. Its error is only a
+                // consequence, so don't report it.
                 Err(MigrateError::Key { source, .. })
                     if self.stopping.get() && source.is_throttled() => {}
                 Err(error) => {
@@ -353,6 +358,8 @@ impl Migration<'_> {
         // Read first if the key may exist, because services allow far fewer writes than reads.
         if self.dry_run || self.on_conflict != OnConflict::Fail {
             match read_target().await {
+                // A soft-deleted key blocks its name. A real run gets that error when it creates
+                // the key, so a dry run has to report it here.
                 Err(
                     error @ StoreError::Deleted {
                         frees_itself: false,

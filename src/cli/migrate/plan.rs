@@ -30,38 +30,7 @@ impl<'a> Plan<'a> {
             .as_ref()
             .ok_or_else(|| refusal("no source specified. Use '--from' flag"))?;
 
-        let has_value =
-            |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
-        // An unsupported target is reported only after the conflict of `--force` and `--merge`.
-        let to = match &args.to {
-            Some(to) => {
-                let conflicts = [
-                    ("-s / --server", has_value(&args.server)),
-                    ("-e / --enclave", has_value(&args.enclave)),
-                    ("-a / --api-key", has_value(&args.api_key)),
-                    ("-k / --insecure", args.insecure),
-                ];
-                if let Some((flag, _)) = conflicts.iter().find(|(_, is_set)| *is_set) {
-                    return Err(refusal(&format!("cannot use '{flag}' and '--to' flag")));
-                }
-                Ok(to)
-            }
-            None if !has_value(&args.server) => {
-                return Err(refusal(
-                    "missing migration target. Use '--to' or '--server'",
-                ));
-            }
-            None if !has_value(&args.enclave) => {
-                return Err(refusal("no KMS enclave specified. Use '--enclave'"));
-            }
-            None if !has_value(&args.api_key) => {
-                return Err(refusal("no KMS API key specified. Use '--api-key'"));
-            }
-            None => Err(refusal(
-                "a MinIO KMS server cannot be a migration target: it is another product with \
-                 another protocol; use '--to'",
-            )),
-        };
+        check_target_flags(args)?;
 
         let on_conflict = match (args.force, args.merge) {
             (true, true) => {
@@ -74,12 +43,47 @@ impl<'a> Plan<'a> {
             (false, false) => OnConflict::Fail,
         };
 
+        let to = args.to.as_ref().ok_or_else(|| {
+            refusal(
+                "a MinIO KMS server cannot be a migration target: it is another product with \
+                 another protocol; use '--to'",
+            )
+        })?;
+
         Ok(Self {
             from,
-            to: to?,
+            to,
             glob: Glob::parse(pattern).map_err(MigrateError::from)?,
             on_conflict,
         })
+    }
+}
+
+/// Checks that the flags name exactly one target: a configuration file, or a MinIO KMS server. The
+/// latter is not supported, which [`Plan::check`] reports after its other checks of the flags.
+fn check_target_flags(args: &MigrateArgs) -> Result<(), Failure> {
+    let refuse = |message: &str| Err(Failure::Refused(message.to_owned()));
+    let has_value = |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
+
+    if args.to.is_some() {
+        let kms_flags = [
+            ("-s / --server", has_value(&args.server)),
+            ("-e / --enclave", has_value(&args.enclave)),
+            ("-a / --api-key", has_value(&args.api_key)),
+            ("-k / --insecure", args.insecure),
+        ];
+        match kms_flags.iter().find(|(_, is_set)| *is_set) {
+            Some((flag, _)) => refuse(&format!("cannot use '{flag}' and '--to' flag")),
+            None => Ok(()),
+        }
+    } else if !has_value(&args.server) {
+        refuse("missing migration target. Use '--to' or '--server'")
+    } else if !has_value(&args.enclave) {
+        refuse("no KMS enclave specified. Use '--enclave'")
+    } else if !has_value(&args.api_key) {
+        refuse("no KMS API key specified. Use '--api-key'")
+    } else {
+        Ok(())
     }
 }
 

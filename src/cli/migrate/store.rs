@@ -26,7 +26,9 @@ pub(crate) async fn open_source(
     let store = open(path, config, true).await?;
 
     if !allows_missing_keys {
-        // Return only an error of the keystore as `Err`, so that the waiter can retry it.
+        // The waiter retries an `Err` while the keystore's quota is used up. So only a failed
+        // request is the outer `Err`, and the verdict of the check is nested in `Ok`. The two
+        // levels are merged again below.
         let check = || async {
             match check_in_use(&*store).await {
                 Err(KeystoreUnusable::Store(error)) => Err(error),

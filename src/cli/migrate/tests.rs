@@ -1,4 +1,7 @@
 //! Tests of `kes migrate`: name conflicts with each flag.
+//!
+//! Keystores are written as pairs of a key name and a label, such as `("a", "1")`. The label stands
+//! for the key's value. [`migrate`] returns the number of keys that were migrated.
 
 #[cfg(feature = "gcp")]
 mod quotas;
@@ -137,7 +140,8 @@ async fn a_store_migrated_onto_itself_stays_as_it_is() {
     assert_eq!(value(&keystore, "a").await.as_deref(), Some("1"));
 }
 
-/// A keystore that rejects or corrupts the values written to it.
+/// A keystore that rejects or corrupts the values written to it. Reading the key with the name
+/// `unreadable` always fails.
 struct FaultyKeyStore {
     inner: MemoryStore,
     rejected_value: Option<&'static str>,

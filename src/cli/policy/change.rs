@@ -262,13 +262,11 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
             return Err(PolicyFileError::Repeated(name.clone()));
         }
 
-        let mut rules = value
-            .as_object()
-            .filter(|_| is_named("allow"))
-            .into_iter()
-            .flatten();
-        if let Some((path, _)) =
-            rules.find(|(_, value)| **value == false || **value == "false" || **value == 0)
+        // In the form `{"PATH": VALUE}`, the server allows every path, whatever its value is.
+        let looks_disabled = |value: &Value| *value == false || *value == "false" || *value == 0;
+        if is_named("allow")
+            && let Some(rules) = value.as_object()
+            && let Some((path, _)) = rules.iter().find(|(_, value)| looks_disabled(value))
         {
             return Err(PolicyFileError::AllowedDespiteFalse(path.clone()));
         }
@@ -283,7 +281,8 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
     Ok(policy)
 }
 
-/// The members of a JSON object in their order, including repeated names.
+/// The members of a JSON object in their order, including repeated names. The type is its own
+/// serde visitor: an empty list collects the members, and is then the result.
 struct Members(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for Members {

@@ -144,7 +144,8 @@ fn check_read_objects(report: &StoreReport, bucket: &BucketScan) -> Outcome {
     states.chain(unreplicated).collect()
 }
 
-/// Returns the outcome for objects that need `key`, or else probably the default key.
+/// Returns the failure for unreadable objects, with advice on repairing their `key`. If the key is
+/// unknown, the advice assumes the store's default key.
 fn unreadable_failure(report: &StoreReport, key: Option<&str>, message: String) -> Outcome {
     let action = match report.settings.kms {
         Ok(KmsStatus::NotConfigured) => {

@@ -1,4 +1,5 @@
-//! Lists the parts of the check, each with its result. The verdict comes from this list alone.
+//! Lists the parts of `kes diagnose --store`, each with its result. The command succeeds only if
+//! every part has passed or is not applicable, whatever the severity of the findings is.
 
 use keswick_diagnosis::{Finding, Severity};
 use keswick_providers::aws::inspection::{Gap, Obstacle};
@@ -36,7 +37,8 @@ const PARTS: [Part; 7] = [
     Part::Objects,
 ];
 
-/// How a part has ended. A part with several items has the greatest of their results.
+/// Result of a part, ordered from best to worst. A part with several items, such as buckets, has
+/// the worst of their results.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum PartResult {
@@ -163,7 +165,7 @@ impl Checklist {
         let mut diagnosis = Diagnosis::new(findings);
         diagnosis.ok = checks
             .iter()
-            .all(|check| check.result <= PartResult::Passed);
+            .all(|check| matches!(check.result, PartResult::NotApplicable | PartResult::Passed));
         Self { diagnosis, checks }
     }
 

@@ -37,7 +37,7 @@ pub(super) struct BucketScan {
     pub(super) groups: BTreeMap<ObjectState, ObjectGroup>,
     /// The objects that the store has failed to replicate. They are also in `groups`.
     pub(super) unreplicated: ObjectGroup,
-    /// The place at which an earlier run has left the listing.
+    /// Position in the listing from which a resumed scan continues.
     pub(super) start: Option<PageMarker>,
     /// Why the work on this bucket has ended early, if it has.
     pub(super) gap: Option<Gap>,
@@ -96,10 +96,13 @@ impl BucketScan {
         }
     }
 
+    /// Returns the group that counts `state`. Once there are [`STATES_MAX`] groups, a new key or
+    /// cause is replaced by [`OTHERS`], so that it needs no group of its own.
     fn group(&mut self, state: &ObjectState) -> &mut ObjectGroup {
+        let gets_own_group = self.groups.len() < STATES_MAX || self.groups.contains_key(state);
         let others = || OTHERS.to_owned();
         let state = match state {
-            _ if self.groups.len() < STATES_MAX || self.groups.contains_key(state) => state.clone(),
+            _ if gets_own_group => state.clone(),
             ObjectState::Encrypted(_) => ObjectState::Encrypted(Some(others())),
             ObjectState::Unreadable { .. } => ObjectState::Unreadable {
                 key: None,
@@ -143,6 +146,7 @@ mod tests {
         }
         bucket.add_healthy(&ObjectState::Empty, 1);
 
+        // The two extra groups are those of the other keys and of the empty object.
         assert_eq!(
             (bucket.count(), bucket.groups.len()),
             (1001, STATES_MAX + 2)

@@ -106,11 +106,15 @@ fn check_endpoints(report: &StoreReport, server: &KeyServer) -> Outcome {
         .filter(|(_, is_online)| !**is_online)
         .map(|(url, _)| url.as_str())
         .collect();
-    let has_no_status = offline_urls.len() == server.endpoints.len();
+    // This is also true if MinIO lists no address at all.
+    let is_none_online = offline_urls.len() == server.endpoints.len();
+    let are_all_online = !server.endpoints.is_empty() && offline_urls.is_empty();
 
-    if server.is_static || (offline_urls.is_empty() && !has_no_status) {
+    if server.is_static || are_all_online {
         Outcome::passed()
-    } else if has_no_status && !report.settings.is_kms_down() {
+    } else if is_none_online && !report.settings.is_kms_down() {
+        // MinIO calls an address online if it gets the status there. It gets none, but nothing else
+        // shows an outage, so it may only lack the right to that request.
         Outcome::not_checked_because(
             "that MinIO reaches each address of its key server",
             "it gets no status from that server",
@@ -121,7 +125,7 @@ fn check_endpoints(report: &StoreReport, server: &KeyServer) -> Outcome {
             "MinIO cannot reach its key server at {}",
             offline_urls.join(", ")
         );
-        unreachable_key_server(Severity::critical_if(has_no_status), message)
+        unreachable_key_server(Severity::critical_if(is_none_online), message)
     }
 }
 
@@ -149,6 +153,7 @@ fn check_log(report: &StoreReport) -> Outcome {
     }
 }
 
+/// Fails if the `logs` show that MinIO has started without its settings, users or tiers.
 fn check_start(report: &StoreReport, logs: &Logs) -> Outcome {
     let Some(log_message) = logs.start_failure else {
         return Outcome::passed();

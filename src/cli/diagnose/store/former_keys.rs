@@ -1,5 +1,7 @@
-//! Finds disabled and removed keys that may have been MinIO's default key. MinIO needs such a key
-//! only at its next start, so nothing else shows the fault in time.
+//! Finds disabled and removed keys that may once have been MinIO's default key.
+//!
+//! MinIO encrypts its users and settings with its default key, and reads them only at its start. If
+//! the former default key is unusable, nothing else shows the fault until the next restart.
 
 use std::time::Duration;
 
@@ -26,7 +28,8 @@ pub(super) struct FormerKeys {
 }
 
 impl FormerKeys {
-    /// Searches the keys that `settings` don't name. Finds none for a store without a default key.
+    /// Searches among the cluster's keys that the store doesn't currently use, according to its
+    /// `settings`. Finds none for a store without a default key.
     pub(super) async fn find(client: &Client, settings: &StoreSettings) -> Self {
         let mut keys = Self::default();
         if let Some(default_key) = settings.default_key() {
@@ -51,6 +54,8 @@ impl FormerKeys {
         names.sort_unstable();
 
         let disabled = disabled_keys(client, &names).await?;
+        // A disabled key counts if its name suggests a default key, or if the cluster shows that an
+        // object store may need it. `warn_if_needed` returns the latter, and also prints a warning.
         let stores = DefaultKeys::find(client, &disabled).await;
         self.disabled = disabled
             .into_iter()
@@ -66,6 +71,7 @@ impl FormerKeys {
             .map(|key| key.name)
             .filter(|name| is_named_as_default(name, default_key))
             .filter(|name| {
+                // Skip a name that the store uses now, or that an existing key has.
                 !current_keys.contains_key(&**name) && names.binary_search(name).is_err()
             })
             .collect();
@@ -133,7 +139,8 @@ fn warning(name: &str, state: &str, verb: &str) -> Outcome {
 }
 
 /// Returns whether `kes access grant` derives the default key `name` from a pattern that also
-/// matches the `current` default key.
+/// matches the `current` default key. For example, it derives `minio-default` from `minio-*` and
+/// from `minio*`.
 fn is_named_as_default(name: &str, current: &str) -> bool {
     name.strip_suffix("default")
         .is_some_and(|start| current.starts_with(start.trim_end_matches('-')))

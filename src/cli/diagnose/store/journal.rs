@@ -107,6 +107,7 @@ impl Journal {
             valid_bytes += bytes;
         }
 
+        // Drop a line that was cut off, and append after the last complete line.
         self.file
             .set_len(valid_bytes)
             .and_then(|()| self.file.seek(SeekFrom::End(0)))
@@ -143,7 +144,8 @@ impl ScanHeader {
             return Some(format!("belongs to a scan {kind} '--read-tiers'"));
         }
 
-        // A rotation only adds a version, and changes no result.
+        // Find a key of which a recorded version has changed or disappeared. A rotation only adds a
+        // version, and changes no result.
         let (name, _) = self.keys.iter().find(|(name, versions)| {
             let current_versions = current.keys.get(*name);
             current_versions.is_some_and(|current_versions| !versions.is_subset(current_versions))
@@ -170,6 +172,7 @@ fn next_line<T: DeserializeOwned>(reader: &mut impl BufRead) -> io::Result<Optio
 mod tests {
     use super::*;
 
+    /// Returns the header for a scan of the store `scanned`, whose only key has these `versions`.
     fn header(scanned: &str, versions: &[&str]) -> ScanHeader {
         let versions = versions.iter().map(|&version| version.to_owned());
         ScanHeader {
@@ -180,7 +183,8 @@ mod tests {
         }
     }
 
-    /// Returns the number of earlier pages, and appends one.
+    /// Simulates a run of the command that reads one page. Returns the number of pages that it has
+    /// taken over from earlier runs.
     fn run(path: &Path, header: &ScanHeader) -> Result<usize, String> {
         let mut pages = 0;
         let mut journal = Journal::open(path).map_err(|error| error.to_string())?;
@@ -203,6 +207,7 @@ mod tests {
         assert_eq!(run(&path, &header), Ok(0));
         assert_eq!(run(&path, &header), Ok(1));
 
+        // Cut off the final newline, which makes the second page incomplete.
         let content = fs::read(&path).expect("read");
         fs::write(&path, &content[..content.len() - 1]).expect("written");
 
@@ -225,6 +230,8 @@ mod tests {
             assert!(run(path, &header).is_err_and(|error| error.contains(expected)));
         }
         assert_eq!(fs::read(&other).expect("read"), b"notes");
+
+        // A rotation of the key does not prevent the continuation.
         assert_eq!(run(&path, &header("a", &["1", "2"])), Ok(1));
 
         let _running = Journal::open(&path).expect("opened");

@@ -12,15 +12,15 @@ use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyState, KeyVers
 use crate::concurrent_reads::ConcurrentReads;
 use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 
-/// The step after the repair of a key.
+/// Advice that follows every repair of a key.
 pub(super) const RESTART: &str =
     "Then restart the store; see 'After a repair, restart MinIO' in deploy/minio.md";
 
-/// The step for a version that a restore has lost.
+/// Advice for a key version that the restore of an older snapshot has lost.
 pub(super) const MERGE: &str = "if a restore has lost a key version, try a newer snapshot with \
                                 'kes cluster snapshot merge --dry-run FILE', and then merge it";
 
-/// The step for a key that the cluster has never had.
+/// Advice for a key that the cluster has never had.
 pub(super) const STATIC_KEY: &str = "If MinIO has had a static key (MINIO_KMS_SECRET_KEY), import \
                                      it; see 'If MinIO started first' in deploy/from-static-key.md";
 
@@ -37,7 +37,8 @@ pub(super) struct ClusterKey {
     refused_versions: BTreeSet<u32>,
 }
 
-/// Looks up each of the `names`.
+/// Queries the current and the removed keys with each of the `names`. An invalid name counts as a
+/// missing key, without a request.
 pub(super) async fn look_up(
     client: &Client,
     names: BTreeSet<&str>,
@@ -102,7 +103,8 @@ pub(super) async fn add_refused_versions(client: &Client, keys: &mut BTreeMap<St
         .chain([&survey.server])
         .flat_map(|report| &report.clients)
     {
-        // The version may be that of another key, so the advice also checks its state.
+        // A client's problem lists several keys but only one version, which may belong to any of
+        // them. `repair_of_objects` therefore also checks that the version is unusable.
         for (_, key) in keys
             .iter_mut()
             .filter(|(name, _)| problem.keys.contains(*name))
@@ -125,6 +127,8 @@ impl ClusterKey {
     /// Records whether one of the `removed` keys is a restorable key with this `name`.
     fn add_removed(&mut self, name: &str, removed: &[DeletedKeyDescription]) {
         let seconds = |time: &str| Timestamp::parse_rfc3339(time).map(|time| time.seconds);
+        // Only a key that can still be restored has a time until its purge. A time that cannot be
+        // parsed is `None`, which compares as earlier than all others.
         let first_removal = removed
             .iter()
             .filter(|key| key.name == name && key.purge_in_hours.is_some())
@@ -155,15 +159,20 @@ impl ClusterKey {
         Some(format!("{step}. {RESTART}"))
     }
 
-    /// Describes each version of the key, so that a rotation only adds a description, and any other
-    /// change replaces one. Returns `None` if the state of the key is unknown.
+    /// Returns a fingerprint of the key for the file of `--resume`: one string for the key itself,
+    /// and one for each version. Returns `None` if the state of the key is unknown.
+    ///
+    /// A rotation only adds a string, and any other change replaces one. A resumed scan can thus
+    /// detect the changes that make its earlier results invalid.
     pub(super) fn version_states(&self) -> Option<BTreeSet<String>> {
         let Some(key) = self.current.as_ref().ok()? else {
             return Some(BTreeSet::from(["missing".to_owned()]));
         };
 
         let text = |state: &KeyState| String::from(state.clone());
-        // A key that was never rotated lists no version.
+        // A key that was never rotated lists no version. Its version 1 must get the same string as
+        // after a rotation, so that string has no date. It is "1 " while the version is enabled,
+        // because the text of that state is empty.
         let implicit_first_version = key.versions.is_empty().then(|| "1 ".to_owned());
         let versions = key.versions.iter().map(|version| match version.version {
             1 => format!("1 {}", text(&version.state)),

@@ -1,5 +1,9 @@
 //! Reads the log of each server of a MinIO, and finds the servers whose log is unreadable or too
 //! long to show their start.
+//!
+//! The goal is to find a message about a failed start. MinIO sends only the last
+//! [`LOG_ENTRIES_MAX`] entries of a server, so a longer log may hide that message. A response can
+//! also include the entries of other servers.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -8,7 +12,8 @@ use futures_util::{StreamExt as _, stream};
 use keswick_providers::aws::inspection::{Gap, InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle};
 use tokio::time::timeout;
 
-/// Number of logs that are read at a time. Reads that overlap make MinIO log more only once.
+/// Number of logs that are read at a time. After each read, MinIO logs every error once more until
+/// it restarts, but reads that overlap count as one.
 const PARALLEL_LOGS: usize = 32;
 
 /// Timeout for the log of one server of a distributed MinIO, whose address may not be reachable.
@@ -31,7 +36,11 @@ pub(super) struct Logs {
 pub(super) async fn read(store: &InspectedStore) -> Logs {
     let servers = store.servers().await;
     let is_single = matches!(servers.as_deref(), Ok([only]) if only == store.url());
-    let others = servers.iter().flatten().filter(|_| !is_single);
+    // The log of a single server is the one at the store's address, so don't read it twice.
+    let others: &[String] = match &servers {
+        Ok(urls) if !is_single => urls,
+        _ => &[],
+    };
     let others = stream::iter(others)
         .map(|url| async move { (url.clone(), read_server(store, url).await) })
         .buffered(PARALLEL_LOGS);
@@ -67,18 +76,15 @@ async fn read_server(store: &InspectedStore, url: &str) -> Result<LogView, Gap> 
         .map_err(|_| Gap::new(Obstacle::Unreachable, "timed out"))?
 }
 
-/// Returns the servers whose log is full. Such a server has sent as many entries as it was asked
-/// for, and no other server has them.
+/// Returns the servers whose log is full: those that have sent at least [`LOG_ENTRIES_MAX`] entries
+/// of their own. An entry that several servers have sent doesn't count for any of them.
 fn full_servers(views: &[(String, LogView)]) -> Vec<String> {
-    let mut seen_entries = HashSet::new();
-    let mut shared_entries = HashSet::new();
+    let mut seen_entries = HashSet::<u64>::new();
+    let mut shared_entries = HashSet::<u64>::new();
     for (_, view) in views {
         let distinct: HashSet<u64> = view.entries.iter().copied().collect();
-        shared_entries.extend(
-            distinct
-                .into_iter()
-                .filter(|entry| !seen_entries.insert(*entry)),
-        );
+        shared_entries.extend(distinct.intersection(&seen_entries).copied());
+        seen_entries.extend(distinct);
     }
 
     let is_full = |view: &LogView| {
@@ -101,6 +107,7 @@ mod tests {
 
     #[test]
     fn only_a_server_with_a_full_log_of_its_own_is_named() {
+        // Each log has the entries `0..entries`, so two servers share those of the shorter log.
         let view = |url: &str, entries| {
             let view = LogView {
                 entries: (0..entries).collect(),

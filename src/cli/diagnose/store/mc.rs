@@ -56,7 +56,8 @@ pub(super) fn resolve(alias: &str, variable: Variables<'_>) -> Result<(Login, Ro
             (login, authorities_of(directory))
         }
     };
-    if !is_complete(&login.1) {
+    let (_, credentials) = &login;
+    if !is_complete(credentials) {
         return Err(refused(&format!(
             "the alias '{alias}' has no credentials; see 'mc alias set'"
         )));
@@ -219,6 +220,7 @@ mod tests {
             )
         };
 
+        // The aliases "a" to "e" overlap between the sources. Each URL names its source.
         for (file, content) in [
             (
                 "env",

@@ -1,8 +1,17 @@
-//! `kes diagnose --store`: asks an object store whether its objects are encrypted and readable.
+//! `kes diagnose --store`: checks whether the objects of an object store, such as MinIO, are
+//! encrypted and readable.
 //!
-//! `target` finds the store. `settings` and `scan` query it, and `keys` and `former_keys`
-//! query the cluster. `findings` checks the resulting `report`, and gives each part of the
-//! `checklist` its result. The requests are in `providers::aws::inspection`.
+//! [`run`] goes through these steps:
+//!
+//! 1. `target` finds the store's address and credentials.
+//! 2. `settings` reads the store's key server, bucket rules and log.
+//! 3. `keys` and `former_keys` look up the store's keys in the cluster.
+//! 4. `scan` reads a sample of the objects, or all of them. With `--resume`, `journal` records the
+//!    progress.
+//! 5. `findings` evaluates the resulting `report`, and gives each part of the `checklist` a result.
+//!
+//! A [`Gap`] is the reason why something could not be checked. The requests to the store are in
+//! `providers::aws::inspection`.
 
 mod bucket_findings;
 mod checklist;
@@ -95,7 +104,8 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         .map(RefCell::into_inner)
         .collect();
 
-    // After an interruption, the next wait would end the command without its report.
+    // Gather details about the problems that the scan has found. Skip that after Ctrl-C: waiting
+    // for another request would let the pending signal end the command without its report.
     if coverage != Coverage::Interrupted {
         drop_obsolete_replication_failures(&store, &mut buckets).await;
         let mut names = keys_of_unreadable_objects(&buckets);
@@ -104,6 +114,8 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         keys::add_refused_versions(&client, &mut cluster_keys).await;
     }
 
+    // The request for the key server's status suggested another product, but the store is now known
+    // to be MinIO. So that request has not reached MinIO's API.
     if settings.kms == Ok(KmsStatus::OtherStore) && store.is_known_as_minio() {
         let cause = "the store is MinIO, but the request has not reached its routes below /minio/";
         settings.kms = Err(Gap::new(Obstacle::Console, cause));
@@ -132,22 +144,28 @@ fn conclude(
     journal: Option<Journal>,
     args: &DiagnoseArgs,
 ) -> Result<(), Failure> {
-    // The run that ends a continued scan writes the problems of all runs.
+    // If a later run will continue this scan, keep the journal and write no file for `--out`. The
+    // run that ends the scan writes the problems of all runs.
     let will_continue = report.is_resumable && report.is_unfinished();
-    if let Some(problems) = problems.filter(|_| !will_continue) {
+    if let Some(problems) = problems
+        && !will_continue
+    {
         problems.finish()?;
     }
 
     let checklist = findings::checklist(report);
     output::print(&checklist, Some(report), args)?;
 
-    if let Some(journal) = journal.filter(|_| !will_continue) {
+    if let Some(journal) = journal
+        && !will_continue
+    {
         journal.remove()?;
     }
     checklist.diagnosis().result()
 }
 
-/// Returns `false` if the server is known to use a keystore that can't protect keys.
+/// Returns whether the server can protect keys against removal, which only a cluster without an
+/// external keystore can. Assumes that it can if the request fails.
 async fn can_protect_keys(client: &Client) -> bool {
     match client.survey_any().await {
         Ok(survey) => survey.server.cluster.is_some() && survey.server.keystore.is_none(),

@@ -19,10 +19,10 @@ use crate::terminal::output::print_note;
 /// How long a scan of all objects waits for one outage to end.
 const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// Pause between two probes during an outage.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Interval between two probes during an outage.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Duration from which an overload is reported. A busy store causes many short pauses.
+/// How long an overload must last before it is reported. A busy store causes many short waits.
 const SILENT_OVERLOAD: Duration = Duration::from_secs(10);
 
 /// Number of probes that must succeed at the same time. A load balancer sends them to different
@@ -42,7 +42,7 @@ enum KeyProbe {
 /// Measures the current outage, and ends the wait after its limit.
 struct OutageTimer {
     limit: Duration,
-    /// Start of the first pause since the last progress.
+    /// When the scan began to wait, or `None` if it has made progress since its last wait.
     since: Cell<Option<Instant>>,
     is_reported: Cell<bool>,
 }
@@ -88,9 +88,11 @@ impl<'a> Outages<'a> {
         }
     }
 
-    /// Waits until the store works, after requests for `bucket` have failed. `rejection` is the
-    /// cause of a request that was not even tried. Returns whether there was an outage, or its
-    /// cause if it has lasted too long.
+    /// Probes the store until it works, after requests for `bucket` have failed. Returns whether
+    /// the probes have shown an outage. Fails with the cause of an outage that lasts too long.
+    ///
+    /// `rejection` is set if one of the failed requests was turned away (see [`is_rejection`]). In
+    /// that case, the first probe is delayed.
     pub(super) async fn wait(&self, bucket: &str, rejection: Option<&Gap>) -> Result<bool, Gap> {
         if let Some(gap) = rejection {
             self.timer.pause(gap).await?;
@@ -98,7 +100,8 @@ impl<'a> Outages<'a> {
 
         let mut was_outage = false;
         while let Err(gap) = self.probe_servers(bucket).await {
-            // A few objects that time out also open the circuit breaker.
+            // `NotSent` means that this client's circuit breaker is open. That doesn't prove an
+            // outage, because a few objects that time out also open it.
             was_outage |= gap.obstacle != Obstacle::NotSent;
             self.timer.pause(&gap).await?;
         }
@@ -179,11 +182,12 @@ impl OutageTimer {
         self.is_reported.set(false);
     }
 
-    /// Pauses because of `gap`. Returns that cause instead if the outage has reached its limit.
+    /// Sleeps until the next probe is due, and reports the cause `gap` once for each outage. Fails
+    /// with `gap` if the sleep would exceed the time limit.
     async fn pause(&self, gap: &Gap) -> Result<(), Gap> {
         let since = self.since.get().unwrap_or_else(Instant::now);
         self.since.set(Some(since));
-        if since.elapsed() + PAUSE > self.limit {
+        if since.elapsed() + PROBE_INTERVAL > self.limit {
             return Err(gap.clone());
         }
 
@@ -196,7 +200,7 @@ impl OutageTimer {
             ));
         }
 
-        sleep(PAUSE).await;
+        sleep(PROBE_INTERVAL).await;
         Ok(())
     }
 }

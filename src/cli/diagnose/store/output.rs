@@ -59,7 +59,9 @@ pub(super) fn print(
         return Ok(());
     }
 
-    if let Some(report) = report.filter(|_| args.all_objects) {
+    if let Some(report) = report
+        && args.all_objects
+    {
         let rows = report.buckets.iter().flat_map(table_rows);
         output.print(&format!(
             "{}\n",
@@ -110,6 +112,7 @@ fn table_rows(bucket: &BucketScan) -> Vec<[String; 3]> {
             ObjectState::Unreadable { .. } => "unreadable".to_owned(),
             ObjectState::NotChecked(_) => "not checked".to_owned(),
         };
+        // States that differ only in their cause are adjacent, and share one row.
         match counts.last_mut() {
             Some((last, count)) if *last == text => *count += group.count,
             _ => counts.push((text, group.count)),

@@ -45,11 +45,13 @@ pub(super) struct StoreReport {
 impl StoreReport {
     /// Returns whether a later run may read objects that this scan has not reached.
     pub(super) fn is_unfinished(&self) -> bool {
-        let gaps = self.buckets.iter().map(|bucket| &bucket.gap);
-        // Without the list of buckets, the earlier progress was not even used.
-        self.coverage != Coverage::All
-            || self.settings.bucket_gap.is_some()
-            || gaps.flatten().any(Gap::is_temporary)
+        let has_temporary_gap = self
+            .buckets
+            .iter()
+            .any(|bucket| bucket.gap.as_ref().is_some_and(Gap::is_temporary));
+        // If the buckets could not be listed, this run has not continued the earlier ones at all.
+        let lacks_buckets = self.settings.bucket_gap.is_some();
+        self.coverage != Coverage::All || lacks_buckets || has_temporary_gap
     }
 
     /// Returns the steps that make old objects of `key` readable, or `None` if the key is unknown

@@ -1,5 +1,12 @@
-//! Lists and reads the objects of buckets. A failure is recorded only if it occurs twice while the
-//! store is otherwise working.
+//! Lists and reads the objects of buckets, and counts the results.
+//!
+//! A failed request may be the fault of one object, or of an outage of the whole store. After a
+//! failure, [`Outages`] therefore probes the store and waits until it works, and the request is
+//! repeated. A failure is *real* if the probes show no outage and the store has not merely turned
+//! the request away. Only the second real failure of a request is recorded.
+//!
+//! A [`Gap`] is the reason why something could not be checked. It ends the work on one bucket,
+//! whereas a [`Stop`] ends the whole scan.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -143,7 +150,8 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Reads the sample of `bucket`. Returns why there is none, unless the bucket has no content.
+    /// Lists `bucket` until a page has objects with content, and reads a sample of those. Returns
+    /// why no sample was read, or `None` if one was read or the bucket has no content at all.
     async fn read_sample(&self, bucket: &RefCell<BucketScan>) -> Result<Option<Gap>, Stop> {
         let name = bucket.borrow().name.clone();
         let mut start = None;
@@ -176,13 +184,16 @@ impl<'a> Scanner<'a> {
             }
         }
 
-        Ok(if has_remote_content && !self.reads_tiers {
+        if has_remote_content && !self.reads_tiers {
             let cause = "the sample has found only objects in a remote tier";
-            Some(Gap::new(Obstacle::Tier, cause))
-        } else {
+            return Ok(Some(Gap::new(Obstacle::Tier, cause)));
+        }
+        let has_unlisted_entries = start.is_some();
+        if has_unlisted_entries {
             let cause = format!("the first {listed_count} entries are empty or delete markers");
-            start.map(|_| Gap::new(Obstacle::NoSample, cause))
-        })
+            return Ok(Some(Gap::new(Obstacle::NoSample, cause)));
+        }
+        Ok(None)
     }
 
     /// Reads every version of every object that no earlier run has read. Appends each finished page
@@ -216,8 +227,12 @@ impl<'a> Scanner<'a> {
             };
 
             // List the next page while the objects of the current one are read.
-            let list_next =
-                async { Some(self.list(&name, Some(next.as_ref()?), PAGE_ENTRIES).await) };
+            let list_next = async {
+                match &next {
+                    Some(marker) => Some(self.list(&name, Some(marker), PAGE_ENTRIES).await),
+                    None => None,
+                }
+            };
             let read_page = async {
                 let mut record = self.read(bucket, versions, self.parallel).await?;
                 if let Some(journal) = &mut journal {
@@ -307,19 +322,26 @@ impl<'a> Scanner<'a> {
                 let is_real_failure = !was_outage && rejection_in(&reading).is_none();
                 if is_real_failure && has_failed {
                     self.record(bucket, version, reading, &mut page)?;
-                } else {
-                    pending.push_front(Pending {
-                        version,
-                        has_failed: !was_outage && (is_real_failure || has_failed),
-                    });
+                    continue;
                 }
+
+                // An outage may also have caused the earlier failure, so start counting again.
+                let has_failed = if was_outage {
+                    false
+                } else {
+                    has_failed || is_real_failure
+                };
+                pending.push_front(Pending {
+                    version,
+                    has_failed,
+                });
             }
         }
         Ok(page)
     }
 
-    /// Reads `pending` versions until shortly after one has failed. Counts those with a result, and
-    /// returns the others.
+    /// Reads `pending` versions until [`PROBE_DELAY`] after the first failure. Records those that
+    /// have a final result, and returns those that have failed. The rest stay in `pending`.
     async fn read_until_failure(
         &self,
         bucket: &RefCell<BucketScan>,
@@ -343,7 +365,9 @@ impl<'a> Scanner<'a> {
         while let Some((item, reading)) = reads.next().await {
             match reading {
                 Some(reading) if is_failure(&reading.state) => {
-                    first_failure.set(first_failure.get().or_else(|| Some(Instant::now())));
+                    if first_failure.get().is_none() {
+                        first_failure.set(Some(Instant::now()));
+                    }
                     failures.push((item, reading));
                 }
                 Some(reading) => self.record(bucket, item.version, reading, page)?,
@@ -416,7 +440,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Returns whether `state` is a failure that another attempt may not repeat.
+/// Returns whether `state` is a failure that is worth a retry.
 fn is_failure(state: &ObjectState) -> bool {
     match state {
         ObjectState::NotChecked(gap) => !matches!(gap.obstacle, Obstacle::Tier | Obstacle::Name),

@@ -126,6 +126,7 @@ impl StoreSettings {
         let default_key = self
             .default_key()
             .map(|name| (name, "the default key".to_owned()));
+        // If a rule also names the default key, the later entry wins.
         rule_keys.chain(default_key).collect()
     }
 }

@@ -3,6 +3,10 @@
 //! A new authority takes three steps: clients trust it, the nodes switch to it, and clients drop
 //! what they trusted before. Each step has its own flag, so that a repeated command never starts
 //! the next one.
+//!
+//! Between the first two steps, the new authority is the *next* one, and has a file of its own. The
+//! *file for clients* is `servers.crt`. It lists the certificates that clients trust, to which each
+//! new authority is appended.
 
 use std::fs;
 
@@ -108,7 +112,8 @@ impl Directory<'_> {
     }
 
     /// Returns whether the `trusted` certificate is a former authority, or that of a server which
-    /// `authority` has not signed.
+    /// `authority` has not signed. A CA of the operator is never outdated, unless a node has used
+    /// that very certificate as its own.
     fn is_outdated(&self, authority: &Authority, trusted: &Certificate) -> bool {
         let was_used = self.nodes.iter().any(|node| node.former.contains(trusted));
         let is_foreign_ca =
@@ -138,7 +143,7 @@ impl Directory<'_> {
                 }
                 _ => continue,
             };
-            return Err(refused(&format!("{} {problem}", node.place.name)));
+            return Err(refused(&format!("{} {problem}", node.planned.name)));
         }
 
         self.drop_trusted(|der| self.is_outdated(authority, der))

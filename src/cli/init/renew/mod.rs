@@ -1,5 +1,10 @@
 //! `kes cert renew`: renews the certificates of the nodes in a directory of `kes init`, or replaces
 //! their authority.
+//!
+//! The *authority* is the directory's own CA, which signs the certificates of the nodes. Clients
+//! trust the certificates in `servers.crt`. The command first checks that the running nodes present
+//! certificates from this directory, and then performs the step that the flags select. The module
+//! `authority` has the steps that replace the authority.
 
 mod authority;
 mod clocks;
@@ -62,6 +67,7 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     if args.cancel {
         return Output::detect().print(&directory.cancel_authority()?);
     }
+    // If all nodes have moved to the operator's own CA, clients need none of our authorities.
     if args.drop_old && directory.uses_other_ca(&configs, &comparison) {
         return Output::detect().print(&directory.drop_trusted(|der| has_keswick_issuer(der))?);
     }
@@ -72,42 +78,63 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
         directory.nodes.push(node);
     }
 
-    let has_next = files::exists(&path.join(NEXT_AUTHORITY_FILE))?;
-    let text = match &directory.authority {
-        _ if args.new_authority => directory.introduce_authority()?,
-        _ if args.switch && has_next => directory.switch_authority(&comparison)?,
-        _ if args.drop_old && has_next => {
-            return Err(refused(
-                "the nodes do not use the new authority yet; use '--switch' first",
-            ));
-        }
-        Some(authority) if (args.switch || args.drop_old) && directory.has_successor(authority) => {
-            return Err(refused(&format!(
-                "{} is missing; put it back, or begin again with '--new-authority'",
-                directory.quoted_path(NEXT_AUTHORITY_FILE)
-            )));
-        }
-        Some(authority) if args.drop_old => directory.drop_old(authority, args.force)?,
-        Some(authority) if args.switch && directory.trusts_nothing_outdated(authority) => {
-            return Err(refused(
-                "there is no new authority to switch to; begin with '--new-authority'",
-            ));
-        }
-        Some(authority) => directory.renew(authority, args.switch)?,
-        None if !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der)) => {
+    Output::detect().print(&run_step(args, &directory, &comparison)?)
+}
+
+/// Performs the step that `args` selects. Returns the instructions for the user.
+fn run_step(
+    args: &RenewArgs,
+    directory: &Directory<'_>,
+    comparison: &Comparison,
+) -> Result<String, Failure> {
+    // Whether a new authority was created, and waits for `--switch`.
+    let has_next = files::exists(&directory.path.join(NEXT_AUTHORITY_FILE))?;
+    if args.new_authority {
+        return directory.introduce_authority();
+    }
+    if args.switch && has_next {
+        return directory.switch_authority(comparison);
+    }
+    if args.drop_old && has_next {
+        return Err(refused(
+            "the nodes do not use the new authority yet; use '--switch' first",
+        ));
+    }
+
+    // A directory that has never had an authority gets its first one.
+    let Some(authority) = &directory.authority else {
+        let has_lost_authority =
+            !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der));
+        if has_lost_authority {
             return Err(refused(&format!(
                 "{} is missing; put it back, or replace the authority with '--new-authority'",
                 directory.quoted_path(AUTHORITY_FILE)
             )));
         }
-        None if args.switch || args.drop_old || !args.add_name.is_empty() => {
+        if args.switch || args.drop_old || !args.add_name.is_empty() {
             return Err(refused(
                 "there is no authority yet; run the command without this flag first",
             ));
         }
-        None => directory.introduce_authority()?,
+        return directory.introduce_authority();
     };
-    Output::detect().print(&text)
+
+    // Clients trust a later authority, but the directory lacks its private key.
+    if (args.switch || args.drop_old) && directory.has_successor(authority) {
+        return Err(refused(&format!(
+            "{} is missing; put it back, or begin again with '--new-authority'",
+            directory.quoted_path(NEXT_AUTHORITY_FILE)
+        )));
+    }
+    if args.drop_old {
+        return directory.drop_old(authority, args.force);
+    }
+    if args.switch && directory.trusts_nothing_outdated(authority) {
+        return Err(refused(
+            "there is no new authority to switch to; begin with '--new-authority'",
+        ));
+    }
+    directory.renew(authority, args.switch)
 }
 
 /// Returns the nodes that `args` names. Without names, returns all `configs` except those of remote
@@ -153,6 +180,7 @@ fn check_differences(
     nodes: &[NodeConfig],
     comparison: &Comparison,
 ) -> Result<(), Failure> {
+    // Whether the running node presents a name that its renewed certificate would lack.
     let loses_name = |node: &NodeConfig| {
         let names_in_directory = read_certificates(&node.directory.join(CERTIFICATE_FILE))
             .map(|chain| names_of(&chain[0]))
@@ -195,7 +223,8 @@ fn check_differences(
 /// A node whose certificate this command may replace.
 struct Node {
     config: NodeConfig,
-    place: PlannedNode,
+    /// The node's name, host and ports.
+    planned: PlannedNode,
     /// The certificate in the node's directory.
     certificate: Certificate,
     /// The certificates that earlier renewals have replaced.
@@ -210,6 +239,7 @@ struct Node {
 struct Directory<'a> {
     path: &'a Path,
     authority: Option<Authority>,
+    /// The certificates in `servers.crt`, which clients trust.
     trusted: Vec<Certificate>,
     nodes: Vec<Node>,
     /// Names that renewed certificates get besides their former ones.
@@ -232,13 +262,13 @@ impl Directory<'_> {
     }
 
     fn read_node(&self, config: NodeConfig) -> Result<Node, Failure> {
-        let place = config.node()?;
+        let planned = config.node()?;
         let file = config.directory.join(CERTIFICATE_FILE);
-        let name = &place.name;
+        let name = &planned.name;
         let mut chain = read_certificates(&file)?;
 
         let is_local = config.reads_own_key_pair();
-        if place.home.is_some() && !is_local {
+        if planned.home.is_some() && !is_local {
             return Err(refused(&format!(
                 "'tls.key' and 'tls.cert' of {name} do not name the files in {}",
                 self.quoted_path(name)
@@ -271,7 +301,7 @@ impl Directory<'_> {
 
         Ok(Node {
             config,
-            place,
+            planned,
             certificate,
             former,
             is_local,
@@ -286,8 +316,8 @@ impl Directory<'_> {
         node: &Node,
         comparison: &Comparison,
     ) -> Result<Option<Certificate>, Failure> {
-        let name = &node.place.name;
-        let url = node.place.url();
+        let name = &node.planned.name;
+        let url = node.planned.url();
 
         let presented = match comparison.presented.get(&node.config.name()) {
             None => return Ok(None),
@@ -327,6 +357,7 @@ impl Directory<'_> {
     /// don't use it yet.
     fn renew(&self, authority: &Authority, switch: bool) -> Result<String, Failure> {
         self.check_trusted(authority)?;
+        // Without `switch`, refuse to move a node to this authority: clients may not trust it yet.
         let would_switch = |node: &&Node| {
             // No client depends on a removed member, or on an authority that was dropped.
             let is_dropped = |der: &Certificate| {
@@ -336,11 +367,13 @@ impl Directory<'_> {
             !node.config.is_marked_as_removed()
                 && certificates.any(|der| !is_signed_by(authority, der) && !is_dropped(der))
         };
-        if let Some(node) = self.nodes.iter().find(would_switch).filter(|_| !switch) {
+        if let Some(node) = self.nodes.iter().find(would_switch)
+            && !switch
+        {
             return Err(refused(&format!(
                 "{} does not use the current authority yet. Once all clients have {}, use \
                  '--switch'",
-                node.place.name,
+                node.planned.name,
                 self.quoted_path(SERVER_CERTIFICATES)
             )));
         }
@@ -349,7 +382,7 @@ impl Directory<'_> {
             let result = if switch && is_signed_by(authority, &node.certificate) {
                 format!(
                     "{} already has a certificate of the new authority",
-                    node.place.name
+                    node.planned.name
                 )
             } else {
                 with_warnings(|warnings| {
@@ -411,7 +444,7 @@ impl Directory<'_> {
 
     /// Returns the end of the message about `node`: how to install its key pair, if that is needed.
     fn installation(&self, node: &Node) -> String {
-        let PlannedNode { name, host, .. } = &node.place;
+        let PlannedNode { name, host, .. } = &node.planned;
         if node.is_local || self.uses_playbooks() {
             return "\n".to_owned();
         }

@@ -1,5 +1,9 @@
 //! Copies one key from a transit engine, and proves that the copy decrypts, or has the same public
 //! keys.
+//!
+//! The key travels as a Vault backup. If the source allows no backup yet, `--make-exportable`
+//! changes that, which cannot be undone, so all checks that are possible come first. An encryption
+//! key is proven by letting the cluster decrypt a test ciphertext of each version.
 
 use std::sync::Once;
 
@@ -70,26 +74,16 @@ impl Copier<'_> {
         }
     }
 
+    /// Copies a key whose settings were checked, and proves the copy. Returns the result for the
+    /// report.
     async fn copy_checked(
         &self,
         name: &str,
         info: TransitKeyInfo,
     ) -> Result<&'static str, CopyError> {
         let is_signing_key = SigningKeyType::parse(&info.kind).is_some();
-        let is_copied = async |request: &BackupRequest| match self
-            .cluster
-            .compare_backup(name, request, is_signing_key)
-            .await
-        {
-            // Such a server may still import the encryption keys.
-            Err(error) if is_signing_key && matches!(error.status(), Some(406 | 501)) => {
-                Err(CopyError::Single(match error.status() {
-                    Some(406) => "the server is too old to import signing keys".to_owned(),
-                    _ => format!("cluster: {error}"),
-                }))
-            }
-            result => Ok(result?),
-        };
+        let is_copied =
+            async |request: &BackupRequest| self.is_copied(name, request, is_signing_key).await;
 
         if !info.allows_backup() {
             // Look for obstacles in the cluster before the step that can't be undone. An earlier
@@ -104,7 +98,8 @@ impl Copier<'_> {
                 return Err(CopyError::Single(
                     "cluster: another imported key has this name".to_owned(),
                 ));
-            } else if !self.args.make_exportable {
+            }
+            if !self.args.make_exportable {
                 return Err(CopyError::Single(
                     "the key allows no backup; --make-exportable changes that permanently"
                         .to_owned(),
@@ -148,12 +143,48 @@ impl Copier<'_> {
             }
         }
 
+        // A signing key has no test ciphertexts, so compare it with the backup instead.
         if is_signing_key && !is_copied(&request).await? {
             return Err(CopyError::Single(
                 "the key was removed from the cluster during the copy".to_owned(),
             ));
         }
 
+        self.check_decrypts(name, ciphertexts).await?;
+        Ok(if exists { "already copied" } else { "copied" })
+    }
+
+    /// Returns whether the cluster has the key `name`. Fails if that key differs from `request`, or
+    /// if the cluster could not import it.
+    async fn is_copied(
+        &self,
+        name: &str,
+        request: &BackupRequest,
+        is_signing_key: bool,
+    ) -> Result<bool, CopyError> {
+        match self
+            .cluster
+            .compare_backup(name, request, is_signing_key)
+            .await
+        {
+            // A server that can't import signing keys may still import the encryption keys, so
+            // these two errors concern only this key.
+            Err(error) if is_signing_key && error.status() == Some(406) => Err(CopyError::Single(
+                "the server is too old to import signing keys".to_owned(),
+            )),
+            Err(error) if is_signing_key && error.status() == Some(501) => {
+                Err(CopyError::Single(format!("cluster: {error}")))
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Checks that the cluster decrypts the test ciphertext of each version of the key `name`.
+    async fn check_decrypts(
+        &self,
+        name: &str,
+        ciphertexts: Vec<(u32, Vec<u8>)>,
+    ) -> Result<(), CopyError> {
         for (version, ciphertext) in ciphertexts {
             let problem = match self
                 .cluster
@@ -169,8 +200,7 @@ impl Copier<'_> {
                 "the cluster has the key, but did not decrypt with version {version}: {problem}"
             )));
         }
-
-        Ok(if exists { "already copied" } else { "copied" })
+        Ok(())
     }
 
     /// Checks that no version is only a public key, before the key becomes exportable for good.
@@ -249,7 +279,8 @@ impl Copier<'_> {
                 continue;
             }
 
-            // The source refuses to encrypt with this version.
+            // The source refuses to encrypt with this old version. So encrypt here, with the key
+            // from the backup, and let the source confirm the ciphertext by decrypting it.
             let ciphertext = format
                 .seal_test_message(version.key.bytes(), TEST_MESSAGE, TEST_MESSAGE)
                 .ok_or_else(|| CopyError::Single("failed to encrypt a test message".to_owned()))?;

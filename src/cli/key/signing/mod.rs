@@ -273,6 +273,7 @@ fn build_request(
     }
 
     let read_error = files::failed("read", args.input.file.as_deref().unwrap_or(Path::new("-")));
+    // A key type without a default hash function signs the whole message, and not a digest.
     let hash = key_type
         .default_hash()
         .map(|key_hash| args.hash.or(default_hash).unwrap_or(key_hash));
@@ -320,23 +321,25 @@ impl SignatureFile {
     fn parse(content: &[u8]) -> Self {
         let text = decoding::utf8(content);
         let text = text.trim_ascii();
-        let (bytes, version, default_hash) =
-            match (parse_sign_response(text), parse_signature(text)) {
-                (Ok(response), _) => (response.signature, Some(response.version), None),
-                (_, Ok(Some((version, bytes)))) => {
-                    (bytes, Some(version), Some(HashAlgorithm::Sha256))
-                }
-                _ => (
-                    base64::decode(text).unwrap_or_else(|_| content.to_vec()),
-                    None,
-                    None,
-                ),
-            };
 
+        if let Ok(response) = parse_sign_response(text) {
+            return Self {
+                bytes: response.signature,
+                version: Some(response.version),
+                default_hash: None,
+            };
+        }
+        if let Ok(Some((version, bytes))) = parse_signature(text) {
+            return Self {
+                bytes,
+                version: Some(version),
+                default_hash: Some(HashAlgorithm::Sha256),
+            };
+        }
         Self {
-            bytes,
-            version,
-            default_hash,
+            bytes: base64::decode(text).unwrap_or_else(|_| content.to_vec()),
+            version: None,
+            default_hash: None,
         }
     }
 }

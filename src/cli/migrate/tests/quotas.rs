@@ -143,6 +143,7 @@ async fn round_trip(service: &Service, method: Method, count: usize) -> [usize; 
         method.migrate(from, to).await;
         requests[direction] = service.server().count("") - requests_before;
         let listings = service.listings() - listings;
+        // The number of listings must stay small, however many keys there are.
         assert!((1..=6).contains(&listings), "{listings} listings");
         // Wait until the quotas are renewed, and the listings show all keys.
         sleep(Duration::from_secs(61)).await;
@@ -157,6 +158,8 @@ async fn round_trip(service: &Service, method: Method, count: usize) -> [usize; 
     requests
 }
 
+/// Checks that `method` needs fewer than 12 requests for each key in either direction, and that ten
+/// times the keys need at most twelve times the requests.
 async fn check(start: fn() -> Service, method: Method) {
     scale_time();
     let small = round_trip(&start(), method, 1000).await;
