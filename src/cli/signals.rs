@@ -17,13 +17,15 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
         .map_err(listening_failed)?;
 
     Ok(async move {
-        let hangup = async move {
-            hangup?.recv().await;
-            Some(())
+        let until_hangup = async move {
+            match hangup {
+                Some(mut signal) => signal.recv().await,
+                None => std::future::pending().await,
+            }
         };
         tokio::select! {
             () = signals.stop() => {}
-            Some(()) = hangup => {}
+            () = until_hangup => {}
         }
     })
 }

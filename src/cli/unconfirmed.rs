@@ -3,6 +3,10 @@
 //! A change succeeds once a quorum has it. Any other member serves with its old state until it
 //! applies the change. That can take any time, because a member may be configured to decrypt
 //! without a quorum.
+//!
+//! After a change, the command therefore requests the cluster status a few times. A status names a
+//! target: a log index that includes the change. It also has the index that each member has
+//! applied. A member has confirmed the change once its index has reached the target.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -31,47 +35,73 @@ const REQUEST_TIMES: [u64; 7] = [0, 50, 150, 400, 900, 1500, 2200];
 /// Tracks which members have applied the change, according to the responses so far.
 #[derive(Default)]
 struct Confirmations {
-    /// The log index that a member must apply, which is the lowest one that is known to include the
-    /// change, and the latest status that has reported such an index.
-    target: Option<(u64, ClusterStatus)>,
+    /// `None` until a status has named a log index that includes the change.
+    target: Option<Target>,
     /// The highest index that each member has reported as applied, by the member's ID.
     applied: BTreeMap<String, u64>,
 }
 
+/// What the members must have applied, and who they are.
+struct Target {
+    /// The lowest log index that is known to include the change.
+    index: u64,
+    /// The latest status that has named such an index. It provides the list of members.
+    status: ClusterStatus,
+}
+
+/// Iterates over the members whose applied index can be trusted. The index of an unreachable member
+/// shows only what it has received, and a member that rejects the leader has a different log.
+fn reporting_members(status: &ClusterStatus) -> impl Iterator<Item = &MemberStatus> {
+    status
+        .members
+        .iter()
+        .filter(|member| member.reachable && !member.rejects_leader)
+}
+
+/// Returns a log index that includes all changes made before `status` was requested, or `None` if
+/// the status doesn't show one.
+fn index_including_change(status: &ClusterStatus) -> Option<u64> {
+    if status.read_index.is_some() {
+        return status.read_index;
+    }
+
+    // Older releases report no `read_index`, and neither does a node that can't catch up. Use the
+    // highest applied index instead, provided that the leader of a quorum has reported its own.
+    let has_leader = reporting_members(status).any(|member| member.name == status.leader);
+    if !has_leader || !status.has_quorum() {
+        return None;
+    }
+    reporting_members(status)
+        .filter_map(|member| member.applied)
+        .max()
+}
+
 impl Confirmations {
     fn add(&mut self, status: ClusterStatus) {
-        // The index of an unreachable member shows only what it has received.
-        let reporting_members = status
-            .members
-            .iter()
-            .filter(|member| member.reachable && !member.rejects_leader);
-        for member in reporting_members.clone() {
+        for member in reporting_members(&status) {
             let applied = self.applied.entry(member.id.clone()).or_default();
             *applied = member.applied.unwrap_or(0).max(*applied);
         }
 
-        // Older releases report no `read_index`, and neither does a node that can't catch up.
-        let has_leader = reporting_members
-            .clone()
-            .any(|member| member.name == status.leader);
-        let fallback = reporting_members
-            .filter_map(|member| member.applied)
-            .max()
-            .filter(|_| has_leader && status.has_quorum());
-        if let Some(index) = status.read_index.or(fallback) {
-            let lowest = self
-                .target
-                .as_ref()
-                .map_or(index, |(earlier, _)| index.min(*earlier));
-            self.target = Some((lowest, status));
+        let Some(mut index) = index_including_change(&status) else {
+            return;
+        };
+        // Keep the lowest index, so that members need not apply later, unrelated changes.
+        if let Some(earlier) = &self.target {
+            index = index.min(earlier.index);
         }
+        self.target = Some(Target { index, status });
     }
 
     /// Returns the members that have not confirmed the change, or `None` if that is unknown.
     fn missing(&self) -> Option<Vec<&MemberStatus>> {
-        let (index, status) = self.target.as_ref()?;
-        let is_behind = |member: &&MemberStatus| self.applied.get(&member.id) < Some(index);
-        Some(status.members.iter().filter(is_behind).collect())
+        let target = self.target.as_ref()?;
+        let is_behind = |member: &&MemberStatus| {
+            self.applied
+                .get(&member.id)
+                .is_none_or(|applied| *applied < target.index)
+        };
+        Some(target.status.members.iter().filter(is_behind).collect())
     }
 
     /// Returns the name and the condition of each current or former member that may not have the
@@ -86,7 +116,7 @@ impl Confirmations {
             (member.name.clone(), condition)
         });
 
-        let (_, status) = self.target.as_ref()?;
+        let status = &self.target.as_ref()?.status;
         let former = status
             .former_members
             .iter()
@@ -98,7 +128,7 @@ impl Confirmations {
 /// Warns of the members that don't confirm the changes that `client` has made. Returns their names,
 /// or `None` if they are unknown.
 pub(crate) async fn warn_of_members(client: &Client) -> Option<Vec<String>> {
-    let members = find(client)
+    let members = find_unconfirmed(client)
         .await
         .or_report("whether all members have the change")?;
     if !members.is_empty() {
@@ -137,7 +167,10 @@ pub(crate) async fn change_each<T>(
     result
 }
 
-async fn find(client: &Client) -> Result<Vec<(String, &'static str)>, Unchecked> {
+/// Polls the cluster status until all reachable members have the change, or the time is up. Returns
+/// the name and the condition of each member that has not confirmed it.
+async fn find_unconfirmed(client: &Client) -> Result<Vec<(String, &'static str)>, Unchecked> {
+    // Check that this identity may read the status, until one such check has succeeded.
     let has_right = Cell::new(false);
     let request = async |(delay, server): (u64, &Client)| {
         sleep(Duration::from_millis(delay)).await;
@@ -169,7 +202,8 @@ async fn find(client: &Client) -> Result<Vec<(String, &'static str)>, Unchecked>
             let missing = confirmations.missing();
             let is_final =
                 missing.is_some_and(|missing| missing.iter().all(|member| !member.reachable));
-            if is_final || !problem.is_unfinished() {
+            let can_never_succeed = matches!(problem, Unchecked::Unavailable(_));
+            if is_final || can_never_succeed {
                 return;
             }
         }
@@ -209,6 +243,7 @@ mod tests {
         }
     }
 
+    /// Returns the names of the unconfirmed members, concatenated: `"bc"` means `b` and `c`.
     fn unconfirmed(responses: impl IntoIterator<Item = ClusterStatus>) -> Option<String> {
         let mut confirmations = Confirmations::default();
         for status in responses {

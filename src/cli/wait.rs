@@ -13,8 +13,8 @@ use super::failure::{Failure, OrFailure};
 use super::terminal::progress::with_progress;
 use crate::terminal::output::print_stderr;
 
-/// Pause between two checks.
-const PAUSE: Duration = Duration::from_millis(250);
+/// Time between two checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time until a command first says why it waits, and between two such lines.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
@@ -75,18 +75,18 @@ pub(crate) async fn wait_until<T>(
             };
             progress_text.replace(progress);
             last_state = state;
-            sleep(PAUSE).await;
+            sleep(CHECK_INTERVAL).await;
         }
     };
 
-    let checks = async {
+    let checks_with_reports = async {
         tokio::select! {
             result = checks => result,
             never = report_changes(activity, &progress_text) => match never {},
         }
     };
 
-    let result = with_progress(activity, timeout(limit, checks)).await;
+    let result = with_progress(activity, timeout(limit, checks_with_reports)).await;
     match result {
         Ok(result) => result.or_failure(""),
         Err(_) => Err(Failure::Refused(format!(
@@ -115,6 +115,9 @@ async fn report_changes(activity: &str, progress_text: &RefCell<String>) -> Infa
 /// shares are entered. Succeeds if the server doesn't report that.
 pub(crate) async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
     let surveys = node.survey_all(false).await;
+
+    // A server that is still starting reports nothing about its cluster. Its reasons for not being
+    // ready come with details if something blocks the start.
     let obstacle = surveys
         .into_iter()
         .flatten()

@@ -109,12 +109,14 @@ impl Summary {
 /// Returns a row for each member that is named in one of `reports`, but has not sent a report
 /// itself.
 fn missing_members(reports: &[&ReloadReport]) -> Vec<Row> {
-    // Compare the IDs, because nodes of different clusters may have the same name. A node that is
-    // still starting knows only its name, and its own row is a failure already.
     let has_responded = |id: &str, name: &str| {
-        reports
-            .iter()
-            .any(|report| report.node_id == id || report.node_id.is_empty() && report.node == name)
+        reports.iter().any(|report| {
+            // Compare the IDs, because nodes of different clusters may have the same name. A node
+            // that is still starting reports no ID, so match it by name. Its report is a failure,
+            // so a wrong match can't make the command succeed.
+            let is_starting = report.node_id.is_empty();
+            report.node_id == id || (is_starting && report.node == name)
+        })
     };
 
     let missing = reports
@@ -194,12 +196,28 @@ impl Row {
         }
     }
 
+    /// Names the server with what is known of its node name, its address and its host.
+    fn label(&self) -> String {
+        let Self {
+            node,
+            endpoint,
+            host,
+            ..
+        } = self;
+
+        if endpoint.is_empty() {
+            node.clone()
+        } else if !node.is_empty() {
+            format!("{node} ({endpoint})")
+        } else if !host.is_empty() {
+            format!("{endpoint} (host {host})")
+        } else {
+            endpoint.clone()
+        }
+    }
+
     fn lines(&self) -> Vec<String> {
-        let name = match (&*self.node, &*self.endpoint, &*self.host) {
-            (name, "", _) | ("", name, "") => name.to_owned(),
-            ("", endpoint, host) => format!("{endpoint} (host {host})"),
-            (node, endpoint, _) => format!("{node} ({endpoint})"),
-        };
+        let name = self.label();
         let result = match self.result {
             Outcome::Applied => "applied",
             Outcome::Partial => "applied in part",
@@ -226,6 +244,8 @@ impl Row {
 mod tests {
     use super::*;
 
+    /// Returns the report of a successful reload. `members` has the ID and the name of each member
+    /// of the node's cluster.
     fn applied(node: &str, id: &str, members: [(&str, &str); 2]) -> ReloadReport {
         ReloadReport {
             result: ReloadResult::Applied,

@@ -11,7 +11,8 @@ use super::console::OutputStreams;
 use crate::terminal::output::{ColorSupport, Output, Style};
 use crate::version;
 
-/// Formats the listen addresses for the banner.
+/// Formats the addresses at which a server that listens on `address` can be reached. Their port is
+/// taken from `text`, which is the listen address as the user has written it.
 pub(super) fn banner_addresses(text: &str, address: SocketAddr) -> Result<Vec<String>, NodeError> {
     let port = text.rsplit_once(':').map_or("", |(_, port)| port);
     let with_port = |ip: IpAddr| match ip {
@@ -24,7 +25,8 @@ pub(super) fn banner_addresses(text: &str, address: SocketAddr) -> Result<Vec<St
         .collect())
 }
 
-/// Startup banner, which a server prints when it is ready.
+/// Startup banner, which a server prints when it is ready. The line of a field that is `None` is
+/// left out.
 #[derive(Clone, Default)]
 pub(super) struct Banner {
     store: String,
@@ -62,39 +64,39 @@ impl Banner {
     }
 
     fn to_text(&self, output: &Output) -> String {
+        let sections = [
+            Self::version_section(output),
+            self.address_section(output),
+            self.settings_section(output),
+        ];
+        sections.join("\n") + "\n=> Server is up and running...\n\n"
+    }
+
+    fn version_section(output: &Output) -> String {
         let mut text = String::new();
-        let mut line = |label: &str, rest: String| {
-            text.push_str(&self.label(output, label));
-            text.push_str(rest.trim_end());
-            text.push('\n');
-        };
         for [label, value, remark] in version::rows() {
-            line(
-                &label,
-                format!("{value:<23} {}", output.paint(Style::FAINT, &remark)),
-            );
+            let value = format!("{value:<23} {}", output.paint(Style::FAINT, &remark));
+            text.push_str(&format_line(output, &label, value.trim_end()));
         }
-        text.push('\n');
+        text
+    }
 
-        let mut line = |label: &str, rest: String| {
-            text.push_str(&self.label(output, label));
-            text.push_str(&rest);
-            text.push('\n');
-        };
-        line("KMS", self.store.clone());
+    /// Formats the keystore and the addresses of the API.
+    fn address_section(&self, output: &Output) -> String {
+        let mut text = format_line(output, "KMS", &self.store);
         for (index, address) in self.addresses.iter().enumerate() {
-            line(
-                if index == 0 { "API" } else { "" },
-                format!("· https://{address}"),
-            );
+            let label = if index == 0 { "API" } else { "" };
+            text.push_str(&format_line(output, label, &format!("· https://{address}")));
         }
-        text.push('\n');
+        text
+    }
 
-        let mut line = |label: &str, rest: String| {
-            text.push_str(&self.label(output, label));
-            text.push_str(&rest);
-            text.push('\n');
+    fn settings_section(&self, output: &Output) -> String {
+        let mut text = String::new();
+        let mut line = |label: &str, value: String| {
+            text.push_str(&format_line(output, label, &value));
         };
+
         if let Some(api_key) = &self.api_key {
             line("API Key", api_key.to_text().expose().to_owned());
         }
@@ -103,9 +105,8 @@ impl Banner {
         if let Some(severity) = self.error_severity {
             line("Logs", format!("error=stderr level={severity}"));
         }
-        if let Some(severity) = self
-            .audit_severity
-            .filter(|severity| *severity <= Severity::INFO)
+        if let Some(severity) = self.audit_severity
+            && severity <= Severity::INFO
         {
             line("", format!("audit=stdout level={severity}"));
         }
@@ -133,22 +134,7 @@ impl Banner {
             );
         }
 
-        text.push_str("\n=> Server is up and running...\n\n");
         text
-    }
-
-    /// Pads a label to 11 columns on a color terminal. Plain text uses 33 columns, because scripts
-    /// may rely on that width.
-    fn label(&self, output: &Output, label: &str) -> String {
-        const BLUE: Style = Style::rgb(0x0026_8bd2);
-        match (label, output.palette) {
-            ("", _) => " ".repeat(12),
-            (label, ColorSupport::None) => format!("{label:<33} "),
-            (label, _) => {
-                let padding = " ".repeat(11_usize.saturating_sub(label.len()));
-                format!("{}{padding} ", output.paint(BLUE, label))
-            }
-        }
     }
 
     /// Returns the admin identity, or `<disabled>` if no client key can match the configured value.
@@ -157,6 +143,25 @@ impl Banner {
             self.admin.clone()
         } else {
             "<disabled>".to_owned()
+        }
+    }
+}
+
+/// Formats one line of the banner. An empty `label` continues the previous line's entry.
+fn format_line(output: &Output, label: &str, value: &str) -> String {
+    format!("{}{value}\n", padded_label(output, label))
+}
+
+/// Pads a label to 11 columns on a color terminal. Plain text uses 33 columns, because scripts may
+/// rely on that width.
+fn padded_label(output: &Output, label: &str) -> String {
+    const BLUE: Style = Style::rgb(0x0026_8bd2);
+    match (label, output.palette) {
+        ("", _) => " ".repeat(12),
+        (label, ColorSupport::None) => format!("{label:<33} "),
+        (label, _) => {
+            let padding = " ".repeat(11_usize.saturating_sub(label.len()));
+            format!("{}{padding} ", output.paint(BLUE, label))
         }
     }
 }

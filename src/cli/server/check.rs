@@ -11,7 +11,13 @@ use crate::terminal::output::{Output, print_labeled_error, print_note};
 /// prints warnings for suspicious settings.
 pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     harden(false);
-    let Some(path) = args.config.as_deref().filter(|_| !args.dev) else {
+    // A development server ignores the configuration file, so there is nothing to check.
+    let config = if args.dev {
+        None
+    } else {
+        args.config.as_deref()
+    };
+    let Some(path) = config else {
         print_labeled_error(
             "Error:",
             "'--check' requires a configuration; add '--config FILE'",

@@ -51,7 +51,8 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
         rejected_credentials::remember_in(&cache);
     }
 
-    let hardening = harden(!args.dev);
+    let lock_memory = !args.dev;
+    let hardening = harden(lock_memory);
     let outcome = run_system(serve(args, hardening)).and_then(|outcome| outcome);
     match outcome {
         Ok(StopReason::Signal) => ExitCode::SUCCESS,
@@ -117,53 +118,57 @@ enum StopReason {
     Failed(FatalFailure),
 }
 
+/// Starts the node, prints the banner, and runs until the node stops. A stop signal also ends the
+/// startup.
 async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopReason, NodeError> {
     let (telemetry, consoles) = start_telemetry()?;
     let mut signals = listen_for_stop()?;
     let (reloader, mut reloads) = ReloadTriggers::listen(args.dev)?;
     let mut banner = Banner::new(hardening);
 
-    let (node, _files) = match &args.config {
-        _ if args.dev => start_development(args, telemetry, reloader, &mut banner).await?,
-        config => {
-            let path = config.clone().unwrap_or_default();
-            let logs = telemetry.clone();
-            let load = async move || PreparedConfig::load_to_start(&path, &logs).await;
+    // The files of a development server are removed when this function returns.
+    let (node, _development_files) = if args.dev {
+        start_development(args, telemetry, reloader, &mut banner).await?
+    } else {
+        let path = args.config.clone().unwrap_or_default();
+        let logs = telemetry.clone();
+        let load = async move || PreparedConfig::load_to_start(&path, &logs).await;
 
-            // Loading may block on a mount, so listen for stop signals too. With our handlers
-            // installed, they no longer terminate the process by default.
-            let mut prepared = tokio::select! {
-                prepared = reload::prepare_off_thread(load) => prepared?,
+        // Loading may block on a mount, so listen for stop signals too. With our handlers
+        // installed, they no longer terminate the process by default.
+        let mut prepared = tokio::select! {
+            prepared = reload::prepare_off_thread(load) => prepared?,
+            () = signals.stop() => return Ok(StopReason::Signal),
+        };
+        prepared.warnings.extend(hardening.warning());
+
+        let address_text = args
+            .addr
+            .clone()
+            .or_else(|| prepared.address.clone())
+            .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+        let address = listen_address(&address_text)?;
+        banner.addresses = banner_addresses(&address_text, address)?;
+        banner.fill(&prepared);
+
+        // Startup may block until the keystore, disk space or the root key is available.
+        let mut starting = Box::pin(Node::start(prepared, address, telemetry, reloader));
+        let node = loop {
+            tokio::select! {
+                node = &mut starting => break node?,
                 () = signals.stop() => return Ok(StopReason::Signal),
-            };
-            prepared.warnings.extend(hardening.warning());
-
-            let configured = prepared.address.clone();
-            let address = args.addr.clone().or(configured);
-            let text = address.unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
-            let address = listen_address(&text)?;
-            banner.addresses = banner_addresses(&text, address)?;
-            banner.fill(&prepared);
-
-            // Startup may block until the keystore, disk space or the root key is available.
-            let mut starting = Box::pin(Node::start(prepared, address, telemetry, reloader));
-            let node = loop {
-                tokio::select! {
-                    node = &mut starting => break node?,
-                    () = signals.stop() => return Ok(StopReason::Signal),
-                    () = supervision::until_panic() => {
-                        return Ok(StopReason::Failed(FatalFailure::Panic));
-                    }
-                    () = reloads.postpone_signal() => {
-                        consoles.print_stderr("SIGHUP signal received. The configuration is \
-                                               reloaded when the server has started. If the start \
-                                               needs a corrected configuration, restart the \
-                                               server.\n");
-                    }
+                () = supervision::until_panic() => {
+                    return Ok(StopReason::Failed(FatalFailure::Panic));
                 }
-            };
-            (node, None)
-        }
+                () = reloads.postpone_signal() => {
+                    consoles.print_stderr("SIGHUP signal received. The configuration is \
+                                           reloaded when the server has started. If the start \
+                                           needs a corrected configuration, restart the \
+                                           server.\n");
+                }
+            }
+        };
+        (node, None)
     };
 
     banner.print(&consoles);
@@ -180,12 +185,18 @@ fn cache_directory() -> Option<PathBuf> {
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
-    let user_cache = || {
-        variable("XDG_CACHE_HOME").or_else(|| Some(variable(system::HOME_VARIABLE)?.join(".cache")))
+
+    if let Some(service_cache) = variable("CACHE_DIRECTORY") {
+        return Some(service_cache);
+    }
+    let user_cache = match variable("XDG_CACHE_HOME") {
+        Some(directory) => directory,
+        None => variable(system::HOME_VARIABLE)?.join(".cache"),
     };
-    variable("CACHE_DIRECTORY").or_else(|| Some(user_cache()?.join("kes")))
+    Some(user_cache.join("kes"))
 }
 
+/// Serves reloads until a stop signal arrives or the node fails, and then shuts the node down.
 async fn handle_signals(
     node: Node,
     config: Option<&Path>,

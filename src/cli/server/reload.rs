@@ -46,8 +46,10 @@ impl ReloadTriggers {
         ))
     }
 
-    /// Waits for SIGHUP during startup, and keeps it for [`Self::serve`]. Allows rejected logins
-    /// again immediately, because the startup may be waiting for one.
+    /// Waits for SIGHUP during startup, and postpones its reload until [`Self::serve`] runs.
+    ///
+    /// The server avoids repeating a login with credentials that a service has rejected. The signal
+    /// lifts that block immediately, because the startup may be waiting for such a login.
     pub(super) async fn postpone_signal(&mut self) {
         let Some((hangup, _)) = &mut self.sources else {
             return pending().await;
@@ -81,10 +83,12 @@ impl ReloadTriggers {
             let limit = requests.max_capacity();
             let trigger = tokio::select! {
                 () = hangup.recv() => SIGNAL,
+                // The number of received requests is 0 only if the channel is closed.
                 1.. = requests.recv_many(&mut waiting_requests, limit) => "API request",
             };
 
-            // The operator may have fixed the cause of a rejected login.
+            // Allow logins with credentials that a service has rejected before, because the
+            // operator may have fixed the cause.
             rejected_credentials::forget_logins();
             let callers = waiting_requests
                 .iter()
@@ -110,6 +114,7 @@ async fn reload(
     consoles: &OutputStreams,
 ) -> ReloadReport {
     const NOT_UPDATED: &str = "Failed to update server configuration";
+    // Records and logs a failure, and returns its report.
     let fail = |summary: &str, error: &NodeError| {
         node.record_reload(ReloadOutcome::Failed);
         // The error log doesn't get `error`, which may quote the configuration.
@@ -130,12 +135,14 @@ async fn reload(
     let mut new_banner = banner.clone();
     new_banner.fill(&prepared);
 
-    // An admin that the file replaces loses its access on purpose.
-    let replaced_admin = (new_banner.admin != banner.admin).then_some(banner.admin.as_str());
+    // Refuse a configuration that would lock out an admin who has requested the reload.
+    let is_admin_replaced = new_banner.admin != banner.admin;
     for caller in callers {
-        if Some(caller.identity.as_str()) != replaced_admin
-            && let Err(error) = node.check_admin_keeps_access(&prepared, &caller.certificates)
-        {
+        // An admin that the file replaces loses its access on purpose.
+        if is_admin_replaced && caller.identity.as_str() == banner.admin.as_str() {
+            continue;
+        }
+        if let Err(error) = node.check_admin_keeps_access(&prepared, &caller.certificates) {
             return fail(NOT_UPDATED, &error);
         }
     }
@@ -146,7 +153,7 @@ async fn reload(
     };
 
     let mut report = report_of(&applied_reload);
-    if new_banner.admin != banner.admin {
+    if is_admin_replaced {
         let admin = new_banner.admin_text();
         report
             .warnings
@@ -155,6 +162,8 @@ async fn reload(
     }
 
     if let Some(error) = &applied_reload.keystore_error {
+        // Record and log the failure, but respond with `report`, which says that the other settings
+        // were applied.
         fail(NOT_UPDATED, error);
         return report;
     }

@@ -4,6 +4,11 @@
 //! kes-CLUSTER-TIME[.early].snapshot[.lost-keys|.unverified]   a snapshot
 //! kes-CLUSTER-TIME.names.json                                 admins and essential keys
 //! ```
+//!
+//! The last suffix of a snapshot is its *mark*. `.lost-keys` means that the file has keys or
+//! settings that the cluster has lost, and `.unverified` that it can't be compared with the
+//! cluster. Nodes never remove a marked file, so [`SnapshotState::is_kept`] is true exactly for the
+//! states that have a mark.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -34,7 +39,9 @@ pub(super) fn parse_stem(stem: &str) -> Option<(&str, i64)> {
     let time = Offset::UTC.to_timestamp(time).ok()?.as_second();
 
     let is_id = cluster.len() == 32 && cluster.bytes().all(|digit| digit.is_ascii_hexdigit());
-    (is_id && format_stem(cluster, time) == stem).then_some((cluster, time))
+    // The time parser accepts more spellings than a node writes.
+    let is_canonical = format_stem(cluster, time) == stem;
+    (is_id && is_canonical).then_some((cluster, time))
 }
 
 /// Returns `kes-CLUSTER-TIME` for a Unix `time`.
@@ -69,10 +76,7 @@ impl PartialOrd for SnapshotName {
 impl SnapshotName {
     /// Returns `None` unless a node could have chosen `name`, so the result is safe in a path.
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let (unmarked, state) = [SnapshotState::LostKeys, SnapshotState::Unverified]
-            .into_iter()
-            .find_map(|state| Some((name.strip_suffix(state.name())?.strip_suffix('.')?, state)))
-            .unwrap_or((name, SnapshotState::Verified));
+        let (unmarked, state) = split_mark(name);
         let stem = unmarked.strip_suffix(".snapshot")?;
         let (cluster, time) = parse_stem(stem.strip_suffix(".early").unwrap_or(stem))?;
 
@@ -101,6 +105,25 @@ impl SnapshotName {
         let now = Timestamp::now().seconds;
         self.time > now.saturating_add_unsigned(CLOCK_DIFFERENCE_MAX.as_secs())
     }
+}
+
+/// Splits `name` into the part before its mark, and the state that the mark stands for.
+fn split_mark(name: &str) -> (&str, SnapshotState) {
+    for state in [SnapshotState::LostKeys, SnapshotState::Unverified] {
+        if let Some(with_dot) = name.strip_suffix(state.name())
+            && let Some(unmarked) = with_dot.strip_suffix('.')
+        {
+            return (unmarked, state);
+        }
+    }
+    (name, SnapshotState::Verified)
+}
+
+/// Why the user must choose the snapshot to restore.
+struct UnclearChoice<'a> {
+    reason: String,
+    /// The files to choose from.
+    candidates: Vec<&'a SnapshotName>,
 }
 
 /// The names of the files in a folder.
@@ -149,33 +172,45 @@ impl Folder {
             .find(|file| !file.state.is_kept())
     }
 
-    /// Returns the snapshot to restore. If the choice is unclear, returns the reason and the
-    /// candidates instead. `expected_cluster` is the ID of the lost cluster, if it is known.
-    fn choose(
-        &self,
-        expected_cluster: Option<&str>,
-    ) -> Result<&SnapshotName, (String, Vec<&SnapshotName>)> {
-        let mut clusters = BTreeSet::new();
-        let newest_of_each = self
-            .snapshots
+    /// Returns the newest snapshot of each cluster, whether it has a mark or not.
+    fn newest_of_each_cluster(&self) -> Vec<&SnapshotName> {
+        let mut seen_clusters = BTreeSet::new();
+        self.snapshots
             .iter()
             .rev()
-            .filter(|file| clusters.insert(&file.cluster))
-            .collect::<Vec<_>>();
+            .filter(|file| seen_clusters.insert(&file.cluster))
+            .collect()
+    }
+
+    /// Returns the snapshot to restore. `expected_cluster` is the ID of the lost cluster, if it is
+    /// known.
+    fn choose(&self, expected_cluster: Option<&str>) -> Result<&SnapshotName, UnclearChoice<'_>> {
+        let newest_of_each = self.newest_of_each_cluster();
         let cluster = match (expected_cluster, &newest_of_each[..]) {
-            (_, []) => return Err(("it has no scheduled snapshot".to_owned(), Vec::new())),
+            (_, []) => {
+                return Err(UnclearChoice {
+                    reason: "it has no scheduled snapshot".to_owned(),
+                    candidates: Vec::new(),
+                });
+            }
             (Some(expected_cluster), _) => expected_cluster,
             (None, [only]) => &only.cluster,
             (None, _) => {
-                let doubt = "it has snapshots of several clusters".to_owned();
-                return Err((doubt, newest_of_each));
+                return Err(UnclearChoice {
+                    reason: "it has snapshots of several clusters".to_owned(),
+                    candidates: newest_of_each,
+                });
             }
         };
         let Some(newest) = self.newest(cluster) else {
-            let doubt = format!("it has no unmarked snapshot of the cluster {cluster}");
-            return Err((doubt, newest_of_each));
+            return Err(UnclearChoice {
+                reason: format!("it has no unmarked snapshot of the cluster {cluster}"),
+                candidates: newest_of_each,
+            });
         };
 
+        // Look for files that may make `newest` the wrong choice. A file with a later time has a
+        // mark, because `newest` is the newest file without one.
         let is_doubtful = |file: &&SnapshotName| {
             file.state == SnapshotState::LostKeys
                 || file.is_from_future()
@@ -185,7 +220,7 @@ impl Folder {
             .snapshots_of(cluster)
             .filter(is_doubtful)
             .collect::<Vec<_>>();
-        let doubt = match doubtful_files.first() {
+        let reason = match doubtful_files.first() {
             None => return Ok(newest),
             Some(file) if file.is_from_future() => {
                 "by this machine's clock, a name has a time in the future, so a file with an \
@@ -199,22 +234,25 @@ impl Folder {
         };
 
         let regular_file = self.snapshots_of(cluster).find(|file| !is_doubtful(file));
-        Err((
-            doubt.to_owned(),
-            regular_file.into_iter().chain(doubtful_files).collect(),
-        ))
+        Err(UnclearChoice {
+            reason: reason.to_owned(),
+            candidates: regular_file.into_iter().chain(doubtful_files).collect(),
+        })
     }
 
     /// Warns of each manually saved snapshot that may be newer than `newest`.
     fn warn_of_saved_files(&self, newest: &SnapshotName) {
         let may_be_newer = |path: &PathBuf| {
-            let modified = Timestamp::from(path.metadata().ok()?.modified().ok()?).seconds;
-            Some(modified > newest.time && cluster_id_in(path)? == newest.cluster)
+            let Ok(modified) = path.metadata().and_then(|file| file.modified()) else {
+                return false;
+            };
+            Timestamp::from(modified).seconds > newest.time
+                && cluster_id_in(path).is_some_and(|cluster| cluster == newest.cluster)
         };
 
         let visible = self.others.iter().filter(|name| !name.starts_with('.'));
         let paths = visible.map(|name| self.path.join(name));
-        for path in paths.filter(|path| may_be_newer(path) == Some(true)) {
+        for path in paths.filter(may_be_newer) {
             let warning = format!(
                 "'{}' is not a scheduled snapshot, but may be newer; to use it, name it",
                 path.display()
@@ -254,11 +292,10 @@ pub(crate) fn choose(path: &Path, expected_cluster: Option<&str>) -> Result<Path
     }
 
     let folder = Folder::read(path)?;
-    let newest = folder
-        .choose(expected_cluster)
-        .map_err(|(doubt, candidates)| {
+    let newest = folder.choose(expected_cluster).map_err(
+        |UnclearChoice { reason, candidates }| {
             let mut message = format!(
-                "failed to choose a snapshot in '{}': {doubt}. Name a file instead of the folder",
+                "failed to choose a snapshot in '{}': {reason}. Name a file instead of the folder",
                 path.display()
             );
             if !candidates.is_empty() {
@@ -268,7 +305,8 @@ pub(crate) fn choose(path: &Path, expected_cluster: Option<&str>) -> Result<Path
                 let _ = write!(message, "\n    {}", path.join(&file.name).display());
             }
             Failure::Refused(message)
-        })?;
+        },
+    )?;
 
     folder.warn_of_saved_files(newest);
     Ok(path.join(&newest.name))
@@ -278,8 +316,11 @@ pub(crate) fn choose(path: &Path, expected_cluster: Option<&str>) -> Result<Path
 mod tests {
     use super::*;
 
-    /// Returns the choice among `files`, or the candidates. `A` and `B` stand for two clusters.
-    fn choice(files: &str, kept: Option<char>) -> Result<String, String> {
+    /// Fills a folder with `files`, and returns the chosen file, or else the candidates.
+    ///
+    /// Lists of files are separated by spaces. A name is shortened to a letter for the cluster, the
+    /// year and the suffixes: `A2020.snapshot` is `kes-aaa…a-20200101T000000Z.snapshot`.
+    fn choice(files: &str, expected_cluster: Option<char>) -> Result<String, String> {
         let id = |letter: char| letter.to_ascii_lowercase().to_string().repeat(32);
         let expand = |short: &str| {
             let (cluster, rest) = short.split_at(1);
@@ -299,16 +340,21 @@ mod tests {
             fs::write(directory.path().join(expand(short)), "").expect("written");
         }
         let folder = Folder::read(directory.path()).expect("a listing");
-        match folder.choose(kept.map(id).as_deref()) {
+        match folder.choose(expected_cluster.map(id).as_deref()) {
             Ok(file) => Ok(shorten(file).to_owned()),
-            Err((_, files)) => Err(files.into_iter().map(shorten).collect::<Vec<_>>().join(" ")),
+            Err(unclear) => Err(unclear
+                .candidates
+                .into_iter()
+                .map(shorten)
+                .collect::<Vec<_>>()
+                .join(" ")),
         }
     }
 
     #[test]
     fn the_newest_file_is_chosen_unless_there_is_a_doubt() {
         let two_clusters = "A2020.snapshot B2021.snapshot B2019.snapshot.lost-keys";
-        for (files, kept, expected) in [
+        for (files, expected_cluster, expected) in [
             (
                 "A2020.snapshot A2021.early.snapshot A2022.names.json",
                 None,
@@ -340,7 +386,7 @@ mod tests {
             ("A2020.snapshot.tmp", None, Err("")),
         ] {
             let expected = expected.map(str::to_owned).map_err(str::to_owned);
-            assert_eq!(choice(files, kept), expected, "{files}");
+            assert_eq!(choice(files, expected_cluster), expected, "{files}");
         }
     }
 

@@ -1,4 +1,9 @@
 //! The records of named admins and essential keys in a backup folder. Snapshots leave both out.
+//!
+//! Named admins are the admins that were granted through the API. Essential keys are the keys that
+//! are marked for use without a quorum. Whenever either list has changed, the backup job writes a
+//! new record: a JSON file with both lists and the IDs of the nodes. After a restore, the records
+//! provide the commands that bring the admins and the marks back.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -64,7 +69,9 @@ pub(crate) fn next_record(
 
     // The new record must be the newest one, even if a clock was ahead.
     let now = Timestamp::now().seconds;
-    let stem = format_stem(cluster, last.map_or(now, |(time, _)| now.max(time + 1)));
+    let time = last.map_or(now, |(last_time, _)| now.max(last_time + 1));
+    let stem = format_stem(cluster, time);
+    // The cluster ID comes from the server, and becomes part of a path.
     if parse_stem(&stem).is_none() {
         return Err(Failure::Refused(
             "the server has sent an invalid cluster ID".to_owned(),
@@ -89,6 +96,7 @@ pub(crate) fn commands_after_restore(snapshot: &Path) -> String {
     for (time, path) in records(&folder, &cluster).iter().take(RECORDS_READ_MAX) {
         match read(path) {
             Some(names) => history.push((*time, names)),
+            // Mention a damaged record only if it is newer than all readable ones.
             None if history.is_empty() => {
                 let _ = writeln!(
                     text,
@@ -132,8 +140,11 @@ pub(crate) fn commands_after_restore(snapshot: &Path) -> String {
 
 /// Returns the newest non-empty `list` in `history`, which is sorted newest first, with its time.
 ///
-/// Returns `None` if an admin has emptied the list since. If a restore has emptied it, which shows
-/// in a next record that has none of the former nodes, the list is still returned.
+/// If later records have an empty list, the oldest of them shows why:
+///
+/// * It shares a node with the record before it, so this is still the same cluster, and an admin
+///   has emptied the list on purpose. The result is `None`.
+/// * All its nodes are new, so a restore has dropped the list. The list is returned.
 fn last_list(
     history: &[(i64, UnsavedNames)],
     list: fn(&UnsavedNames) -> &Vec<String>,
@@ -143,8 +154,9 @@ fn last_list(
         .position(|(_, names)| !list(names).is_empty())?;
     let (time, names) = &history[position];
 
-    let was_emptied = history[..position]
+    let later_records = &history[..position];
+    let was_emptied_by_admin = later_records
         .last()
         .is_some_and(|(_, next)| next.node_ids.iter().any(|id| names.node_ids.contains(id)));
-    (!was_emptied).then(|| (Timestamp::from_seconds(*time), &list(names)[..]))
+    (!was_emptied_by_admin).then(|| (Timestamp::from_seconds(*time), &list(names)[..]))
 }

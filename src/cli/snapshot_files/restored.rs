@@ -19,7 +19,7 @@ use crate::terminal::output::print_labeled_error;
 /// How long the nodes may take to list the files of the restored cluster.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
-const POLL_PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const REHEARSAL_ADVICE: &str = "If the original cluster is still running, stop this one now, \
                                 because its snapshots displace the real ones; see 'Rehearse a \
@@ -35,10 +35,19 @@ const NO_KEYS_WARNING: &str = "no keys were restored, so keep all clients stoppe
 
 /// The files that the nodes had before the restore.
 struct EarlierFiles {
-    /// Unix time, path and node of the newest file, if there is any.
-    newest: Option<(i64, String, String)>,
+    /// The newest file on any node, or `None` if there are no files.
+    newest: Option<EarlierFile>,
     /// Whether all members have listed their files.
     is_complete: bool,
+}
+
+/// A snapshot file on one node. Files sort by their time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EarlierFile {
+    /// Unix time of the snapshot.
+    time: i64,
+    path: String,
+    node: String,
 }
 
 /// Warns if the restore that `summary` describes has brought back no keys.
@@ -66,7 +75,7 @@ pub(crate) async fn report_other_snapshots(
     let deadline = Instant::now() + LISTING_TIMEOUT;
     let mut files = earlier_files(client, start).await;
     while !files.is_complete && Instant::now() < deadline {
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         files = earlier_files(client, start).await;
     }
     if !files.is_complete {
@@ -75,7 +84,12 @@ pub(crate) async fn report_other_snapshots(
         print_labeled_error("WARNING:", warning);
     }
 
-    let Some((time, file, node)) = files.newest else {
+    let Some(EarlierFile {
+        time,
+        path: file,
+        node,
+    }) = files.newest
+    else {
         return;
     };
     if time_of(path, modified).is_some_and(|restored_time| time > restored_time) {
@@ -116,8 +130,10 @@ pub(crate) fn warn_if_named_in_future(path: &Path) {
     }
 }
 
-/// Returns the Unix time of the restored snapshot, or `None` if it came from a pipe. A copy may
-/// have a later time.
+/// Returns the Unix time of the restored snapshot, or `None` if it came from a pipe.
+///
+/// Prefers the time in the name. Otherwise uses the time when the object (`modified`) or the file
+/// was last modified, which may be too late if it is a copy.
 fn time_of(path: &Path, modified: Option<i64>) -> Option<i64> {
     let file_time = || {
         let file = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
@@ -128,7 +144,9 @@ fn time_of(path: &Path, modified: Option<i64>) -> Option<i64> {
         .or_else(file_time)
 }
 
+/// Queries all nodes for the snapshot files that they had before the restore began at `start`.
 async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
+    // `Observations` takes each survey with the address of its server, which is not needed here.
     let responses = client
         .survey_all(false)
         .await
@@ -152,12 +170,14 @@ async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
         let Some(schedule) = &facts.snapshots else {
             continue;
         };
+        // For a moment after the restore, a node still lists the files of its former cluster ID.
         if schedule.files_are_unknown || schedule.cluster_id.as_ref() != Some(&facts.cluster_id) {
             files.is_complete = false;
             continue;
         }
 
-        // Leave out the files that the restored cluster may have written itself.
+        // Leave out the files that the restored cluster may have written itself. Their times come
+        // from the node's clock, so convert `start` to that clock, rounding down.
         let start_on_node = now.saturating_sub_unsigned(start.elapsed().as_secs() + 1);
         let newest = schedule
             .files
@@ -165,11 +185,17 @@ async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
             .find(|file| file.time < start_on_node)
             .map(|file| {
                 let path = Path::new(&schedule.directory).join(&file.name);
-                (file.time, path.display().to_string(), (*node).to_string())
+                EarlierFile {
+                    time: file.time,
+                    path: path.display().to_string(),
+                    node: (*node).to_string(),
+                }
             });
+        // `None` is less than any file.
         files.newest = files.newest.max(newest);
     }
 
+    // If the nodes disagree on the cluster ID, some have listed the files of another cluster.
     files.is_complete &= cluster_ids.len() == 1;
     files
 }

@@ -1,5 +1,10 @@
-//! Finds the root keys for a snapshot in a kept directory of `kes init`. `kes backup --check` and
-//! `kes init --from` share this, so that the check predicts the restore.
+//! Finds the root keys that decrypt a snapshot. `kes backup --check` and `kes init --from` share
+//! this code, so that the check predicts the restore.
+//!
+//! The keys come from the *kept directory*: the output of `kes init`, which the operator has kept.
+//! It has a folder with the files of each node, and an archive of former root keys. A root key file
+//! has one key per line. A key is either *plain*, or *wrapped*, which means that it is itself
+//! encrypted and must be unwrapped before use.
 
 use std::error::Error;
 use std::fs::File;
@@ -58,8 +63,14 @@ pub(crate) fn fit(
         snapshot,
     )?;
 
+    // A pipe can't be read a second time.
     let is_file = !input_file::is_standard_input(snapshot) && snapshot.is_file();
-    while let Some(keyring) = plain_keyring(&text).filter(|_| is_file) {
+    if !is_file {
+        return Ok(FittedKeys { text, state: None });
+    }
+
+    // Open the snapshot, and start again each time that it turns out to need a further key.
+    while let Some(keyring) = plain_keyring(&text) {
         let input = File::open(snapshot).map_err(files::failed("open", snapshot))?;
         let has_key = |id: &str| keyring.keys().iter().any(|key| key.id().to_string() == id);
         match read_snapshot(BufReader::new(input), keyring.clone()) {
@@ -67,7 +78,8 @@ pub(crate) fn fit(
                 let state = Some(state);
                 return Ok(FittedKeys { text, state });
             }
-            // The snapshot was written during a rotation of the root key.
+            // A snapshot that was written during a rotation of the root key also has records that
+            // are encrypted with another key than the one in its header.
             Err(OpenSnapshotError::Seal(SealError::UnknownRootKey { key_id, .. }))
                 if !has_key(&key_id) =>
             {
@@ -79,7 +91,8 @@ pub(crate) fn fit(
     Ok(FittedKeys { text, state: None })
 }
 
-/// Returns the root key file `text` with the key whose ID is `key_id`.
+/// Returns the root key file `text` with the key whose ID is `key_id`. If the file lacks that key,
+/// appends it from the archive in `kept_directory`.
 fn with_key(
     text: SecretString,
     key_id: &str,
@@ -93,8 +106,10 @@ fn with_key(
         return Ok(text);
     }
 
+    // Take the key in the same form as the first key of the file: both plain, or both wrapped.
+    let is_wrapped = |key: &KeyProtection| key.wrapped().is_some();
     let fits = |key: &KeyProtection| {
-        key.id().to_string() == key_id && key.wrapped().is_some() == keys[0].wrapped().is_some()
+        key.id().to_string() == key_id && is_wrapped(key) == is_wrapped(&keys[0])
     };
     let archive = kept_directory
         .map(root_key_archive::read)
@@ -124,8 +139,10 @@ fn plain_keyring(text: &SecretString) -> Option<Keyring> {
     Keyring::new(keys).ok()
 }
 
-/// Opens the root keys in `file`, or else those of the node with `config`. Only warns of a key that
-/// stays closed while another one opens, because the snapshot may not need it.
+/// Loads and unwraps the root keys in `file`, or else those of the node with `config`.
+///
+/// Fails if no key is usable. If only some keys are unusable, prints a warning for each, because
+/// the snapshot may not need them.
 pub(crate) async fn open(
     config: Option<&Path>,
     file: Option<RootKeyFile>,

@@ -45,7 +45,10 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     if let Some(kind) = args.check {
         return check(kind, &connection.client).await.or_failure("");
     }
-    if args.watch.interval().is_some() || connection.endpoints.len() > 1 && !args.api {
+
+    // Several servers get one line each, except with `--api`, which describes a single server.
+    let wants_table = connection.endpoints.len() > 1 && !args.api;
+    if wants_table || args.watch.interval().is_some() {
         return show_all(args, &connection.client).await;
     }
 
@@ -135,21 +138,24 @@ async fn check(kind: Check, client: &Client) -> Result<(), ClientError> {
 /// ready.
 async fn check_all(servers: &[Client], kind: Option<Check>) -> Result<(), NotYet> {
     for server in servers {
-        let Some(kind) = kind else {
-            let (status, _) = server.status().await?;
-            match table::phase(&status) {
-                "ready" => continue,
-                phase => {
-                    return Err(NotYet::Pending(format!(
-                        "{}: {phase}",
-                        server.endpoints().concat()
-                    )));
-                }
-            }
-        };
-        check(kind, server).await?;
+        match kind {
+            Some(kind) => check(kind, server).await?,
+            None => check_phase_is_ready(server).await?,
+        }
     }
     Ok(())
+}
+
+/// Succeeds if the status of `server` has the phase (readiness state) `ready`.
+async fn check_phase_is_ready(server: &Client) -> Result<(), NotYet> {
+    let (status, _) = server.status().await?;
+    match table::phase(&status) {
+        "ready" => Ok(()),
+        phase => Err(NotYet::Pending(format!(
+            "{}: {phase}",
+            server.endpoints().concat()
+        ))),
+    }
 }
 
 /// JSON output for a server's status. Zero-valued fields are omitted.

@@ -1,7 +1,8 @@
-//! Formats timestamps for command output: `2026-11-22 01:02:15 UTC` at a terminal.
+//! Formats the RFC 3339 timestamps that servers send, for command output.
 //!
-//! Servers send RFC 3339. For compatibility, a pipe gets no zone, with the server's time from some
-//! commands and the local time from others.
+//! A terminal always gets UTC, with the name of the zone: `2026-11-22 01:02:15 UTC`. A pipe keeps
+//! the format that scripts expect, which names no zone. There, some commands print the time in the
+//! server's zone, and others in the local zone.
 
 use std::io::{self, IsTerminal as _};
 
@@ -33,17 +34,21 @@ pub(crate) fn column_width() -> usize {
     "2026-11-22 01:02:15".len() + zone_suffix().len()
 }
 
-/// Formats the date and time. A pipe gets the server's time zone.
+/// Formats the date and time: in the server's zone for a pipe, and in UTC for a terminal.
 pub(crate) fn format_in_server_zone(rfc3339: &str) -> String {
     for_terminal(rfc3339).unwrap_or_else(|| as_sent(rfc3339))
 }
 
-/// Formats the time of day. A pipe gets the server's time zone.
+/// Formats the time like [`format_in_server_zone`], but without the date.
 pub(crate) fn time_of_day_in_server_zone(rfc3339: &str) -> String {
-    format_in_server_zone(rfc3339).chars().skip(11).collect()
+    let date_width = "2026-11-22 ".len();
+    format_in_server_zone(rfc3339)
+        .chars()
+        .skip(date_width)
+        .collect()
 }
 
-/// Formats the date and time. A pipe gets the local time zone.
+/// Formats the date and time: in the local zone for a pipe, and in UTC for a terminal.
 pub(crate) fn format_in_local_zone(rfc3339: &str) -> String {
     for_terminal(rfc3339).unwrap_or_else(|| format_in_zone(rfc3339, TimeZone::system()))
 }
@@ -54,6 +59,7 @@ fn for_terminal(rfc3339: &str) -> Option<String> {
     (!suffix.is_empty()).then(|| format_in_zone(rfc3339, TimeZone::UTC) + suffix)
 }
 
+/// Cuts the date and the time of day out of the text, without converting the zone.
 fn as_sent(rfc3339: &str) -> String {
     let date = rfc3339.get(..10).unwrap_or_default();
     let time = rfc3339.get(11..19).unwrap_or_default();

@@ -10,6 +10,7 @@ const INDENT: usize = 4;
 
 /// Returns the number of columns that `line` takes, without its color codes.
 fn columns(line: &str) -> usize {
+    // A color code runs from an escape character to the next `m`.
     let mut parts = line.split('\x1b');
     let first = parts.next().into_iter();
     let after_codes = parts.map(|part| part.split_once('m').map_or(part, |(_, text)| text));
@@ -47,15 +48,14 @@ impl Output {
     /// Returns `start`, `text` and a line break. What doesn't fit continues below `text`.
     pub(crate) fn wrap(&self, start: &str, text: &str) -> String {
         let line = format!("{start}{text}\n");
-        match self
-            .width
-            .filter(|_| !self.fits(&line) && !text.trim().is_empty())
-        {
-            Some(width) => {
-                fill(start, text.split_whitespace(), columns(start), width).join("\n") + "\n"
-            }
-            None => line,
+        let Some(width) = self.width else {
+            return line;
+        };
+        if self.fits(&line) || text.trim().is_empty() {
+            return line;
         }
+
+        fill(start, text.split_whitespace(), columns(start), width).join("\n") + "\n"
     }
 
     /// Returns the formatted `table` if it fits, and otherwise each of its `rows` as a record.
@@ -112,6 +112,8 @@ impl Output {
     /// Wraps a `help` text: its prose, its descriptions of commands and flags, and its examples.
     pub(crate) fn wrap_help(&self, help: &str) -> String {
         let is_prose = |line: &str| !line.is_empty() && !line.starts_with(' ');
+
+        // Consecutive lines of prose form one paragraph. Any other line is wrapped on its own.
         let lines = help.lines().collect::<Vec<_>>();
         lines
             .chunk_by(|one, next| is_prose(one) && is_prose(next))
@@ -125,10 +127,12 @@ impl Output {
         let indent = part.len() - text.len();
 
         // A wrapped example must still work if it is pasted into a shell.
-        if let Some(width) = self
-            .width
-            .filter(|_| text.starts_with("$ ") && !self.fits(part))
+        let is_example = text.starts_with("$ ");
+        if let Some(width) = self.width
+            && is_example
+            && !self.fits(part)
         {
+            // Leave two columns for a space and the shell's continuation character.
             let words = text.split_whitespace();
             let lines = fill(
                 &part[..indent],
@@ -143,7 +147,8 @@ impl Output {
         let description = text
             .split_once("  ")
             .map_or(text, |(_, rest)| rest.trim_start());
-        self.wrap(&part[..part.len() - description.len()], description)
+        let before_description = &part[..part.len() - description.len()];
+        self.wrap(before_description, description)
     }
 }
 
