@@ -37,13 +37,14 @@ impl BackupSource {
         Ok(Self { listing, endpoint })
     }
 
-    /// Ranks the sources: a quorum counts most, and then the newest file.
-    fn rank(&self) -> (bool, Option<i64>) {
+    fn has_quorum(&self) -> bool {
+        self.listing.problem.is_empty()
+    }
+
+    /// Returns the Unix time of the newest file, or `None` if there are no files.
+    fn newest_file_time(&self) -> Option<i64> {
         let files = self.listing.members.iter().flat_map(|member| &member.files);
-        (
-            self.listing.problem.is_empty(),
-            files.map(|file| file.time).max(),
-        )
+        files.map(|file| file.time).max()
     }
 }
 
@@ -59,8 +60,7 @@ impl Client {
         .with_timeout(LISTING_TIMEOUT);
 
         let first = BackupSource::read(self.send(&call).await?).await;
-        let has_quorum = |source: &BackupSource| source.listing.problem.is_empty();
-        if first.as_ref().is_ok_and(has_quorum) || self.endpoints.len() == 1 {
+        if first.as_ref().is_ok_and(BackupSource::has_quorum) || self.endpoints.len() == 1 {
             return first;
         }
 
@@ -69,7 +69,9 @@ impl Client {
             BackupSource::read(self.attempt(endpoint, &call).await?).await
         });
         let sources = join_all(requests).await.into_iter().flatten();
-        match sources.max_by_key(BackupSource::rank) {
+
+        // Prefer a node with a quorum, and among equals the one that lists the newest file.
+        match sources.max_by_key(|source| (source.has_quorum(), source.newest_file_time())) {
             Some(best) => Ok(best),
             None => first,
         }

@@ -116,6 +116,7 @@ impl ServerPermit<'_> {
 
 impl Drop for ServerPermit<'_> {
     fn drop(&mut self) {
+        // The probe was cancelled, so let the next request probe the server immediately.
         if self.is_probe {
             let now = self.balancer.clock.elapsed();
             self.balancer.lock()[self.index] = State::SkippedUntil(now);

@@ -1,4 +1,14 @@
 //! Sends requests, with retries and failover between servers.
+//!
+//! [`Client::send`] is the usual entry point. It builds on these layers, from the outside in:
+//!
+//! 1. `first_response` tries a list of servers, one after the other.
+//! 2. `send_with_notice` notifies the user if one server is slow.
+//! 3. `send_with_retries` repeats the request on that server.
+//! 4. [`Client::attempt`] sends it once.
+//!
+//! A failed attempt may still have made its change. [`PossibleEffect`] tracks that across all
+//! attempts, so that the final error can say that the result is unknown.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,6 +32,7 @@ use crate::{RESPONSE_BYTES_MAX, read};
 /// The failures of the servers that one request has tried so far.
 #[derive(Default)]
 struct Failures {
+    /// The last error response (`Ok`), or else the last error. `None` if no server was tried.
     most_informative: Option<Result<ServerResponse, ClientError>>,
     /// Indices of the servers that have accepted no connection or have responded with 503, and have
     /// not been retried since.
@@ -42,19 +53,27 @@ impl Failures {
             _ => {}
         }
 
-        if result.is_ok() || !matches!(self.most_informative, Some(Ok(_))) {
+        let is_response = result.is_ok();
+        if is_response || !self.has_error_response() {
             self.most_informative = Some(result);
         }
+    }
+
+    /// Returns whether any server has responded, though with an error status.
+    fn has_error_response(&self) -> bool {
+        matches!(self.most_informative, Some(Ok(_)))
     }
 }
 
 /// Whether a failed attempt of a request may have taken effect all the same.
 #[derive(Default)]
-struct PossibleEffect(bool);
+struct PossibleEffect {
+    is_possible: bool,
+}
 
 impl PossibleEffect {
     fn record(&mut self, result: &Result<ServerResponse, ClientError>) {
-        self.0 |= match result {
+        self.is_possible |= match result {
             Ok(response) => response.may_have_failed_midway(),
             Err(error) => error.is_connection() && !error.is_unsent(),
         };
@@ -68,7 +87,7 @@ impl PossibleEffect {
         call: &Call,
         result: Result<ServerResponse, ClientError>,
     ) -> Result<ServerResponse, ClientError> {
-        if !self.0 || !call.is_change() {
+        if !self.is_possible || !call.is_change() {
             return result;
         }
 
@@ -85,8 +104,10 @@ impl PossibleEffect {
 /// What to do if a server accepts no connection, is silent, or responds with 503.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnRefusal {
+    /// Retry on the same server.
     Retry,
-    Return,
+    /// Return the failure immediately, so that the caller can try another server.
+    FailOver,
 }
 
 impl Client {
@@ -102,6 +123,7 @@ impl Client {
         let start = usize::try_from(retry::random_number()).unwrap_or(0) % self.endpoints.len();
         let order = balancer.server_order(start);
 
+        // Begin with the servers that have not failed recently.
         let mut failures = Failures::default();
         let healthy = order
             .iter()
@@ -110,9 +132,10 @@ impl Client {
         let mut response = self.first_response(healthy, call, &mut failures).await;
 
         let force = |index| balancer.force_acquire(index);
-        if response.is_none() && failures.most_informative.is_none() {
-            // All servers have failed recently. Try each once, without the extra entry for the
-            // preferred server.
+        let has_tried_any = response.is_some() || failures.most_informative.is_some();
+        if !has_tried_any {
+            // All servers have failed recently, so try each once anyway. `order` may begin with an
+            // extra entry for the preferred server, but its end lists every server once.
             let all_servers = order[order.len() - self.endpoints.len()..].iter().copied();
             response = self
                 .first_response(all_servers.map(force), call, &mut failures)
@@ -132,7 +155,7 @@ impl Client {
         }
 
         // If no server has responded, give those that were slow to connect the full timeout.
-        let has_response = response.is_some() || matches!(failures.most_informative, Some(Ok(_)));
+        let has_response = response.is_some() || failures.has_error_response();
         if !has_response && !failures.slow.is_empty() && self.allow_slow_connections() {
             let slow = std::mem::take(&mut failures.slow).into_iter();
             response = self
@@ -210,6 +233,7 @@ impl Client {
         call: &Call,
         parse: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Vec<Result<(T, Duration), ClientError>> {
+        // This loop runs at most twice, because `allow_slow_connections` returns true only once.
         loop {
             let requests = self.endpoints.iter().map(|endpoint| async move {
                 let start = Instant::now();
@@ -239,7 +263,8 @@ impl Client {
         }
     }
 
-    /// Gives all later connections the full timeout. Returns false if they already had it.
+    /// Gives all later connections the full timeout, instead of the short one for a failover.
+    /// Returns false if they already had it.
     fn allow_slow_connections(&self) -> bool {
         self.fails_over_quickly.swap(false, Ordering::Relaxed)
     }
@@ -258,7 +283,7 @@ impl Client {
                 .send_with_notice(
                     &self.endpoints[index],
                     call,
-                    OnRefusal::Return,
+                    OnRefusal::FailOver,
                     &mut failures.possible_effect,
                 )
                 .await;
@@ -334,7 +359,7 @@ impl Client {
                 Ok(response) => response.status() == 503,
                 Err(error) => error.is_unsent() || error.is_timeout(),
             };
-            let fails_over = on_refusal == OnRefusal::Return && is_unavailable;
+            let fails_over = on_refusal == OnRefusal::FailOver && is_unavailable;
             if fails_over || attempts == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }

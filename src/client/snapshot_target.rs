@@ -1,5 +1,10 @@
 //! Decides what happens to an existing file when a snapshot is saved at its path. A file is
 //! replaced only if it is known to hold nothing that would be lost.
+//!
+//! The decision is a [`Verdict`], and has two steps. First, the headers and key counts of the old
+//! and the new snapshot are compared. Then the server checks whether the old file has keys that the
+//! cluster lacks. Unless the verdict is to replace the file, both snapshots stay on disk, and one
+//! of them gets another name.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -88,7 +93,8 @@ impl Client {
             Verdict::Refuse(reason) => reason,
         };
 
-        // An earlier run may have saved the only copy of a key under the other name.
+        // The existing file stays, so save the new snapshot as `PATH.new`. An earlier run may have
+        // saved the only copy of a key there, so a file at that path needs a verdict too.
         let mut instead = with_suffix(&path, ".new");
         let reason_to_keep = match self.verdict_for(&instead, new).await {
             Ok(Verdict::Replace) => None,
@@ -142,6 +148,7 @@ impl Client {
     /// Looks for keys that only the snapshot file at `path` has, with a dry run of a merge.
     async fn compare_with_cluster(&self, path: &Path, old: &SnapshotInfo) -> Verdict {
         let summary = old.summary.as_ref();
+        // The snapshot of a cluster with an external keystore may have no keys to lose.
         if summary.is_some_and(|old| old.keys == 0 && old.keys_elsewhere) {
             return Verdict::Replace;
         }
@@ -153,7 +160,10 @@ impl Client {
             // A server compares one file at a time. It responds with 404 or 409 if another job has
             // interfered.
             let status = comparison.as_ref().err().and_then(ClientError::status);
-            if summary.is_none() || !matches!(status, Some(404 | 409)) {
+            let has_interfered = matches!(status, Some(404 | 409));
+            // Without a summary, the server can't decrypt the file or is too old to inspect it.
+            let is_worth_retrying = has_interfered && summary.is_some();
+            if !is_worth_retrying {
                 break;
             }
             (self.pause)(retry::delay()).await;
@@ -237,19 +247,17 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Returns why the existing snapshot file should not be overwritten, or `None` if overwriting is
-/// safe.
+/// Compares the headers and key counts of two snapshots. Returns why the `old` one should not be
+/// overwritten, or `None` if they show no reason.
 ///
-/// A regular backup job is blocked only if many keys were lost, or if the new snapshot may be
-/// `stale`.
+/// A regular backup job is blocked only if more than half of the keys are gone, or if the new
+/// snapshot may be `stale`.
 fn reason_not_to_replace(
     old: &SnapshotInfo,
     new: &SnapshotInfo,
     stale: Option<&StaleSnapshot>,
 ) -> Option<String> {
-    let key_count = |info: &SnapshotInfo| info.summary.as_ref().map(|summary| summary.keys);
-    let old_keys = key_count(old);
-    let new_keys = key_count(new);
+    let old_keys = old.summary.as_ref().map(|summary| summary.keys);
     if old_keys == Some(0) {
         return None;
     }
@@ -262,16 +270,22 @@ fn reason_not_to_replace(
         return Some(format!("the new snapshot may be older: {stale}"));
     }
 
-    match (old_keys, new_keys?) {
-        (Some(old), new) if new < old.div_ceil(2) => Some(format!(
-            "the old snapshot has {old} keys, and the new one {new}"
-        )),
-        (Some(_), _) => None,
-        // The old snapshot is encrypted with a root key that the server no longer has.
-        (None, 0) if !new.summary.as_ref()?.keys_elsewhere => {
-            Some("the new snapshot has no keys".to_owned())
+    // Without a summary of the new snapshot, there is no count to compare.
+    let new_summary = new.summary.as_ref()?;
+    let new_keys = new_summary.keys;
+    match old_keys {
+        Some(old_keys) => {
+            let has_lost_most_keys = new_keys < old_keys.div_ceil(2);
+            has_lost_most_keys.then(|| {
+                format!("the old snapshot has {old_keys} keys, and the new one {new_keys}")
+            })
         }
-        (None, _) => None,
+        // The old snapshot is encrypted with a root key that the server no longer has, so its
+        // number of keys is unknown.
+        None => {
+            let lacks_all_keys = new_keys == 0 && !new_summary.keys_elsewhere;
+            lacks_all_keys.then(|| "the new snapshot has no keys".to_owned())
+        }
     }
 }
 
@@ -302,7 +316,8 @@ mod tests {
 
     #[test]
     fn replacing_a_backup_is_rejected_only_if_keys_would_be_lost() {
-        // Each snapshot is given by its cluster and its number of keys, if that is known.
+        // Each snapshot is written as (cluster ID, number of keys). The number is `None` if the
+        // server can't summarize the snapshot. `expected` is the reason not to replace `old`.
         for (old, new, expected) in [
             ((1, Some(9)), (1, Some(9)), None),
             ((1, Some(9)), (1, Some(5)), None),

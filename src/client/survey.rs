@@ -40,6 +40,7 @@ impl Client {
         let call = Call::new(Method::POST, routes::RELOAD).with_timeout(RELOAD_TIMEOUT);
         let requests = self.endpoints.iter().map(|endpoint| async {
             let mut response = self.attempt_with(&self.transport, endpoint, &call).await?;
+            // A reload that was not applied has an error status, but its body is still a report.
             if response.status() != NOT_APPLIED_STATUS {
                 response = response.into_success().await?;
             }
@@ -63,6 +64,8 @@ impl Client {
 
         self.prefetch_addresses().await;
 
+        // Don't let one silent server delay the diagnosis. A server is late once `SHORT_TIMEOUT`
+        // has passed and another server has sent its survey. A request for a bundle is never late.
         let has_survey = watch::Sender::new(false);
         let wait_until_late = async || {
             tokio::time::sleep(SHORT_TIMEOUT).await;

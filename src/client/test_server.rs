@@ -24,6 +24,7 @@ use tokio_rustls::server::TlsStream;
 pub struct Request {
     /// Method and target.
     pub line: String,
+    /// Request line and headers, in lower case.
     pub head: String,
     pub body: String,
     /// Identity of the certificate that the client presented.

@@ -1,4 +1,7 @@
 //! Tests of the client against servers with canned responses, over real sockets.
+//!
+//! [`Server::start`] takes a closure that gets the number of earlier requests and the request, and
+//! returns the raw response. An empty response (`Vec::new()`) only closes the connection.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -61,6 +64,7 @@ fn client(servers: &[&Server]) -> (Client, Arc<AtomicUsize>) {
     )
 }
 
+/// Builds an error response in the JSON format of the API.
 fn refusal(status: u16, message: &str) -> Vec<u8> {
     json(
         status,

@@ -255,11 +255,15 @@ fn redirect_target(
         }
         _ => false,
     };
+    if !follows {
+        return Ok(None);
+    }
+
     let location = response
         .headers()
         .get(LOCATION)
         .and_then(|location| location.to_str().ok());
-    let Some(location) = location.filter(|_| follows) else {
+    let Some(location) = location else {
         return Ok(None);
     };
 
@@ -352,10 +356,11 @@ impl ServerResponse {
 
     /// Reads the body. Fails if it exceeds `limit` bytes.
     pub(crate) async fn read(&mut self, limit: usize) -> Result<Zeroizing<Vec<u8>>, ClientError> {
-        match self.read_up_to(limit).await? {
-            (body, true) => Ok(body),
-            (_, false) => Err(ClientError::ResponseTooLarge { limit }),
+        let (body, is_complete) = self.read_up_to(limit).await?;
+        if !is_complete {
+            return Err(ClientError::ResponseTooLarge { limit });
         }
+        Ok(body)
     }
 
     /// Returns the next chunk of the body, or `None` at its end.
