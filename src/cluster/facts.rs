@@ -169,6 +169,7 @@ impl ClusterAdmin {
     pub fn has_usable_version(&self, name: &str, number: u32) -> bool {
         match self.version_stage(name, number) {
             Some(stage) => matches!(stage, VersionStage::Added | VersionStage::Used),
+            // The first version of a key may have no record of its own.
             None => number == FIRST_VERSION && self.has_key(name),
         }
     }

@@ -95,7 +95,8 @@ pub struct ClusterStatusView {
     pub problem: Option<String>,
     /// Whether this node's data directory was deleted or moved.
     pub is_directory_lost: bool,
-    /// Names of the essential keys, each with whether its mark has ended.
+    /// Names of the keys that are marked for use without a quorum, each with whether that mark has
+    /// been ended.
     pub essential_keys: Vec<(String, bool)>,
     /// The sites of the members, and the takeover if there is one.
     pub sites: Sites,
@@ -111,15 +112,15 @@ impl ClusterAdmin {
     pub async fn overview(&self) -> ClusterStatusView {
         // Read the index directly after the barrier, because an unresponsive member delays the
         // other two results.
-        let read_index = async {
+        let catch_up = async {
             self.raft
                 .reads()
                 .read_barrier()
                 .await
                 .map(|()| self.raft.local().applied_index())
         };
-        let (quorum, (reachable, unreachable), level) = futures_util::future::join3(
-            read_index,
+        let (read_index, (reachable, unreachable), level) = futures_util::future::join3(
+            catch_up,
             self.raft.members().member_reports(),
             self.raft.levels().level_view(),
         )
@@ -127,6 +128,7 @@ impl ClusterAdmin {
 
         let view = self.raft.local().view();
         let is_disk_full = self.raft.local().is_disk_full();
+        // `reachable` doesn't include this node.
         let is_any_unreachable = reachable.len() + 1 < view.members.len();
 
         let phase = self.raft.phase();
@@ -164,7 +166,8 @@ impl ClusterAdmin {
             None => Vec::new(),
         };
 
-        let health = match quorum {
+        // The read barrier succeeds only with a quorum. The first arm that matches decides.
+        let health = match read_index {
             Err(ClusterError::NotMember) => Health::NotAMember,
             _ if !view.is_member() => Health::NotAMember,
             // A node with a full disk accepts no entries, so it can't catch up with the leader even
@@ -194,7 +197,7 @@ impl ClusterAdmin {
             root_problem,
             old_records,
             erasure_in_hours: state.hours_until_erasure(),
-            read_index: quorum.ok(),
+            read_index: read_index.ok(),
             former_members: former_members
                 .into_iter()
                 .map(|record| record.name)
@@ -214,8 +217,8 @@ impl ClusterAdmin {
             sites: state.sites().clone(),
             site_lags: self.raft.members().site_lags(),
             complete_as_of: self.complete_as_of(),
-            // Different settings don't make the cluster degraded, because they also occur during a
-            // rolling restart.
+            // Report the first problem that applies. Only `problem` makes the cluster degraded.
+            // Different settings, for example, also occur during a rolling restart.
             problem: problem
                 .or(stopped_reads)
                 .or_else(|| self.raft.bootstrapper().bootstrap_wait_reason())
@@ -240,6 +243,7 @@ pub(crate) fn members_with_old_records(
     epoch: Epoch,
     purges: u64,
 ) -> Vec<String> {
+    // Without a rotation of the root key or a purge, no disk has anything to wipe.
     if epoch == FIRST_EPOCH && purges == 0 {
         return Vec::new();
     }

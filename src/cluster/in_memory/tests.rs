@@ -1,5 +1,12 @@
 //! Tests of the in-memory keystore. They also cover all key operations of a cluster, without
 //! network or disk.
+//!
+//! Many tests run a list of [`Step`]s through [`ModelHarness`], which performs each step on the
+//! keystore and on a reference model, and compares the two. Several keys can have had the same
+//! name, so the model identifies each key by a unique number, its `uid`.
+//!
+//! A *removed* key has been deleted, but can still be restored. If its name is in use again, it can
+//! be *added* to the new key, which then decrypts the ciphertexts of both.
 
 mod attributes;
 mod dotted_names;
@@ -99,6 +106,7 @@ fn an_absent_key_is_not_found() {
 
 #[test]
 fn a_key_that_could_not_be_restored_is_not_deleted() {
+    // `expected` has the hours for which the deleted key is kept, or a part of the refusal.
     for (level, deleted_for, expected) in [
         (0, RETENTION_HOURS, Err("feature level")),
         (supported(), 0, Err("cluster.keep_deleted")),
@@ -168,6 +176,7 @@ struct ModelHarness {
     root: u8,
     /// HMAC of a fixed text, by the `uid` of the key that computed it.
     hmacs: BTreeMap<usize, [u8; 32]>,
+    /// The result of each `Step::Encrypt`, with the key version that has encrypted it.
     ciphertexts: Vec<(Origin, Vec<u8>)>,
     /// Content of the snapshot file that `Step::Save` has saved.
     saved: Option<State>,
@@ -202,6 +211,7 @@ impl ModelHarness {
         }
     }
 
+    /// Performs `step` on the model and on the keystore, and checks that they agree.
     fn run(&mut self, step: &Step) {
         // Look up the ID before the model drops the removed key.
         let id = match step {
@@ -219,6 +229,8 @@ impl ModelHarness {
         self.check();
     }
 
+    /// Performs `step` on the keystore. `id` identifies the removed key that the step refers to, if
+    /// there is one.
     fn perform(&mut self, step: &Step, id: Option<u128>) -> StepResult {
         let store = &self.store;
         match step {
@@ -330,6 +342,7 @@ impl ModelHarness {
         opened
     }
 
+    /// Merges all keys of `snapshot` into the cluster.
     fn merge(&self, snapshot: &State) {
         let (seals, raft) = (&self.store.seals, &self.store.raft);
         for name in snapshot.key_names() {
@@ -347,6 +360,7 @@ impl ModelHarness {
         }
     }
 
+    /// Rotates to a new root key, encrypts all records with it, and drops the former root key.
     fn rotate_root(&mut self) {
         let (seals, raft) = (&self.store.seals, &self.store.raft);
         self.root += 1;
@@ -417,7 +431,8 @@ fn run_steps(steps: &[&[Step]]) -> ModelHarness {
     harness
 }
 
-/// Removes the key "a", creates another one, and adds the removed key to it.
+/// Removes the key "a", creates another one, encrypts with it, and adds the removed key to it. The
+/// 0 is the index among the removed keys named "a".
 const REPLACE_AND_ADD: [Step; 4] = [
     Step::Delete("a"),
     Step::Create("a"),
@@ -442,12 +457,15 @@ fn a_removed_version_of_an_added_key_can_be_restored_until_it_is_erased() {
         (&[Step::PurgeVersion("a", 1)], false),
     ] {
         let harness = run_steps(&[&remove_first_version, &REPLACE_AND_ADD, before, &restore]);
+        // The first ciphertext is the one of the removed version.
         assert_eq!(harness.decrypts("a", 0), is_restored, "{before:?}");
     }
 }
 
 #[test]
 fn a_key_that_has_too_many_parts_to_be_added_can_be_restored_under_another_name() {
+    // At most four keys can be added to another one, so the fifth attempt is refused. The key that
+    // it has removed can decrypt the first five ciphertexts.
     let mut steps: Vec<&[Step]> = vec![&[Step::Create("a"), Step::Encrypt("a")]];
     steps.extend([&REPLACE_AND_ADD[..]; 5]);
     let restore = [Step::Restore("a", 0, model::RestoreMode::As("b"))];

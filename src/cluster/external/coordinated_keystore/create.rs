@@ -21,8 +21,9 @@ use crate::migration::keystore_selector::ActiveKeyStores;
 use crate::migration::pair::KeyCreationOutcome;
 use crate::replica::Replica;
 
-/// How long a create waits for a deletion that this node has not seen. Such a deletion may take
-/// weeks, and an edge server waits only 5 s for the response.
+/// How long a creation waits for the keystore to finish deleting an earlier key of the same name,
+/// if this node has not seen the cluster request that deletion. Such a deletion may take weeks, and
+/// an edge server waits only 5 s for the response.
 const FOREIGN_DELETION_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum number of attempts to lock a name for a new key. An attempt fails if the root key is
@@ -30,6 +31,8 @@ const FOREIGN_DELETION_WAIT_MAX: Duration = Duration::from_secs(3);
 const SEAL_ATTEMPTS_MAX: usize = 3;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
+    /// Locks `name`, writes the key to the keystore, and releases the lock. Starts again if another
+    /// request holds the lock.
     pub(super) async fn create_claimed(
         &self,
         name: KeyName<'_>,
@@ -38,6 +41,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.check_key_location()?;
 
         let deadline = Instant::now() + CLAIM_WAIT_MAX;
+        // Some keystores delete in the background, and keep the name taken until they are done.
+        // Wait longer for that if the cluster itself has just deleted the key.
         let was_deleted = |state: &State| self.deletions.was_deleted(state, name.as_str());
         let deletion_deadline = match self.claims.replica().with_state(was_deleted) {
             WasDeleted::Yes => deadline,
@@ -104,6 +109,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
+    /// Tries to lock `name`. The lock holds the encrypted `value`, so that another node can finish
+    /// the creation. Returns `None` if another request holds the lock.
     async fn claim_creation(
         &self,
         name: KeyName<'_>,

@@ -25,7 +25,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         loop {
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
-            // The claim alone deletes nothing, because no other node finishes a deletion.
+            // Don't track the claim as a possible effect of the request. The claim alone deletes
+            // nothing, because no other node finishes a deletion.
             let claim = untracked(self.claim(name, PendingKeyChange::Delete));
             let claim = with_deadline(deadline, claim).await?;
             if let Some(claim) = self
@@ -62,7 +63,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 // Wait until the lock is released, because only then do other nodes drop the key
                 // from their caches.
                 let deadline = deadline.max(Instant::now() + CLAIM_RELEASE_TIMEOUT);
-                if !with_deadline(deadline, self.claims.release(claim)).await? {
+                let is_released = with_deadline(deadline, self.claims.release(claim)).await?;
+                if !is_released {
+                    // Another node has taken the lock over, and will release it.
                     self.wait_until_unclaimed(name, deadline).await?;
                 }
             }

@@ -1,7 +1,9 @@
 //! Tracks which keys have been deleted from the external keystore by any node.
 //!
 //! The replicated state counts deletions, but doesn't store the key names. The names are taken from
-//! the claims (replicated locks) that nodes hold while deleting a key.
+//! the claims (replicated locks) that nodes hold while deleting a key: when such a claim
+//! disappears, its key counts as deleted. If a claim comes and goes between two looks at the state,
+//! only the count shows the deletion, and any key may have been the deleted one.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -54,11 +56,13 @@ impl Deletions {
         let current = ObservedDeletions::of(state);
         let mut named_deletions = 0;
         for (name, id) in &seen.claims {
-            if current.claims.get(name) != Some(id) {
+            let has_ended = current.claims.get(name) != Some(id);
+            if has_ended {
                 self.names.add(name);
                 named_deletions += 1;
             }
         }
+        // The claims of the remaining deletions were never seen, so their names are unknown.
         if new_deletions > named_deletions {
             self.names.add_unnamed();
         }
@@ -162,24 +166,22 @@ mod tests {
         log.apply(bootstrap_op);
         let deletions = Deletions::starting_after(&log.state);
 
-        let [copied, seen] = [
-            ("copied", PendingKeyChange::Copy),
-            ("seen", PendingKeyChange::Delete),
-        ]
-        .map(|(name, change)| (name, log.claim(name, change)));
+        // The tracker sees two claims, and then their release. Only one of them is a deletion.
+        let copy_holder = log.claim("copied", PendingKeyChange::Copy);
+        let deletion_holder = log.claim("seen", PendingKeyChange::Delete);
         deletions.record_up_to(&log.state);
         let earlier = log.state.clone();
 
-        for (name, holder) in [copied, seen] {
-            log.release(name, holder);
-        }
+        log.release("copied", copy_holder);
+        log.release("seen", deletion_holder);
         assert_eq!(deletions.was_deleted(&log.state, "seen"), WasDeleted::Yes);
         assert_eq!(deletions.was_deleted(&log.state, "copied"), WasDeleted::No);
 
+        // An outdated state is ignored.
         deletions.record_up_to(&earlier);
         assert_eq!(deletions.was_deleted(&log.state, "copied"), WasDeleted::No);
 
-        // This node applies both entries at once.
+        // The tracker never sees this claim, because it is released before the next check.
         let holder = log.claim("missed", PendingKeyChange::Delete);
         log.release("missed", holder);
         assert_eq!(

@@ -12,6 +12,7 @@ use super::{CLAIM_WAIT_MAX, CoordinatedKeyStore};
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
+    /// Reads a key for a request. If the key is being created, waits for that creation.
     pub(super) async fn load(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         self.check_key_location()?;
 
@@ -43,9 +44,13 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Reads a key from the keystore.
     ///
-    /// A keystore replica may still return a deleted key. The read therefore goes to the primary if
-    /// the key may have been deleted recently, or if the caller needs a definitive result
-    /// (`must_be_definitive`).
+    /// `get` may be served by a keystore replica that still has a deleted key, whereas `get_newest`
+    /// queries the primary. So:
+    ///
+    /// * If this key was deleted recently, only the primary is queried.
+    /// * If it may have been deleted, or with `must_be_definitive`, the primary must confirm a key
+    ///   that `get` has found, unless the primary is down.
+    /// * Otherwise the result of `get` is returned.
     pub(super) async fn read(
         &self,
         name: KeyName<'_>,
@@ -78,8 +83,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             .is_some_and(|claim| claim.sealed().is_some())
     }
 
-    /// Copies a key that was just read to the migration target. The source's listing may omit the
-    /// key for hours.
+    /// During a migration, copies a key that was just read to the target. The background copy finds
+    /// only the keys that the source lists, and some sources omit a key for hours.
     ///
     /// If the copy fails, the next read tries again. Other nodes release any leftover lock.
     async fn copy_unlisted(&self, name: KeyName<'_>) {
@@ -91,7 +96,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         // others.
         let has_spellings = pair.from.store().properties().ignores_case
             && !pair.to.store().properties().ignores_case;
-        if pair.from.store().properties().listing_lag.is_zero() && !has_spellings {
+        let lists_late = !pair.from.store().properties().listing_lag.is_zero();
+        if !lists_late && !has_spellings {
             return;
         }
 

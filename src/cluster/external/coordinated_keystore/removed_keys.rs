@@ -1,6 +1,9 @@
-//! Restores keys into the external keystore that the cluster has kept as removed keys. These are
-//! the keys that the cluster stored before a migration, and those that were removed before it
-//! ended.
+//! Restores removed keys into the external keystore.
+//!
+//! A removed key is a deleted key that the cluster keeps for a while, so that it can be restored.
+//! A cluster with an external keystore has such keys only if it has migrated its keys there. It
+//! then keeps its own former copies as removed keys, along with the keys that were deleted before
+//! the migration ended.
 
 use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
@@ -62,6 +65,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         };
 
         match self.create_claimed(new_name, value.clone()).await {
+            // The key already exists with this value, so a repeated restore succeeds.
             Err(StoreError::Exists) if self.read(new_name, true).await? == value => {}
             result => result?,
         }

@@ -35,7 +35,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// Waits until no other capitalization of `name` is locked, then hands the caller's lock back.
     ///
     /// If nodes lock different capitalizations concurrently, the first in byte order wins. Returns
-    /// `None` if the caller must acquire the lock again.
+    /// `None` if the caller must acquire the lock again: because it has lost that race, or because
+    /// `claim` is `None`, which means that it didn't get the lock in the first place.
     pub(super) async fn extend_claim_to_all_spellings(
         &self,
         name: KeyName<'_>,

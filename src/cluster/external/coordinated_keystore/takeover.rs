@@ -1,4 +1,9 @@
 //! Finishes the changes of keys that another node has begun and abandoned.
+//!
+//! A node holds a claim (lock) on a key name while it changes the key. If the claim stays for too
+//! long, another node takes it over and settles the change: it writes the key of a creation, but
+//! doesn't carry out a deletion. During a migration, it also brings the target keystore in line
+//! with the source.
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
@@ -50,10 +55,16 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     ) -> Result<(), StoreError> {
         // A node that can't take part in a migration would write to only one of the two keystores.
         self.check_key_location()?;
+
+        // Usually `None`. Otherwise the external keystore is lost, and must not be called.
         let cluster_alone = self.cluster_if_cutting_over_alone().await;
-        let claim = self.claims.find(name.as_str());
-        let is_deletion = claim.is_some_and(|claim| claim.change == PendingKeyChange::Delete);
-        if is_deletion && cluster_alone.is_none() {
+        let uses_external_keystore = cluster_alone.is_none();
+
+        // Releasing the lock of a deletion drops the key from all caches. During an outage of the
+        // keystore, the caches have the only usable copies.
+        let abandoned = self.claims.find(name.as_str());
+        let is_deletion = abandoned.is_some_and(|claim| claim.change == PendingKeyChange::Delete);
+        if is_deletion && uses_external_keystore {
             self.check_reachable(name).await?;
         }
 
@@ -67,6 +78,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         };
 
         if let Some(sealed) = record.sealed() {
+            // The change is a creation, and the lock holds the encrypted key.
             let open = |state: &State| {
                 self.seals
                     .open(state, CLAIM_KIND, name.as_str(), sealed)
@@ -77,9 +89,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 Some(cluster) => cluster.write(&claim, name, &value).await.map(drop)?,
                 None => self.write_or_abandon(&claim, name, &value).await?,
             }
-        } else if cluster_alone.is_none()
+        } else if uses_external_keystore
             && let Some(pair) = self.active_keystores_for_holder(&claim)?.pair()
         {
+            // A deletion or a copy during a migration may have changed only one of the keystores.
             let may_remove = record.change == PendingKeyChange::Delete;
             pair.reconcile(&claim, name, may_remove)
                 .await
@@ -90,12 +103,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.claims.release(&claim).await.map(drop)
     }
 
-    /// Returns the cluster's own keystore if the cut-over to it only waits for pending changes, and
-    /// the old keystore does not respond. Returns `None` otherwise.
+    /// Returns the cluster's own keystore if a migration into the cluster is in its last step, the
+    /// cut-over, and the external keystore doesn't respond. Returns `None` otherwise.
     ///
-    /// Those changes are then settled in the cluster alone, or a lost keystore would block the
-    /// cut-over forever. No client has learned their outcome, so a deletion may or may not take
-    /// effect.
+    /// The cut-over waits for all pending changes, so a lost keystore would block it forever. The
+    /// changes are therefore settled in the cluster alone. No client has learned their outcome, so
+    /// a deletion may or may not take effect.
     async fn cluster_if_cutting_over_alone(&self) -> Option<MigrationSide<'_, R>> {
         let location = self.claims.replica().with_state(State::key_location);
         let KeyLocation::Migrating(migration) = location else {

@@ -1,5 +1,9 @@
 //! Tests of an external keystore behind a cluster. They run the real protocol against models of
 //! both, in paused time.
+//!
+//! A node takes a *claim* (lock) on a key name before it changes the key. A claim whose holder has
+//! crashed is *abandoned*, and another node finishes it. The *delete epoch* counts the finished
+//! deletions, and tells the nodes to drop keys from their caches.
 
 mod migration;
 mod model;
@@ -24,6 +28,7 @@ use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use crate::root_key::rotation::claims_batch;
 use crate::test_samples;
 
+/// A keystore with an atomic `create`, and without long delays or failures.
 const QUICK: StoreBehavior = StoreBehavior {
     is_atomic: true,
     delay: Duration::ZERO,
@@ -57,17 +62,19 @@ impl TwoNodeCluster {
         }
     }
 
-    /// Makes a claim (lock) that its holder never finishes: a creation of `value`, or a deletion if
-    /// `value` is `None`.
-    async fn abandon(&self, name: &str, value: Option<&[u8]>) {
-        let change = match value {
-            Some(value) => {
-                let sealed = self.nodes[0]
-                    .with_state(|state| self.seals.seal(state, CLAIM_KIND, name, value));
-                PendingKeyChange::Create(Sealed::from(sealed.expect("sealed")))
-            }
-            None => PendingKeyChange::Delete,
-        };
+    async fn abandon_creation(&self, name: &str, value: &[u8]) {
+        let sealed =
+            self.nodes[0].with_state(|state| self.seals.seal(state, CLAIM_KIND, name, value));
+        let change = PendingKeyChange::Create(Sealed::from(sealed.expect("sealed")));
+        self.abandon(name, change).await;
+    }
+
+    async fn abandon_deletion(&self, name: &str) {
+        self.abandon(name, PendingKeyChange::Delete).await;
+    }
+
+    /// Takes a claim (lock) for `change`, and never finishes it.
+    async fn abandon(&self, name: &str, change: PendingKeyChange) {
         let claims = Claims::new(self.nodes[1].clone());
         let claim = claims.try_claim(name, claim_record(change)).await;
         assert!(claim.expect("a claim").is_some());
@@ -140,7 +147,7 @@ async fn no_deletion_ends_while_the_keystore_is_down() {
     fixture.store.set_down(true);
     assert!(fixture.coordinated[1].delete(name("absent")).await.is_err());
     assert_eq!(fixture.claims(), 0);
-    fixture.abandon("k", None).await;
+    fixture.abandon_deletion("k").await;
     tokio::time::sleep(10 * CLAIM_TAKEOVER_AFTER).await;
     assert_eq!((fixture.claims(), fixture.delete_epoch()), (1, 0));
     fixture.store.set_down(false);
@@ -151,7 +158,7 @@ async fn no_deletion_ends_while_the_keystore_is_down() {
 async fn a_follower_ends_a_deletion_if_the_leader_does_not() {
     let fixture = TwoNodeCluster::new(QUICK);
     fixture.coordinated[0].close().await.expect("closed");
-    fixture.abandon("k", None).await;
+    fixture.abandon_deletion("k").await;
     until(|| fixture.delete_epoch() == 1).await;
 }
 
@@ -161,7 +168,7 @@ async fn a_leader_that_cannot_take_part_in_a_migration_finishes_no_creation() {
     fixture.nodes[0]
         .change(Op::BeginMigration { into_cluster: true })
         .await;
-    fixture.abandon("k", Some(b"value")).await;
+    fixture.abandon_creation("k", b"value").await;
     tokio::time::sleep(10 * CLAIM_TAKEOVER_AFTER).await;
     assert_eq!(fixture.claims(), 1);
     assert!(matches!(
@@ -183,12 +190,13 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
         let stores = fixture.coordinated.clone();
         races.spawn(async move {
             let key = format!("key-{number}");
+            // Give each creation a unique value, which shows later who has won.
             let [first, second] = [0, 1].map(|index| value(&(2 * number + index).to_be_bytes()));
             let first = stores[0].create(name(&key), first);
             let second = stores[1].create(name(&key), second);
             let (first, second) = futures_util::future::join(first, second).await;
 
-            let (winner, loser, number) = if first.is_ok() {
+            let (winner, loser, winning_value) = if first.is_ok() {
                 (first, second, 2 * number)
             } else {
                 (second, first, 2 * number + 1)
@@ -198,7 +206,7 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
 
             for store in stores {
                 let found = store.get(name(&key)).await.expect("a key");
-                assert_eq!(found.expose(), number.to_be_bytes());
+                assert_eq!(found.expose(), winning_value.to_be_bytes());
             }
         });
     }
@@ -213,7 +221,7 @@ async fn an_abandoned_creation_is_finished_by_the_next_request_for_the_key() {
     let fixture = TwoNodeCluster::new(QUICK);
     let [leader, follower] = &fixture.coordinated;
     let k = name("k");
-    fixture.abandon("k", Some(b"first")).await;
+    fixture.abandon_creation("k", b"first").await;
     let began = Instant::now();
     let created = follower.create(k, value(b"second")).await;
     assert!(matches!(created, Err(StoreError::Exists)));
@@ -222,12 +230,14 @@ async fn an_abandoned_creation_is_finished_by_the_next_request_for_the_key() {
         assert_eq!(store.get(k).await.expect("a key").expose(), b"first");
     }
     assert_eq!(fixture.claims(), 0);
+
     // A read also finishes an abandoned creation before it returns.
-    fixture.abandon("r", Some(b"read")).await;
+    fixture.abandon_creation("r", b"read").await;
     let found = follower.get(name("r")).await.expect("a key");
     assert_eq!(found.expose(), b"read");
+
     // A deletion first finishes the abandoned creation, and then deletes the key.
-    fixture.abandon("d", Some(b"gone")).await;
+    fixture.abandon_creation("d", b"gone").await;
     follower.delete(name("d")).await.expect("deleted");
     let found = leader.get(name("d")).await;
     assert!(matches!(found, Err(StoreError::NotFound)));
@@ -236,8 +246,8 @@ async fn an_abandoned_creation_is_finished_by_the_next_request_for_the_key() {
 #[tokio::test(start_paused = true)]
 async fn the_leader_finishes_abandoned_claims_in_the_background() {
     let fixture = TwoNodeCluster::new(QUICK);
-    fixture.abandon("k", Some(b"value")).await;
-    fixture.abandon("d", None).await;
+    fixture.abandon_creation("k", b"value").await;
+    fixture.abandon_deletion("d").await;
     let d = name("d");
     fixture
         .store
@@ -440,7 +450,9 @@ async fn a_node_that_refuses_its_leader_reads_and_changes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_claim_survives_a_rotation_of_the_root_key() {
     let fixture = TwoNodeCluster::new(QUICK);
-    fixture.abandon("k", Some(b"value")).await;
+    fixture.abandon_creation("k", b"value").await;
+
+    // Begin a rotation from root key 1 to root key 2.
     let node = &fixture.nodes[0];
     let next_seals = test_samples::seals(&[2, 1]);
     let new_root_id = test_samples::root_key(2).id();
@@ -450,6 +462,8 @@ async fn a_claim_survives_a_rotation_of_the_root_key() {
         node.change(begin_rotation.expect("a root")).await,
         Outcome::Done
     );
+
+    // The rotation can't end until the value in the claim is encrypted with the new root key.
     let older_records_remain = Outcome::Rejected(Rejection::RecordsOfOlderEpoch);
     assert_eq!(
         node.change(end_rotation.clone()).await,
@@ -463,6 +477,8 @@ async fn a_claim_survives_a_rotation_of_the_root_key() {
         assert_eq!(node.change(op).await, Outcome::Done);
     }
     assert_eq!(node.change(end_rotation).await, Outcome::Done);
+
+    // A read finishes the creation with the re-encrypted value.
     fixture.seals.replace(&next_seals);
     let found = fixture.coordinated[1].get(name("k")).await.expect("a key");
     assert_eq!(found.expose(), b"value");
@@ -494,6 +510,8 @@ proptest! {
     }
 }
 
+/// Performs `action` on `key`. The number of a creation is stored as the creator of the key, so
+/// that a read can report which creation it has found.
 async fn perform(store: &dyn KeyStore, key: &str, action: Action) -> ClientResponse {
     let done = |()| ClientResponse::Done;
     let response = match action {
@@ -526,7 +544,9 @@ struct Scenario {
     seals: Arc<RecordSealer>,
     store: Store,
     cluster: Arc<Cluster>,
+    /// Logical clock, which advances at the start and at the end of each call.
     clock: Arc<AtomicU64>,
+    /// History of all client calls, each with its key name.
     calls: Arc<Mutex<Vec<(&'static str, Call)>>>,
 }
 
@@ -558,6 +578,7 @@ impl Scenario {
         }
     }
 
+    /// Runs random client calls and crashes, and then checks the history of the calls.
     async fn run(self) -> Result<(), String> {
         let nodes = [true, false, false].map(|is_leader| self.cluster.node(is_leader));
         let open =

@@ -60,6 +60,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
         Ok(value)
     }
 
+    /// Returns whether the keystore may have keys that the cluster has deleted: it is not verified,
+    /// and the cluster has deleted at least one key.
     fn may_be_outdated_copy(&self) -> bool {
         let is_trusted = {
             let state = self.state();
@@ -84,6 +86,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             is_empty: false,
         };
 
+        // With a quorum, wait for the responses as long as it takes. Without one, give up early.
         let mut responses = pin!(self.members.probe(&probe));
         let responses = match tokio::time::timeout(WAIT_WITHOUT_QUORUM, &mut responses).await {
             Ok(responses) => responses,
@@ -104,19 +107,25 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// rejected only if other nodes are known to see a different one.
     async fn trust_if_verified<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         let was_probed = self.state().probed_at.is_some();
-        let verification = match &result {
-            // Don't wait for a verification: an existing key can be used without contact to the
-            // other nodes.
-            Ok(_) if was_probed => self.verification_result(),
-            Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
-                self.ensure_shared().await
+        match result {
+            Ok(value) => {
+                // Wait only for the first verification: an existing key can be used without contact
+                // to the other nodes.
+                let verification = if was_probed {
+                    self.verification_result()
+                } else {
+                    self.ensure_shared().await
+                };
+                match verification {
+                    Ok(()) | Err(NotShared::Unproven) => Ok(value),
+                    Err(problem @ NotShared::Apart { .. }) => Err(cluster_unavailable(problem)),
+                }
             }
-            Err(_) => return result,
-        };
-
-        match (result, verification) {
-            (result, Ok(())) | (result @ Ok(_), Err(NotShared::Unproven)) => result,
-            (_, Err(problem)) => Err(cluster_unavailable(problem)),
+            Err(absent @ (StoreError::NotFound | StoreError::Deleted { .. })) => {
+                self.ensure_shared().await.map_err(cluster_unavailable)?;
+                Err(absent)
+            }
+            Err(error) => Err(error),
         }
     }
 }

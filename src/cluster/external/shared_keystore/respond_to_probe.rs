@@ -1,4 +1,11 @@
 //! Compares the evidence of another member with this node's keystore.
+//!
+//! A member sends a probe to find out whether all nodes use the same external keystore. The probe
+//! can have three kinds of evidence:
+//!
+//! * the name of a marker file that the sender has just written, if its keystore is a directory;
+//! * a temporary entry that the sender has just created, which comes first in the list of keys;
+//! * the names of existing keys, each with a proof that the sender knows its value.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,33 +41,41 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
         // One of the two nodes has the wrong keystore. It may be this one, so schedule a new
         // verification.
-        if result == KeystoreProbeResult::Other
-            && !self
-                .is_reverification_scheduled
-                .swap(true, Ordering::AcqRel)
-        {
-            let probed_at = self.state().probed_at;
-            // Hold a weak reference, so that a keystore that is replaced in the meantime can be
-            // dropped.
-            let keystore = Arc::downgrade(&self);
-            drop(task::spawn_unsupervised(async move {
-                if let Some(at) = probed_at {
-                    tokio::time::sleep_until(at + KEYSTORE_REVERIFY_INTERVAL).await;
-                }
-                if let Some(keystore) = keystore.upgrade() {
-                    keystore
-                        .is_reverification_scheduled
-                        .store(false, Ordering::Release);
-                    keystore.reverify().await;
-                }
-            }));
+        if result == KeystoreProbeResult::Other {
+            self.schedule_reverification();
+        }
+        result
+    }
+
+    /// Verifies this node's keystore again in the background, unless that is already scheduled.
+    fn schedule_reverification(self: &Arc<Self>) {
+        let was_scheduled = self
+            .is_reverification_scheduled
+            .swap(true, Ordering::AcqRel);
+        if was_scheduled {
+            return;
         }
 
-        result
+        let probed_at = self.state().probed_at;
+        // Hold a weak reference, so that a keystore that is replaced in the meantime can be
+        // dropped.
+        let keystore = Arc::downgrade(self);
+        drop(task::spawn_unsupervised(async move {
+            if let Some(at) = probed_at {
+                tokio::time::sleep_until(at + KEYSTORE_REVERIFY_INTERVAL).await;
+            }
+            if let Some(keystore) = keystore.upgrade() {
+                keystore
+                    .is_reverification_scheduled
+                    .store(false, Ordering::Release);
+                keystore.reverify().await;
+            }
+        }));
     }
 
     /// Checks the evidence in `probe`: its marker file, then its temporary entry, then its keys.
     async fn compare_probe(&self, probe: &SharedKeystoreChallenge) -> KeystoreProbeResult {
+        // A missing marker file settles the question. If it is found, the keys are still compared.
         let mut has_mark = false;
         if !probe.mark.is_empty() {
             let Some(files) = self.store.files() else {
@@ -73,6 +88,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             }
         }
 
+        // `parse_proof` accepts only the name of a temporary entry. Such an entry decides alone.
         if let Some((name, proof)) = probe.keys.first()
             && let Some(name) = KeyName::parse_proof(name)
         {
@@ -93,6 +109,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
         });
         let comparisons = join_all(comparisons).await;
 
+        // The strongest evidence decides: a key with the same value, then a key with another value,
+        // then the marker file, and last a key that is missing here.
         let has = |comparison| comparisons.contains(&Some(comparison));
         if has(ProbedKey::Same) {
             return KeystoreProbeResult::Same;
@@ -132,9 +150,9 @@ impl<M: MemberProber> SharedKeyStore<M> {
     ) -> Option<ProbedKey> {
         let is_same = |value: &SecretBytes| is_proof_of(nonce, name, value, expected);
         let result = match self.store.get(name).await {
+            Ok(value) if is_same(&value) => return Some(ProbedKey::Same),
             // A replica may have an older key with this name, so query the primary.
-            Ok(value) if !is_same(&value) => self.store.get_newest(name).await,
-            Ok(_) => return Some(ProbedKey::Same),
+            Ok(_) => self.store.get_newest(name).await,
             error => error,
         };
 

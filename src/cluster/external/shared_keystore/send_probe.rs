@@ -1,4 +1,9 @@
 //! Collects evidence from this node's keystore, and sends it to the other members.
+//!
+//! The members check the evidence against their own keystores, which shows whether all nodes use
+//! the same one. A probe always has proofs for a sample of the existing keys. If the keystore is a
+//! directory, the probe also names a new marker file in it. Any other keystore can get a temporary
+//! entry instead.
 
 use std::time::Duration;
 
@@ -41,14 +46,15 @@ impl<M: MemberProber> SharedKeyStore<M> {
         // An unreachable keystore can't provide evidence.
         self.store.status().await.ok()?;
 
-        let entry = match (evidence, self.store.files()) {
-            (SharedKeystoreEvidence::Entry, None) => match ProofEntry::create(&self.store).await {
+        let is_directory = self.store.files().is_some();
+        let entry = if evidence == SharedKeystoreEvidence::Entry && !is_directory {
+            match ProofEntry::create(&self.store).await {
                 Ok(entry) => Some(entry),
-                Err(problem)
-                    if problem.is_transient() || self.state().entry_missed_at.is_some() =>
-                {
-                    return None;
-                }
+                // A later probe may be able to create the entry.
+                Err(problem) if problem.is_transient() => return None,
+                // The other nodes have missed an earlier entry, so this keystore may be a copy of
+                // theirs. Don't fall back to the keys alone, because a copy would pass that check.
+                Err(_) if self.state().entry_missed_at.is_some() => return None,
                 Err(problem) => {
                     tracing::warn!(
                         %problem,
@@ -57,8 +63,9 @@ impl<M: MemberProber> SharedKeyStore<M> {
                     );
                     None
                 }
-            },
-            _ => None,
+            }
+        } else {
+            None
         };
 
         let nonce = random::array::<16>().ok()?;
@@ -68,6 +75,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         };
 
         let (keys, is_empty) = self.sample_keys().await;
+        // The temporary entry must be the first key, because the other nodes look for it there.
         let entry_key = entry.iter().map(|entry| (&entry.name, &entry.value));
         let keys = entry_key
             .chain(keys.iter().map(|(name, value)| (name, value)))
@@ -100,6 +108,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
     /// Returns a sample of the keys in the keystore, and whether the keystore is known to be empty.
     async fn sample_keys(&self) -> (Vec<(String, SecretBytes)>, bool) {
+        // Try the names that are already known, and list the keystore only if none can be read.
         let expected = self.state().names.clone();
         let keys = self.read_existing_keys(expected).await;
         if !keys.is_empty() {

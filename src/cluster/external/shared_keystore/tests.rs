@@ -1,4 +1,7 @@
 //! Tests of keystore probes between nodes that have the same or different keystores.
+//!
+//! [`FakePeers::add`] names the nodes `node1`, `node2` and so on, whereas [`FakePeers::set`] counts
+//! them from 0. Nodes use the same keystore only if they share one instance or one directory.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -33,6 +36,7 @@ enum FakePeer {
 #[derive(Clone, Default)]
 struct FakePeers {
     nodes: Arc<Mutex<Vec<(String, FakePeer)>>>,
+    /// Name of the node that sends its probes through this instance.
     own: String,
     /// Whether the cluster has a quorum.
     has_quorum: Arc<AtomicBool>,
@@ -43,6 +47,7 @@ impl FakePeers {
         self.nodes.lock().expect("a lock")
     }
 
+    /// Adds a node that uses `store`, and returns it.
     fn add(&self, store: Arc<dyn KeyStore>) -> Arc<SharedKeyStore<Self>> {
         let own = format!("node{}", self.nodes().len() + 1);
         let members = Self {
@@ -55,6 +60,7 @@ impl FakePeers {
         node
     }
 
+    /// Changes how the node at `index` responds to probes.
     fn set(&self, index: usize, peer: FakePeer) {
         self.nodes()[index].1 = peer;
     }
@@ -124,6 +130,8 @@ fn value() -> SecretBytes {
     SecretBytes::new(b"value".to_vec())
 }
 
+/// Verifies the keystore of `node`. Returns the nodes that see a different one, or nothing if the
+/// verification succeeds.
 async fn mismatching_nodes(node: &SharedKeyStore<FakePeers>) -> Vec<String> {
     match node.verify_shared().await {
         Ok(()) => Vec::new(),
@@ -196,8 +204,9 @@ async fn nodes_with_separate_directories_serve_no_keys() {
     }
 }
 
-/// Each keystore is described by its letter and the value of its key. Keystores with the same keys
-/// can still differ.
+/// Each case lists the keystores of three nodes, and the nodes that the first one reports as
+/// mismatching. Nodes with the same label share a keystore. The digit of a label is the value of
+/// the only key: "a1" and "b1" are two keystores with the same content, and "a" is an empty one.
 #[tokio::test]
 async fn keystore_services_are_distinguished_by_a_temporary_entry() {
     for (stores, expected) in [
@@ -210,11 +219,14 @@ async fn keystore_services_are_distinguished_by_a_temporary_entry() {
         (["a", "b", "b"], &["node2", "node3"]),
         (["a1", "a1", "b2"], &[]),
     ] {
-        let (peers, mut stores_by_label, mut nodes) =
-            (FakePeers::default(), HashMap::new(), Vec::new());
-        for store in stores {
-            let new = memory(&store[1..]).await;
-            nodes.push(peers.add(Arc::clone(stores_by_label.entry(store).or_insert(new))));
+        let peers = FakePeers::default();
+        let mut stores_by_label = HashMap::new();
+        let mut nodes = Vec::new();
+        for label in stores {
+            let key_value = &label[1..];
+            let new = memory(key_value).await;
+            let store = stores_by_label.entry(label).or_insert(new);
+            nodes.push(peers.add(Arc::clone(store)));
         }
         assert_eq!(mismatching_nodes(&nodes[0]).await, expected, "{stores:?}");
     }
@@ -237,6 +249,7 @@ async fn a_member_with_a_hanging_keystore_does_not_prevent_the_verification() {
     let [first, ..] = [(); 3].map(|()| peers.add(Arc::clone(&store) as Arc<dyn KeyStore>));
     peers.set(2, FakePeer::Hanging(Duration::from_secs(7)));
     let verify = || tokio::time::timeout(Duration::from_secs(10), first.verify_shared());
+    // The two probes take longer than the first caller waits, but continue in the background.
     assert!(verify().await.is_err());
     verify().await.expect("in time").expect("verified");
     assert_eq!(store.entry_count(), 0, "nothing is left behind");

@@ -1,4 +1,9 @@
 //! Decides when to probe the other members, and whether their responses confirm the keystore.
+//!
+//! A probe asks the other members whether they see the same external keystore as this node. A
+//! verification has up to two steps. It first compares some existing keys, which a copy of the
+//! keystore would have too. To rule out a copy, it then creates a temporary entry, which the other
+//! members must find.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,16 +121,22 @@ impl<M: MemberProber> SharedKeyStore<M> {
         let called_at = Instant::now();
         let guard = Arc::clone(&self.verification_lock).lock_owned().await;
 
-        let (probed_at, is_unproven) = {
+        let (probed_at, has_verdict) = {
             let state = self.state();
             (
                 state.probed_at,
-                matches!(state.status, VerificationStatus::Unproven),
+                state.status != VerificationStatus::Unproven,
             )
         };
         if let Some(probed_at) = probed_at {
+            // Another verification has finished while this call waited for the lock.
+            if probed_at >= called_at {
+                return;
+            }
+
             let next_probe_at = probed_at + KEYSTORE_VERIFY_INTERVAL;
-            if probed_at >= called_at || (Instant::now() < next_probe_at && !is_unproven) {
+            let is_recent = Instant::now() < next_probe_at;
+            if is_recent && has_verdict {
                 return;
             }
             tokio::time::sleep_until(next_probe_at).await;
@@ -165,42 +176,51 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// `None` if the last result still applies.
     async fn probe_keys_and_entry(&self) -> Option<VerificationStatus> {
         let (status, other_count) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
-        // A directory needs no temporary entry, because the probe has tested it with a marker file.
-        // A keystore service needs one: two services can both be empty, or have copies of the same
-        // keys.
-        if status != VerificationStatus::Proven || other_count == 0 || self.store.files().is_some()
-        {
+        if status != VerificationStatus::Proven || other_count == 0 {
             return Some(status);
         }
 
-        // Create entries less often, because they cost money or leave records in some keystores.
+        // A directory needs no temporary entry, because the probe has tested it with a marker file.
+        // A keystore service needs one: two services can both be empty, or have copies of the same
+        // keys.
+        if self.store.files().is_some() {
+            return Some(status);
+        }
+
+        // If the other nodes have missed an entry, wait before creating the next one, because
+        // entries cost money or leave records in some keystores.
         let missed_at = self.state().entry_missed_at;
         if missed_at.is_some_and(|at| at.elapsed() < KEYSTORE_REVERIFY_INTERVAL) {
             return None;
         }
 
         let (status, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
-        let is_unproven = status == VerificationStatus::Unproven;
-        let is_missed =
-            matches!(status, VerificationStatus::Apart(_)) || (is_unproven && missed_at.is_some());
-        self.state().entry_missed_at = is_missed.then(Instant::now);
-
-        // A keystore that has been found to be a copy stays rejected until the other nodes see an
-        // entry.
-        if is_unproven && is_missed {
-            None
-        } else {
-            Some(status)
+        match status {
+            VerificationStatus::Apart(_) => {
+                self.state().entry_missed_at = Some(Instant::now());
+                Some(status)
+            }
+            // A keystore that has been found to be a copy stays rejected until the other nodes see
+            // an entry.
+            VerificationStatus::Unproven if missed_at.is_some() => {
+                self.state().entry_missed_at = Some(Instant::now());
+                None
+            }
+            VerificationStatus::Unproven | VerificationStatus::Proven => {
+                self.state().entry_missed_at = None;
+                Some(status)
+            }
         }
     }
 
     /// Probes the other nodes, and repeats that if they seem to have another keystore, because keys
     /// that are created or deleted during a probe have the same effect. Also returns the number of
-    /// the other nodes.
+    /// nodes that were probed, which is 0 if no probe could be sent.
     async fn probe_twice(&self, evidence: SharedKeystoreEvidence) -> (VerificationStatus, usize) {
         let was_proven = self.state().status == VerificationStatus::Proven;
         let probe = async || match self.send_probe(evidence).await {
             Some(responses) => (evaluate_responses(&responses, was_proven), responses.len()),
+            // A probe that can't be sent doesn't overturn an earlier confirmation.
             None if was_proven => (VerificationStatus::Proven, 0),
             None => (VerificationStatus::Unproven, 0),
         };
@@ -230,23 +250,28 @@ pub(super) fn evaluate_responses(
             .count()
     };
 
-    let others: Vec<String> = responses
+    let dissenters: Vec<String> = responses
         .iter()
         .filter(|(_, response)| *response == KeystoreProbeResult::Other)
         .map(|(name, _)| name.clone())
         .collect();
 
     let majority_size = majority(responses.len());
+    // This node counts towards the majority too.
     let same = count(KeystoreProbeResult::Same) + 1;
     // Nodes of older releases can't evaluate a probe. Count them as agreeing, so that upgrades
     // work.
     let not_dissenting = same + count(KeystoreProbeResult::Unknown);
 
-    match others.len() {
-        _ if same >= majority_size => VerificationStatus::Proven,
-        0 if not_dissenting >= majority_size => VerificationStatus::Proven,
-        dissenters if was_proven && dissenters < majority_size => VerificationStatus::Proven,
-        0 => VerificationStatus::Unproven,
-        _ => VerificationStatus::Apart(others),
+    let is_confirmed =
+        same >= majority_size || (dissenters.is_empty() && not_dissenting >= majority_size);
+    let stays_confirmed = was_proven && dissenters.len() < majority_size;
+
+    if is_confirmed || stays_confirmed {
+        VerificationStatus::Proven
+    } else if dissenters.is_empty() {
+        VerificationStatus::Unproven
+    } else {
+        VerificationStatus::Apart(dissenters)
     }
 }

@@ -1,5 +1,9 @@
 //! Tests of migrations between a simulated cluster and its simulated external keystore. Some tests
 //! add clients, crashes, lost responses and delayed writes.
+//!
+//! A migration copies all keys from a source to a target, and is then *complete*. It ends with a
+//! *cut-over* to the target, or with a *roll-back* to the source. In the fixture, `store` is the
+//! external keystore itself, and `stores` are the keystores that the clients of the two nodes use.
 
 mod last_copies;
 
@@ -67,6 +71,15 @@ async fn begin(node: &Node, into_cluster: bool) {
         .expect("begun");
 }
 
+async fn begin_into_cluster(node: &Node) {
+    begin(node, true).await;
+}
+
+async fn begin_out_of_cluster(node: &Node) {
+    begin(node, false).await;
+}
+
+/// Ends the migration with a direct proposal, without comparing the keys first.
 async fn end(node: &Node, cut_over: bool) {
     let KeyLocation::Migrating(migration) = key_location(node) else {
         panic!("no migration");
@@ -75,6 +88,14 @@ async fn end(node: &Node, cut_over: bool) {
     propose(node, Op::EndMigration { id, cut_over })
         .await
         .expect("ended");
+}
+
+async fn end_with_cut_over(node: &Node) {
+    end(node, true).await;
+}
+
+async fn end_with_roll_back(node: &Node) {
+    end(node, false).await;
 }
 
 /// A leader and a follower with a shared external keystore.
@@ -87,6 +108,15 @@ struct MigrationFixture {
 }
 
 impl MigrationFixture {
+    fn with_external_keys() -> Self {
+        Self::new(true, SLOW)
+    }
+
+    fn with_keys_in_cluster() -> Self {
+        Self::new(false, SLOW)
+    }
+
+    /// Creates a cluster that starts with its keys in the external keystore if `keys_elsewhere`.
     fn new(keys_elsewhere: bool, behavior: StoreBehavior) -> Self {
         let random = Random::new(1);
         let seals = Arc::new(test_samples::seals(&[1]));
@@ -160,7 +190,7 @@ async fn keeps_the_contract_in_every_key_location() {
 /// During and after a migration out of the cluster, a deleted key can't be restored.
 #[tokio::test(start_paused = true)]
 async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() {
-    let fixture = MigrationFixture::new(false, SLOW);
+    let fixture = MigrationFixture::with_keys_in_cluster();
     let level = KEY_VERSIONS_LEVEL;
     propose(&fixture.nodes[0], Op::RaiseLevel { level })
         .await
@@ -168,7 +198,7 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
     let (store, name) = (&fixture.stores[0], KeyName::parse("k").expect("a name"));
     store.create(name, value(b"value")).await.expect("created");
 
-    begin(&fixture.nodes[0], false).await;
+    begin_out_of_cluster(&fixture.nodes[0]).await;
     let refused = store
         .change(&KeyCommand::new(name, Change::DeleteRestorably))
         .await;
@@ -178,7 +208,7 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
     );
 
     fixture.until_complete().await;
-    end(&fixture.nodes[0], true).await;
+    end_with_cut_over(&fixture.nodes[0]).await;
     let refused = store
         .change(&KeyCommand::new(name, Change::DeleteRestorably))
         .await;
@@ -191,7 +221,7 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
 
 #[tokio::test(start_paused = true)]
 async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() {
-    let fixture = MigrationFixture::new(false, SLOW);
+    let fixture = MigrationFixture::with_keys_in_cluster();
     let level = KEPT_AFTER_MIGRATION_LEVEL;
     propose(&fixture.nodes[0], Op::RaiseLevel { level })
         .await
@@ -209,7 +239,7 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
     for key in ["before", "rotated"] {
         store.delete(name(key)).await.expect("removed");
     }
-    begin(&fixture.nodes[0], false).await;
+    begin_out_of_cluster(&fixture.nodes[0]).await;
     store.delete(name("during")).await.expect("removed");
     fixture.until_complete().await;
     fixture.cut_over(false).await.expect("cut over");
@@ -221,19 +251,23 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
         .expect("removed keys");
     let names: Vec<_> = removed.iter().map(|key| &*key.name).collect();
     assert_eq!(names, keys);
-    let change = async |index: usize, change: fn(Deleted) -> Change| {
+
+    // Restores or purges the removed key named `key`.
+    let change = async |key: &str, change: fn(Deleted) -> Change| {
+        let index = keys.iter().position(|known| *known == key).expect("a key");
         let command = KeyCommand::new(name(keys[index]), change(Deleted::Key(removed[index].id)));
         store.change(&command).await
     };
     let restore = |key| Change::Restore(key, RestoreMode::OriginalName);
     // Restoring a key again has no effect.
-    for index in [0, 1, 2, 2] {
-        change(index, restore).await.expect("restored");
-        let stored = fixture.store.get(name(keys[index])).await.expect("a key");
-        assert!(stored == value(keys[index].as_bytes()), "{}", keys[index]);
+    for key in ["before", "during", "lost", "lost"] {
+        change(key, restore).await.expect("restored");
+        let stored = fixture.store.get(name(key)).await.expect("a key");
+        assert!(stored == value(key.as_bytes()), "{key}");
     }
+    // An external keystore can't hold a key with several versions.
     assert!(matches!(
-        change(3, restore).await,
+        change("rotated", restore).await,
         Err(StoreError::Refused(_))
     ));
 
@@ -242,19 +276,24 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
         .create(name("before"), value(b"other"))
         .await
         .expect("created");
-    assert!(matches!(change(0, restore).await, Err(StoreError::Exists)));
-    change(0, |key| Change::Purge(key, PurgePrecondition::Required))
-        .await
-        .expect("purged");
     assert!(matches!(
-        change(0, restore).await,
+        change("before", restore).await,
+        Err(StoreError::Exists)
+    ));
+    change("before", |key| {
+        Change::Purge(key, PurgePrecondition::Required)
+    })
+    .await
+    .expect("purged");
+    assert!(matches!(
+        change("before", restore).await,
         Err(StoreError::NotFound)
     ));
 }
 
 #[tokio::test(start_paused = true)]
 async fn keys_migrate_into_the_cluster_and_back() {
-    let fixture = MigrationFixture::new(true, SLOW);
+    let fixture = MigrationFixture::with_external_keys();
     let [leader, follower] = &fixture.stores;
     let names: Vec<String> = (0..600).map(|index| format!("k{index:03}")).collect();
     let mut creations = JoinSet::new();
@@ -264,9 +303,9 @@ async fn keys_migrate_into_the_cluster_and_back() {
     }
     creations.join_all().await;
 
-    begin(&fixture.nodes[1], true).await;
+    begin_into_cluster(&fixture.nodes[1]).await;
     fixture.until_complete().await;
-    end(&fixture.nodes[1], true).await;
+    end_with_cut_over(&fixture.nodes[1]).await;
     until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
 
     // The external keystore is no longer used.
@@ -284,9 +323,9 @@ async fn keys_migrate_into_the_cluster_and_back() {
 
     fixture.store.set_down(false);
     fixture.store.clear();
-    begin(&fixture.nodes[0], false).await;
+    begin_out_of_cluster(&fixture.nodes[0]).await;
     fixture.until_complete().await;
-    end(&fixture.nodes[0], true).await;
+    end_with_cut_over(&fixture.nodes[0]).await;
     until(|| key_location(&fixture.nodes[1]) == KeyLocation::Elsewhere).await;
 
     assert_eq!(fixture.nodes[1].with_state(|state| state.counts().keys), 0);
@@ -318,7 +357,7 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
             .expect("created");
         leader.delete(name("old")).await.expect("deleted");
 
-        end(&fixture.nodes[0], false).await;
+        end_with_roll_back(&fixture.nodes[0]).await;
         until(|| fixture.nodes.iter().all(|node| step(node).is_none())).await;
         for store in &fixture.stores {
             let found = store.get(name("new")).await.expect("a key");
@@ -336,16 +375,16 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
 /// cut-over.
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_listed_late_is_migrated() {
-    let fixture = MigrationFixture::new(true, SLOW);
+    let fixture = MigrationFixture::with_external_keys();
     let [leader, follower] = &fixture.stores;
     leader
         .create(name("fresh"), value(b"fresh"))
         .await
         .expect("created");
     fixture.store.list_late("fresh", Duration::from_secs(60));
-    begin(&fixture.nodes[0], true).await;
+    begin_into_cluster(&fixture.nodes[0]).await;
     fixture.until_complete().await;
-    end(&fixture.nodes[0], true).await;
+    end_with_cut_over(&fixture.nodes[0]).await;
     until(|| key_location(&fixture.nodes[1]) == KeyLocation::InCluster).await;
     let found = follower.get(name("fresh")).await.expect("a key");
     assert!(found == value(b"fresh"));
@@ -354,7 +393,7 @@ async fn a_key_that_is_listed_late_is_migrated() {
 /// GCP may list a key only hours after it was created.
 #[tokio::test(start_paused = true)]
 async fn an_unlisted_key_is_migrated_when_it_is_read() {
-    let fixture = MigrationFixture::new(true, SLOW);
+    let fixture = MigrationFixture::with_external_keys();
     let [leader, follower] = &fixture.stores;
     leader
         .create(name("hidden"), value(b"hidden"))
@@ -364,11 +403,11 @@ async fn an_unlisted_key_is_migrated_when_it_is_read() {
         .store
         .list_late("hidden", Duration::from_secs(12 * 3600));
     fixture.store.set_lag(Duration::from_secs(60));
-    begin(&fixture.nodes[0], true).await;
+    begin_into_cluster(&fixture.nodes[0]).await;
     until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Copying)).await;
     follower.get(name("hidden")).await.expect("a key");
     fixture.until_complete().await;
-    end(&fixture.nodes[0], true).await;
+    end_with_cut_over(&fixture.nodes[0]).await;
     until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
     let found = leader.get(name("hidden")).await.expect("a key");
     assert!(found == value(b"hidden"));
@@ -377,7 +416,7 @@ async fn an_unlisted_key_is_migrated_when_it_is_read() {
 /// The cluster is case-sensitive, and clients keep using their own spelling of a name.
 #[tokio::test(start_paused = true)]
 async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() {
-    let fixture = MigrationFixture::new(true, SLOW);
+    let fixture = MigrationFixture::with_external_keys();
     fixture.store.ignore_case();
     let [leader, follower] = &fixture.stores;
     for key in ["kept", "gone"] {
@@ -387,7 +426,7 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
             .expect("created");
     }
 
-    begin(&fixture.nodes[0], true).await;
+    begin_into_cluster(&fixture.nodes[0]).await;
     until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Copying)).await;
     for key in ["KEPT", "GONE"] {
         follower.get(name(key)).await.expect("a key");
@@ -395,7 +434,7 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
     leader.delete(name("Gone")).await.expect("deleted");
 
     fixture.until_complete().await;
-    end(&fixture.nodes[0], true).await;
+    end_with_cut_over(&fixture.nodes[0]).await;
     until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
 
     for key in ["kept", "KEPT"] {
@@ -412,7 +451,7 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
 /// completing.
 #[tokio::test(start_paused = true)]
 async fn a_conflicting_key_in_the_target_is_not_replaced() {
-    let fixture = MigrationFixture::new(false, SLOW);
+    let fixture = MigrationFixture::with_keys_in_cluster();
     let [leader, follower] = &fixture.stores;
     leader
         .create(name("k"), value(b"right"))
@@ -429,7 +468,7 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
         .await
         .expect("created");
 
-    begin(&fixture.nodes[0], false).await;
+    begin_out_of_cluster(&fixture.nodes[0]).await;
     let deadline = Instant::now() + Duration::from_secs(300);
     while Instant::now() < deadline {
         let found = follower.get(name("k")).await.expect("a key");
@@ -524,11 +563,11 @@ async fn all_keys_are_compared_before_a_cut_over() {
 /// source.
 #[tokio::test(start_paused = true)]
 async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
-    let fixture = MigrationFixture::new(true, SLOW);
+    let fixture = MigrationFixture::with_external_keys();
     let [leader, follower] = &fixture.stores;
     let k = name("k");
     leader.create(k, value(b"v")).await.expect("created");
-    begin(&fixture.nodes[0], true).await;
+    begin_into_cluster(&fixture.nodes[0]).await;
     fixture.until_complete().await;
     until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
     fixture.store.set_down(true);
@@ -565,6 +604,7 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
 
         begin(&fixture.nodes[0], keys_elsewhere).await;
         until(|| step(&fixture.nodes[0]) == Some(MigrationStep::Copying)).await;
+        // Cancel each deletion 4 ms later than the one before, to interrupt them at every step.
         for (index, key) in (1..).zip(&names) {
             let deleted = follower.delete(name(key));
             let _ = timeout(index * Duration::from_millis(4), deleted).await;
@@ -591,13 +631,13 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
 /// While the source keystore is down, keys that were copied are served from the target.
 #[tokio::test(start_paused = true)]
 async fn copied_keys_are_served_while_the_source_keystore_is_down() {
-    let fixture = MigrationFixture::new(true, SLOW);
+    let fixture = MigrationFixture::with_external_keys();
     let [leader, follower] = &fixture.stores;
     leader
         .create(name("k"), value(b"v"))
         .await
         .expect("created");
-    begin(&fixture.nodes[0], true).await;
+    begin_into_cluster(&fixture.nodes[0]).await;
     fixture.until_complete().await;
     fixture.store.set_down(true);
     let found = follower.get(name("k")).await.expect("a key");
@@ -610,19 +650,19 @@ async fn copied_keys_are_served_while_the_source_keystore_is_down() {
 /// The former keystore still has version 1 of the key, and a lagging node finds that version first.
 #[tokio::test(start_paused = true)]
 async fn a_missing_version_is_read_from_the_current_key_location() {
-    let fixture = MigrationFixture::new(true, SLOW);
+    let fixture = MigrationFixture::with_external_keys();
     let [leader, follower] = &fixture.stores;
     leader
         .create(name("k"), value(b"1"))
         .await
         .expect("created");
 
-    begin(&fixture.nodes[0], true).await;
+    begin_into_cluster(&fixture.nodes[0]).await;
     fixture.until_complete().await;
     until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
 
     fixture.nodes[1].set_lag(true);
-    end(&fixture.nodes[0], true).await;
+    end_with_cut_over(&fixture.nodes[0]).await;
     until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
     let level = KEY_VERSIONS_LEVEL;
     propose(&fixture.nodes[0], Op::RaiseLevel { level })
@@ -696,6 +736,8 @@ async fn operate(scenario: &Scenario, node: &Node) {
     }
 }
 
+/// Runs random client calls, crashes and steps of an operator, and then checks the history of the
+/// calls.
 async fn run_migrating(scenario: Scenario) -> Result<(), String> {
     // Disable the keystore's check for resurrected keys. The responses to clients reveal those.
     scenario.store.allow_recreated_values();
@@ -709,6 +751,7 @@ async fn run_migrating(scenario: Scenario) -> Result<(), String> {
         scenario.random.pause(Duration::from_secs(6)).await;
         let index = usize::try_from(scenario.random.below(3)).expect("small");
         match scenario.random.below(10) {
+            // Crash and restart the node.
             0 => {
                 clients[index].drain(..).for_each(|client| client.abort());
                 stores[index] = open(&nodes[index]);

@@ -82,6 +82,7 @@ pub(super) struct Node {
 #[derive(Clone, Default)]
 struct Applied {
     state: State,
+    /// The outcome of each applied entry. Their number is the applied index.
     outcomes: Vec<Outcome>,
 }
 
@@ -118,6 +119,7 @@ impl Cluster {
         state
     }
 
+    /// Appends `proposal` to the log, and returns its index. The first entry has the index 1.
     fn commit(&self, proposal: Proposal) -> usize {
         let mut log = self.log.lock().expect("a lock");
         log.push(proposal);
@@ -244,8 +246,9 @@ impl Replica for Node {
     }
 
     fn is_stale(&self) -> bool {
-        // Report staleness so that reads catch up with the leader, and are as current as reads of
-        // the external keystore.
+        // A node normally reports itself as stale, so that its reads catch up with the leader, and
+        // are as current as reads of the external keystore. A lagging node is unaware of its lag,
+        // so it reports the opposite.
         !self.lags.load(Ordering::Acquire)
     }
 
@@ -289,16 +292,17 @@ pub(super) struct Store {
 #[derive(Default)]
 struct ModelStoreState {
     current: BTreeMap<String, Vec<u8>>,
+    /// The values of all deleted keys, in order to notice one that reappears.
     removed: BTreeSet<Vec<u8>>,
     allows_recreated_values: bool,
     is_down: bool,
-    /// A name that listings omit, and the time at which it appears. `lag` is the listing lag that
-    /// the keystore reports.
+    /// A name that listings omit, and the time at which it appears.
     late: Option<(String, Instant)>,
+    /// The listing lag that the keystore reports.
     lag: Duration,
-    /// How long a name stays taken after its deletion. `taken` records when each such name becomes
-    /// free.
+    /// How long a name stays taken after its deletion.
     deletion_timeout: Duration,
+    /// When each deleted name becomes free.
     taken: BTreeMap<String, Instant>,
     violations: Vec<String>,
     /// Whether names are stored in lower case, however clients spell them.
@@ -389,6 +393,9 @@ impl Store {
     }
 
     /// Runs `call` with random delays and failures. The call continues if the caller is cancelled.
+    ///
+    /// A call pauses up to three times: before it, after it, and within a non-atomic creation. Each
+    /// pause therefore takes at most a third of the total delay.
     fn run<T: Send + 'static>(
         &self,
         call: impl Future<Output = Result<T, StoreError>> + Send + 'static,

@@ -39,7 +39,7 @@ async fn two_nodes_that_race_under_different_spellings_create_each_key_once() {
 async fn a_late_creation_does_not_resurrect_a_key_deleted_under_another_spelling() {
     let fixture = ignoring_case(QUICK);
     let [leader, follower] = &fixture.coordinated;
-    fixture.abandon("key", Some(b"value")).await;
+    fixture.abandon_creation("key", b"value").await;
     // The key is stored, so its creation may already have been acknowledged.
     fixture
         .store

@@ -11,7 +11,7 @@ impl MigrationFixture {
     /// Returns a cluster that has copied [`KEYS`] from its keystore. Unless `is_complete`, a
     /// damaged key keeps the migration from completing.
     async fn with_copied_keys(is_complete: bool) -> Self {
-        let fixture = Self::new(true, SLOW);
+        let fixture = Self::with_external_keys();
         fixture.store.allow_recreated_values();
         for key in KEYS {
             fixture.put(key, value(key.as_bytes())).await;
@@ -22,7 +22,7 @@ impl MigrationFixture {
                 .await;
         }
 
-        begin(&fixture.nodes[0], true).await;
+        begin_into_cluster(&fixture.nodes[0]).await;
         until(|| fixture.nodes[1].with_state(|state| state.counts().keys) == KEYS.len()).await;
         let expected_step = if is_complete {
             MigrationStep::Complete
