@@ -72,7 +72,8 @@ impl PolicyAdmin {
                 return Err(PolicyChangeError::GrantSecrets);
             }
 
-            // Below this level, an older member would let other clients assign the policy.
+            // Activate the rules for secrets only if all members know them. An older member would
+            // let clients that are not admins assign the policy.
             if level >= SECRETS_LEVEL {
                 policy = policy.granting_secrets();
             } else {
@@ -109,6 +110,7 @@ impl PolicyAdmin {
             .local()
             .with_state(|state| AssignedIdentities::of(name, state));
 
+        // Login roles that refer to the policy count as assignees too.
         let policies = self.authorizer.policies();
         let roles = policies
             .login_roles()

@@ -1,4 +1,8 @@
 //! The admin's commands for sites, and the facts about sites that the status and a diagnosis show.
+//!
+//! A site is a location of nodes, such as a data center. In a *takeover*, a second site continues
+//! the cluster without the first one, whose latest keys it may lack. Until the admin ends the
+//! takeover, the cluster therefore neither creates keys nor reports unknown keys as absent.
 
 use keswick_base::clock::Timestamp;
 use keswick_raft::{ClusterError, MembershipError, ProposeError};
@@ -55,8 +59,11 @@ impl ClusterAdmin {
         awaits_merge.then(|| Rejection::AwaitsMerge.to_string())
     }
 
-    /// Returns the time up to which this node has all changes. Returns `None` unless it has a site,
-    /// and has lost the quorum since its start.
+    /// Returns the time up to which this node has all changes. This is the time of its last contact
+    /// with a quorum.
+    ///
+    /// Returns `None` if the node has no site, still has a quorum, or never had one since its
+    /// start.
     pub(crate) fn complete_as_of(&self) -> Option<Timestamp> {
         let local = self.raft().local();
         let age = local.contact_age()?;
@@ -64,7 +71,8 @@ impl ClusterAdmin {
 
         // Round the age up, so that the time is never too late.
         let seconds = i64::try_from(age.as_secs()).ok()? + 1;
-        (!settings.site.is_empty() && age > settings.election_timeout_max())
+        let has_lost_quorum = age > settings.election_timeout_max();
+        (!settings.site.is_empty() && has_lost_quorum)
             .then(|| Timestamp::from_seconds(Timestamp::now().seconds - seconds))
     }
 }

@@ -9,9 +9,11 @@ use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// Returns the ID of the added key that a request to restore or purge version `number` of
-    /// `name` refers to. Returns `None` if it refers to the current key itself, which has priority
-    /// unless its own version is usable or missing.
+    /// Decides which key is meant by a request to restore or purge version `number` of `name`. The
+    /// current key and each of its added keys may all have a version with that number.
+    ///
+    /// Returns the ID of the added key whose version is disabled or removed. Returns `None` if the
+    /// current key is meant: its own version is disabled, removed or erased, or no added key fits.
     pub(crate) async fn added_key_with(
         &self,
         name: &str,
@@ -19,13 +21,18 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<Option<RequestId>, StoreError> {
         let key = self.current_key_id(name).await?;
         let candidates = self.raft.with_state(|state| {
-            let is_usable = matches!(
+            let is_own_version_meant = matches!(
                 state.stage(name, number),
-                None | Some(VersionStage::Added | VersionStage::Used)
+                Some(VersionStage::Disabled | VersionStage::Removed { .. } | VersionStage::Erased)
             );
+            if is_own_version_meant {
+                return Vec::new();
+            }
+
             let has_version = |id: &RequestId| {
-                let versions = restorable_versions(state, name, *id);
-                is_usable && versions.iter().any(|(restorable, _)| *restorable == number)
+                restorable_versions(state, name, *id)
+                    .iter()
+                    .any(|(restorable, _)| *restorable == number)
             };
             state
                 .added_keys(name, key)
@@ -61,8 +68,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Returns the disabled and removed versions of the removed key `id`, each with the hours until it
-/// is erased.
+/// Returns the numbers of the disabled and removed versions of the removed key `id`. Each comes
+/// with the hours until the version is erased, or with `None` if it is only disabled.
 pub(crate) fn restorable_versions(
     state: &State,
     name: &str,

@@ -34,7 +34,7 @@ impl<R: Replica> RaftKeyStore<R> {
         edit: &KeyEdit,
     ) -> Result<(), StoreError> {
         let attributes = KeyAttributes::default().edited(edit);
-        // No key has the ID 0.
+        // The new key has no ID yet. Pass 0, which matches no existing key.
         self.raft
             .with_state(|state| state.check_attribute_limits(name, 0, &attributes))
             .map_err(|rejection| propose_error(ProposeError::Rejected(rejection)))
@@ -54,6 +54,7 @@ impl<R: Replica> RaftKeyStore<R> {
             .await
     }
 
+    /// Creates `alias` for the key `name`, moves it there from another key, or deletes it.
     pub(crate) async fn change_alias(
         &self,
         name: &str,
@@ -62,40 +63,45 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
 
-        let (from, key) = match change {
-            AliasChange::Create => (None, Some(self.current_key_id(name).await?)),
-            AliasChange::MoveFrom(other) => {
-                (Some(other.clone()), Some(self.current_key_id(name).await?))
+        let op = match change {
+            AliasChange::Create => {
+                let key = self.current_key_id(name).await?;
+                let is_new = |state: &State| state.alias_target(alias).is_none();
+                if self.raft.with_state(is_new) {
+                    check_memory(&self.raft).await?;
+                }
+                Op::ChangeAlias {
+                    alias: alias.to_owned(),
+                    from: None,
+                    to: Some((name.to_owned(), key)),
+                }
             }
-            AliasChange::Delete => (Some(name.to_owned()), None),
+            AliasChange::MoveFrom(other) => {
+                let key = self.current_key_id(name).await?;
+                self.check_not_key_name(alias)?;
+                Op::ChangeAlias {
+                    alias: alias.to_owned(),
+                    from: Some(other.clone()),
+                    to: Some((name.to_owned(), key)),
+                }
+            }
+            AliasChange::Delete => {
+                self.check_not_key_name(alias)?;
+                Op::ChangeAlias {
+                    alias: alias.to_owned(),
+                    from: Some(name.to_owned()),
+                    to: None,
+                }
+            }
         };
 
-        let is_key_name = self
-            .raft
-            .with_state(|state| state.alias_target(alias).is_none() && state.key(alias).is_some());
-        if from.is_some() && is_key_name {
-            return Err(StoreError::Refused(format!(
-                "'alias/{alias}' is the name of a key, and cannot be changed"
-            )));
-        }
-
-        let is_new = |state: &State| state.alias_target(alias).is_none();
-        if from.is_none() && self.raft.with_state(is_new) {
-            check_memory(&self.raft).await?;
-        }
-
-        let op = Op::ChangeAlias {
-            alias: alias.to_owned(),
-            from,
-            to: key.map(|key| (name.to_owned(), key)),
-        };
         match self
             .raft
             .propose(request_id().map_err(propose_error)?, op)
             .await
         {
-            // The client must repeat the request, because its permissions were checked for other
-            // keys.
+            // The alias or its key has changed since the client's permissions were checked. Return
+            // a temporary error, so that the client repeats the request and is checked again.
             Err(ProposeError::Rejected(rejection @ Rejection::Changed)) => {
                 return Err(cluster_unavailable(rejection));
             }
@@ -104,6 +110,20 @@ impl<R: Replica> RaftKeyStore<R> {
 
         // Wait for the other members, because they resolve aliases in their own state.
         self.raft.until_applied_by_all().await;
+        Ok(())
+    }
+
+    /// Fails if `alias` is not a stored alias but the name of a key. Clients can use a key's name
+    /// like an alias, but can't move or delete it.
+    fn check_not_key_name(&self, alias: &str) -> Result<(), StoreError> {
+        let is_key_name = self
+            .raft
+            .with_state(|state| state.alias_target(alias).is_none() && state.key(alias).is_some());
+        if is_key_name {
+            return Err(StoreError::Refused(format!(
+                "'alias/{alias}' is the name of a key, and cannot be changed"
+            )));
+        }
         Ok(())
     }
 }

@@ -32,15 +32,11 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(propose_error)?;
 
         let request_id = request_id().map_err(propose_error)?;
-        let mut rotate_every = self.rules.rotate_every;
-        // The record of an AWS secret encrypts nothing. A rotation changes the public key of a
-        // signing key, so it must be requested for that key.
-        if rotate_every > 0
-            && (is_aws_secret_record(name, value)
-                || SigningKeyVersion::decode(value.expose()).is_ok())
-        {
-            rotate_every = 0;
-        }
+        let rotate_every = if self.rules.rotate_every > 0 && is_rotated_by_default(name, value) {
+            self.rules.rotate_every
+        } else {
+            0
+        };
 
         for _ in 0..SEAL_ATTEMPTS_MAX {
             self.until_bootstrapped().await?;
@@ -113,6 +109,7 @@ impl<R: Replica> RaftKeyStore<R> {
             return Err(ProposeError::Rejected(Rejection::TooManyAttributes));
         }
 
+        // The first outcome is that of the creation itself.
         match outcomes.into_iter().next() {
             Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
             Some(outcome) => Ok(outcome),
@@ -121,6 +118,14 @@ impl<R: Replica> RaftKeyStore<R> {
             )),
         }
     }
+}
+
+/// Returns whether a new key gets the configured rotation schedule.
+///
+/// The record of an AWS secret doesn't, because it encrypts nothing. A signing key doesn't, because
+/// a rotation changes its public key, and so must be requested explicitly.
+fn is_rotated_by_default(name: &str, value: &SecretBytes) -> bool {
+    !is_aws_secret_record(name, value) && SigningKeyVersion::decode(value.expose()).is_err()
 }
 
 /// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts

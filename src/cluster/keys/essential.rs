@@ -1,4 +1,9 @@
-//! Reads keys on a node without a quorum, and marks the essential keys, which also encrypt there.
+//! Reads keys on a node without a quorum, and manages the essential keys.
+//!
+//! Without a quorum, a node uses ordinary keys only to decrypt. An *essential* key also encrypts,
+//! so it must not be removed while any node may still consider it essential. A record in the state,
+//! the *mark*, makes a key essential and blocks its removal. The mark is taken away in two steps:
+//! it is *ended*, and it is deleted once all members have confirmed that they know of the end.
 
 use keswick_keystore::StoreError;
 use keswick_keystore::command::PurgePrecondition;
@@ -31,8 +36,8 @@ impl<R: Replica> RaftKeyStore<R> {
         let key = self.open_all_versions(state.applied(), name).ok().flatten();
         Ok(UnconfirmedKey {
             key: key.ok_or_else(|| no_quorum_for("it cannot read the key"))?,
-            // If this node is removed from the cluster, only its member record keeps the cluster
-            // from destroying the key.
+            // Require a member record, through which the cluster remembers this node after its
+            // removal. Otherwise the cluster could destroy the key while this node still encrypts.
             is_essential: state.is_essential(name) && self.raft.has_member_record(),
         })
     }
@@ -79,47 +84,52 @@ impl<R: Replica> RaftKeyStore<R> {
         self.key_to_mark(name).await?;
         self.change_essential(name, EssentialChange::End).await?;
 
-        let mark = |state: &State| state.essential_mark(name).cloned();
-        let Some(ended_by) = self.raft.with_state(mark).map(|mark| mark.ended_by) else {
+        let Some(mark) = self
+            .raft
+            .with_state(|state| state.essential_mark(name).cloned())
+        else {
+            // The key is already an ordinary key.
             return Ok(());
         };
-        let ended_by = ended_by.ok_or_else(marked_again_error)?;
+        let ended_by = mark.ended_by.ok_or_else(marked_again_error)?;
 
         if check == PurgePrecondition::Required {
-            // Catch up with the leader first, because this node may not know of a member that has
-            // just joined.
-            self.raft.read_barrier().await.map_err(unavailable)?;
-            let (objection, mut unconfirmed) =
-                tokio::join!(self.raft.check_objections(), self.raft.members_behind());
-            objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
-
-            let former = self
-                .raft
-                .with_state(mark)
-                .unwrap_or_default()
-                .former_members;
-            unconfirmed.extend(
-                former
-                    .iter()
-                    .map(|name| format!("{name} (a former member)")),
-            );
-            unconfirmed.sort();
-            unconfirmed.dedup();
-
-            if !unconfirmed.is_empty() {
-                return Err(StoreError::Refused(format!(
-                    "no confirmation from {}. Such a member may still encrypt with the key, so the \
-                     key cannot be removed yet. Start each current member in this list, and repeat \
-                     this command. A former member cannot confirm, even if its host has joined \
-                     again. If the listed ones will never run with their data again, use \
-                     --skip-member-check",
-                    unconfirmed.join(", ")
-                )));
-            }
+            self.check_end_is_confirmed(name).await?;
         }
 
         self.change_essential(name, EssentialChange::Delete(ended_by))
             .await
+    }
+
+    /// Checks that no current or former member may still consider the key `name` essential.
+    async fn check_end_is_confirmed(&self, name: &str) -> Result<(), StoreError> {
+        // Catch up with the leader first, because this node may not know of a member that has just
+        // joined.
+        self.raft.read_barrier().await.map_err(unavailable)?;
+        let (objection, mut unconfirmed) =
+            tokio::join!(self.raft.check_objections(), self.raft.members_behind());
+        objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
+
+        let mark = self
+            .raft
+            .with_state(|state| state.essential_mark(name).cloned());
+        for member in mark.unwrap_or_default().former_members {
+            unconfirmed.push(format!("{member} (a former member)"));
+        }
+        unconfirmed.sort();
+        unconfirmed.dedup();
+
+        if unconfirmed.is_empty() {
+            return Ok(());
+        }
+        Err(StoreError::Refused(format!(
+            "no confirmation from {}. Such a member may still encrypt with the key, so the \
+             key cannot be removed yet. Start each current member in this list, and repeat \
+             this command. A former member cannot confirm, even if its host has joined \
+             again. If the listed ones will never run with their data again, use \
+             --skip-member-check",
+            unconfirmed.join(", ")
+        )))
     }
 
     /// Checks that the cluster supports essential keys, and returns the ID of the key `name`.

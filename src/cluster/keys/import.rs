@@ -26,8 +26,9 @@ pub(crate) async fn check_accepts_keys(replica: &impl Replica) -> Result<(), Sto
         return Err(propose_error(ProposeError::Rejected(Rejection::TooMany)));
     }
 
-    // Only a commit shows that enough disks have space. Propose an operation that the state machine
-    // always rejects.
+    // Only a committed log entry shows that enough disks have space. So propose an operation that
+    // changes nothing: the release of a lock on the empty key name, which never exists. The state
+    // machine rejects it, but only after the entry has been committed.
     let op = Op::ReleaseClaim {
         name: String::new(),
         holder: 0,

@@ -391,8 +391,9 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         Box::pin(async move {
             let key = self.load(open, has_version).await?;
 
-            // Callers request an impossible version number in order to get the latest state of the
-            // key.
+            // After a takeover by another site, a missing version may just not be merged yet. That
+            // doesn't apply to a number outside the valid range, which callers pass only to make
+            // `load` catch up with the leader.
             let is_missing = !has_version(&key) && (1..=KEY_VERSIONS_MAX).contains(&wanted);
             if is_missing {
                 self.check_complete()?;

@@ -76,8 +76,11 @@ impl ClusterHourDuration {
 /// Rotations and purges that are due.
 #[derive(PartialEq, Eq, Debug, Default)]
 struct DueTasks {
+    /// Names of the keys to rotate.
     rotations: Vec<String>,
+    /// Name and ID of each removed key to purge.
     deleted: Vec<(String, RequestId)>,
+    /// Key name, key ID and number of each removed version to purge.
     versions: Vec<(String, RequestId, u32)>,
 }
 
@@ -86,44 +89,48 @@ impl DueTasks {
     fn of(state: &State, delay: u64) -> Self {
         let now = state.hours();
         let is_over = |until: u64| until.saturating_add(delay) <= now;
-        let keys_are_in_cluster = state.key_location() == KeyLocation::InCluster;
+        let is_expired = |stage: VersionStage| match stage {
+            VersionStage::Removed { until } => is_over(until),
+            _ => false,
+        };
+        let mut due = Self::default();
 
-        let settings = state.all_settings().filter(|_| keys_are_in_cluster);
-        let rotations = settings.filter(|(_, settings)| settings.is_rotation_due(now));
-        let deleted = state.removed_keys_from("").filter(|(_, _, deleted)| {
-            matches!(
-                deleted.stage,
-                RemovedStage::Kept { until } if is_over(until)
-            )
-        });
-
-        let versions = state
-            .versions_from("")
-            .filter(|(_, _, version)| {
-                keys_are_in_cluster
-                    && matches!(version.stage, VersionStage::Removed { until } if is_over(until))
-            })
-            .filter_map(|(name, number, _)| {
-                Some((name.to_owned(), state.key(name)?.request_id, number))
-            });
-
-        let added_key_versions =
-            state
-                .removed_versions_from("")
-                .filter(|(name, key, number, version)| {
-                    matches!(version.stage, VersionStage::Removed { until } if is_over(until))
-                        && keys_are_in_cluster
-                        && state.level() >= REMOVED_KEY_RULES_LEVEL
-                        && state.added_version(name, *key, *number).is_some()
-                });
-        let versions = versions
-            .chain(added_key_versions.map(|(name, key, number, _)| (name.to_owned(), key, number)));
-
-        Self {
-            rotations: rotations.map(|(name, _)| name.to_owned()).collect(),
-            deleted: deleted.map(|(name, id, _)| (name.to_owned(), id)).collect(),
-            versions: versions.collect(),
+        for (name, id, removed) in state.removed_keys_from("") {
+            if matches!(removed.stage, RemovedStage::Kept { until } if is_over(until)) {
+                due.deleted.push((name.to_owned(), id));
+            }
         }
+
+        // Removed keys expire wherever the current keys are stored. All other tasks need the
+        // current keys in the cluster.
+        if state.key_location() != KeyLocation::InCluster {
+            return due;
+        }
+
+        for (name, settings) in state.all_settings() {
+            if settings.is_rotation_due(now) {
+                due.rotations.push(name.to_owned());
+            }
+        }
+
+        for (name, number, version) in state.versions_from("") {
+            if is_expired(version.stage)
+                && let Some(key) = state.key(name)
+            {
+                due.versions.push((name.to_owned(), key.request_id, number));
+            }
+        }
+
+        // A removed key that was added to another key can have expired versions too.
+        if state.level() >= REMOVED_KEY_RULES_LEVEL {
+            for (name, key, number, version) in state.removed_versions_from("") {
+                if is_expired(version.stage) && state.added_version(name, key, number).is_some() {
+                    due.versions.push((name.to_owned(), key, number));
+                }
+            }
+        }
+
+        due
     }
 }
 
@@ -139,9 +146,12 @@ pub async fn run_key_maintenance<R: Replica>(
     recorder: OwnChangeRecorder,
     drop_from_cache: impl Fn(&str) + Send + Sync,
 ) {
+    let minute = hour.0 / 60;
+    let ten_minutes = hour.0 / 6;
+
     let record_uses = async {
         loop {
-            tokio::time::sleep(hour.0 / 60).await;
+            tokio::time::sleep(minute).await;
             // This is usually a no-op, because each version and operation is recorded only once per
             // hour.
             store.record_key_uses(&uses).await;
@@ -149,7 +159,7 @@ pub async fn run_key_maintenance<R: Replica>(
     };
 
     let start_recording = async {
-        tokio::time::sleep(hour.0 / 6).await;
+        tokio::time::sleep(ten_minutes).await;
         loop {
             store.start_use_recording().await;
             tokio::time::sleep(hour.0).await;
@@ -178,11 +188,17 @@ async fn run_clock<R: Replica>(
     let mut last_completed_hour = None;
 
     loop {
-        // Wake up exactly at the end of the hour, because every delay would add up.
-        let remaining = hour_length
-            .checked_sub(hour_began_at.elapsed())
-            .filter(|remaining| !remaining.is_zero());
-        tokio::time::sleep(remaining.unwrap_or(hour_length).min(hour_length / 60)).await;
+        // Wake up every minute, and exactly at the end of the hour, because delays would add up.
+        let minute = hour_length / 60;
+        let remaining = hour_length.saturating_sub(hour_began_at.elapsed());
+        let delay = if remaining.is_zero() {
+            minute
+        } else {
+            remaining.min(minute)
+        };
+        tokio::time::sleep(delay).await;
+
+        // Start timing the next hour if the leader has advanced the clock.
         if now() != current_hour {
             current_hour = now();
             hour_began_at = Instant::now();
@@ -252,7 +268,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// On the leader, stores the current hour as the start of use recording, for each key that has
-    /// no such start yet.
+    /// no such start yet. All later uses are recorded, so the start shows for how long a key
+    /// without a recorded use has been idle.
     async fn start_use_recording(&self) {
         let mut next = Some(String::new());
         while let Some(from) = next.take()
@@ -263,6 +280,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 operations: 0,
             };
 
+            // A start is stored like a use, under the reserved version number `RECORDING_START`.
             let starts = self.raft.with_state(|state| {
                 let names = || state.keys_from(&from).map(|(name, _)| name);
                 next = names().nth(USES_BATCH).map(str::to_owned);
@@ -434,13 +452,18 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Corrects the `hour` of a recent use, which comes from this node's clock. Only a majority can
-/// make it earlier, because no wrong clock may make a key look unused.
+/// Corrects the `hour` of a recent use, which comes from this node's clock, with the `time` of the
+/// members.
+///
+/// An hour that is too early is always corrected. An hour in the future is corrected only if a
+/// majority agrees on the time, because a wrong clock must never make a key look unused.
 fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
     let hour_at = |seconds: i64| u32::try_from(seconds / 3600).unwrap_or_default();
     let now = hour_at(time.seconds);
     let earliest = hour_at(time.seconds - USE_REPORT_SECONDS_MAX);
-    if hour < earliest || (hour > now && time.has_majority) {
+    let is_too_early = hour < earliest;
+    let is_certainly_in_future = hour > now && time.has_majority;
+    if is_too_early || is_certainly_in_future {
         now
     } else {
         hour
@@ -468,6 +491,7 @@ mod tests {
 
     #[test]
     fn only_a_majority_makes_a_use_earlier() {
+        // By the clocks of the members, hour 100 has just begun.
         for (hour, has_majority, expected) in [
             (9000, true, 100),
             (9000, false, 9000),

@@ -108,6 +108,7 @@ impl<R: Replica> RaftKeyStore<R> {
         let prefix = prefix.to_owned();
         let start = start.unwrap_or_default().max(&prefix).to_owned();
         self.list_state(limit, move |state| {
+            // KV secrets are stored among the keys, and sort before them. Start after the secrets.
             let mut names = state
                 .keys_from(start.as_str().max(AFTER_SECRET_NAMES))
                 .map(|(name, _)| name)

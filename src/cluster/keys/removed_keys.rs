@@ -1,5 +1,7 @@
-//! Lists, restores and purges removed keys. A removed key has been deleted, but can still be
-//! restored.
+//! Deletes keys, and lists, restores and purges removed keys.
+//!
+//! A removed key has been deleted, but can be restored until it is purged. It can also be *added*
+//! to the current key with the same name, which then decrypts its ciphertexts.
 
 use std::cmp::Reverse;
 
@@ -97,20 +99,23 @@ impl<R: Replica> RaftKeyStore<R> {
         let name = name.to_owned();
         let deleted_at = Timestamp::now();
         // The state machine rejects both operations while the keys are not in the cluster.
-        let op = match (level >= REMOVED_KEY_RULES_LEVEL, has_space) {
-            (true, _) => Op::RemoveKeyRestorably {
+        let op = if level >= REMOVED_KEY_RULES_LEVEL {
+            // The state machine rejects this operation if it has no space to keep the key.
+            Op::RemoveKeyRestorably {
                 name,
                 deleted_at,
                 hours,
-            },
-            // Older members know no operation with the condition. `has_space` leaves a reserve for
-            // concurrent removals.
-            (false, true) => Op::RemoveKey {
+            }
+        } else if has_space {
+            // Older members only know this operation, which deletes the key for good if there is no
+            // space. The check above leaves a reserve of space for concurrent removals.
+            Op::RemoveKey {
                 name,
                 deleted_at,
                 hours,
-            },
-            (false, false) => return Err(no_space_error()),
+            }
+        } else {
+            return Err(no_space_error());
         };
 
         let request_id = request_id().map_err(propose_error)?;
@@ -142,6 +147,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 None => removed_keys_newest_first(state, prefix),
             };
 
+            // `deleted_names` repeats a name for each of its removed keys. List each name once.
             let mut last_name = prefix;
             for name in state.deleted_names(prefix, start) {
                 if name == prefix || name == last_name {
@@ -225,14 +231,12 @@ impl<R: Replica> RaftKeyStore<R> {
                 .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
             let key = &found.ok_or(StoreError::NotFound)?.key;
 
-            match key
-                .record
-                .latest()
-                .filter(|_| key.fits_one_value(&removed_keys))
-            {
-                Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed)
-                    .map_err(failed),
-                None => Err(StoreError::Refused(
+            match key.record.latest() {
+                Some(first) if key.fits_one_value(&removed_keys) => {
+                    open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed)
+                        .map_err(failed)
+                }
+                _ => Err(StoreError::Refused(
                     "the removed key is a signing key, is disabled, or has versions or aliases, \
                      which an external keystore cannot store; migrate the keys into the cluster \
                      first"
@@ -285,6 +289,8 @@ impl<R: Replica> RaftKeyStore<R> {
                 .raft
                 .with_state(|state| move_op(state, &self.seals, name, id, to))
                 .map_err(failed)?;
+            // The operation must fit into one log entry, with 1 KiB left for the entry's own
+            // fields.
             if op.size_hint() > ENCODED_BYTES_MAX - 1024 {
                 let reason = "the key has too many versions to get another name; restore it under \
                               its own name";
@@ -346,13 +352,15 @@ fn describe_removed_key(
     id: RequestId,
     deleted: &keswick_state_machine::RemovedKeyRecord,
 ) -> Option<RemovedKeySummary> {
-    let hours = match deleted.stage {
-        RemovedStage::Kept { until } => Some(until.saturating_sub(state.hours())),
+    let (hours, versions) = match deleted.stage {
+        RemovedStage::Kept { until } => (Some(until.saturating_sub(state.hours())), Vec::new()),
         RemovedStage::Added { to, .. } | RemovedStage::AddedWithHmacOf { to, .. } => {
-            match state.key(name) {
-                Some(key) if key.request_id == to => None,
-                _ => return None,
+            let is_part_of_current_key = state.key(name).is_some_and(|key| key.request_id == to);
+            if !is_part_of_current_key {
+                return None;
             }
+            // An added key doesn't expire, so it has no remaining hours.
+            (None, restorable_versions(state, name, id))
         }
     };
 
@@ -364,10 +372,7 @@ fn describe_removed_key(
         signing_type: deleted.key.signing_type(),
         deleted_at: deleted.deleted_at,
         hours,
-        restorable_versions: match hours {
-            Some(_) => Vec::new(),
-            None => restorable_versions(state, name, id),
-        },
+        restorable_versions: versions,
     })
 }
 

@@ -138,6 +138,7 @@ impl<R: Replica> RaftKeyStore<R> {
         }
 
         let mut opened = self.open_key(state, name, key)?;
+        // Recording began at some time during the stored hour, so report the end of that hour.
         opened.uses_recorded_since = state
             .last_use(name, RECORDING_START)
             .map(|start| Timestamp::from_seconds((i64::from(start.hour) + 1) * 3600));
@@ -235,17 +236,22 @@ impl<R: Replica> RaftKeyStore<R> {
             .rotations
             .lock(KeyName::parse(name).ok_or(StoreError::NotFound)?);
         let deadline = Instant::now() + ROTATION_WAIT_MAX;
-        // After the deadline, continue without the lock, so that an outage is reported as such.
+        // Wait for this node's other rotations of the key, with a timer only if the lock is taken.
+        // After the deadline, continue without the lock: if the others hang because the cluster is
+        // unavailable, this rotation then fails with that error too.
         let mut lock = pin!(lock);
         let _guard = match lock.as_mut().now_or_never() {
             None => timeout_at(deadline, lock).await.ok(),
-            guard => guard,
+            Some(guard) => Some(guard),
         };
 
         let request_id = request_id().map_err(propose_error)?;
+        // `value` is an encryption key, which has no signing type. For a signing key, the loop
+        // replaces it with a new key pair of the right type.
         let mut new_value = value.clone();
         let mut value_type = None;
         for attempt in 0..ROTATION_ATTEMPTS_MAX {
+            // Make the first few attempts even if the wait for the lock has used up the time.
             if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
                 break;
             }
@@ -464,10 +470,13 @@ impl<R: Replica> RaftKeyStore<R> {
             let current = state.key(name).filter(|current| current.request_id == key);
             let record = added.or(current).ok_or(StoreError::NotFound)?;
 
-            let first = (number == FIRST_VERSION)
-                .then(|| erased_first_version(&self.seals, state, name, record));
+            // The key's own record holds the first version, so a placeholder must replace it.
+            let first = if number == FIRST_VERSION {
+                Some(erased_first_version(&self.seals, state, name, record).map_err(failed)?)
+            } else {
+                None
+            };
             let name = name.to_owned();
-            let first = first.transpose().map_err(failed)?;
 
             Ok(match added {
                 Some(_) => Op::PurgeAddedVersion {

@@ -122,7 +122,11 @@ impl ClusterAdmin {
     /// outcome of the proposal is unknown.
     pub async fn begin_migration(&self, into_cluster: bool) -> Result<(), MigrationError> {
         let raft = self.raft();
-        let nodes = raft.members().members_that_cannot_migrate(true).await;
+        let counts_unreachable = true;
+        let nodes = raft
+            .members()
+            .members_that_cannot_migrate(counts_unreachable)
+            .await;
         if !nodes.is_empty() {
             return Err(MigrationError::NotEverywhere(nodes));
         }
@@ -209,7 +213,11 @@ impl ClusterAdmin {
             _ => return Err(MigrationError::Incomplete),
         }
 
-        let nodes = raft.members().members_that_cannot_migrate(false).await;
+        let counts_unreachable = false;
+        let nodes = raft
+            .members()
+            .members_that_cannot_migrate(counts_unreachable)
+            .await;
         if !nodes.is_empty() {
             return Err(MigrationError::NotEverywhere(nodes));
         }
@@ -223,6 +231,7 @@ impl ClusterAdmin {
             return Err(MigrationError::KeysNotKept);
         }
 
+        // A background task compares the keys, and then either rejects or proposes the cut-over.
         let progress = self.migration_progress();
         progress.request_cut_over(migration.id, force);
         tokio::select! {
@@ -234,6 +243,8 @@ impl ClusterAdmin {
                 }
                 // The migration was rolled back in the meantime.
                 Ok(()) => Err(MigrationError::None),
+                // The wait has timed out, and the migration is still in the same step, so the
+                // comparison has not finished.
                 Err(MigrationError::Waiting(_))
                     if migration_in_progress(raft) == Some(migration) =>
                 {
@@ -262,7 +273,9 @@ impl ClusterAdmin {
             .map_err(ProposeError::from)?;
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
 
-        let report = if migration.into_cluster && migration.step != MigrationStep::RollingBack {
+        let needs_write_back =
+            migration.into_cluster && migration.step != MigrationStep::RollingBack;
+        let report = if needs_write_back {
             let roll_back = self.migration_progress().roll_back(migration.id, force);
             match tokio::time::timeout(MIGRATION_STEP_TIMEOUT, roll_back).await {
                 Ok(Ok(report)) => report,

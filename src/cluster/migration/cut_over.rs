@@ -244,6 +244,7 @@ async fn compare<R: Replica>(
     };
     let comparison = compare_all(&copier, &progress.copying).await;
     if let Err(error) = comparison {
+        // Report an unreachable source as such, because `--force` overrides only that error.
         check_source(&copier.pair, migration).await?;
         return Err(to_cut_over_error(error));
     }

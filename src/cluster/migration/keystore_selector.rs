@@ -81,18 +81,20 @@ impl<R: Replica> KeyStoreSelector<R> {
             (records, external)
         };
 
-        let is_complete = matches!(
-            migration.step,
-            MigrationStep::Complete | MigrationStep::CuttingOver
-        );
-        if !is_complete && migration.step != MigrationStep::Copying {
-            return Ok(ActiveKeyStores::One(from));
-        }
+        let is_complete = match migration.step {
+            // The target is not in use yet, or no longer.
+            MigrationStep::Starting | MigrationStep::RollingBack => {
+                return Ok(ActiveKeyStores::One(from));
+            }
+            MigrationStep::Copying => false,
+            MigrationStep::Complete | MigrationStep::CuttingOver => true,
+        };
 
         let pair = MigrationPair {
             from,
             to,
-            // The cluster had no keys when a migration into it began.
+            // The cluster had no keys when a migration into it began. An external keystore may have
+            // had keys of its own, which only the complete comparison rules out.
             target_has_only_copies: migration.into_cluster || is_complete,
         };
         Ok(ActiveKeyStores::Both { pair, is_complete })

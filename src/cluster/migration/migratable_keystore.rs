@@ -74,7 +74,8 @@ impl<R: Replica> MigratableKeyStore<R> {
     ) -> Result<ChangeOutcome, StoreError> {
         for _ in 0..LOCATION_ATTEMPTS_MAX {
             let location = self.location();
-            // Check before the first write, because the second one must not be refused.
+            // During a migration, a new key is written to both keystores. Check the cluster's
+            // memory now, so that it doesn't refuse a key that the other keystore already has.
             if matches!(location, KeyLocation::Migrating(_)) {
                 check_memory_for_new_key(&self.replica, self, command).await?;
             }
@@ -101,7 +102,8 @@ impl<R: Replica> MigratableKeyStore<R> {
     /// the meantime.
     ///
     /// `is_absence` identifies successful results that mean "not found". Like a `NotFound` error,
-    /// they are trusted only if the keys didn't move.
+    /// they are trusted only if the keys didn't move. Every listing is such a result, because
+    /// clients assume that the keys which it omits don't exist.
     async fn read<'a, T>(
         &'a self,
         read: impl Fn(&'a dyn VersionedStore) -> StoreFuture<'a, T>,
@@ -222,8 +224,8 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only requests read from this keystore, and `get` reads the newest value where they need
-        // it.
+        // Only client requests read from this keystore. Where they need the newest value, `get`
+        // already returns it.
         self.get(name)
     }
 }

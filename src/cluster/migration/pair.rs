@@ -2,7 +2,8 @@
 //! both.
 //!
 //! The source has all keys, and is authoritative for every name that isn't locked. A node locks a
-//! key name before changing the key, and both keystores agree when the lock is released:
+//! key name before changing the key. The lock is called a *claim*, and is valid for a short
+//! *lease*. Both keystores agree when the lock is released:
 //!
 //! * A creation writes to the target first. Reads use the source, so no client sees a key that the
 //!   target rejects.
@@ -268,14 +269,16 @@ impl<R: Replica> MigrationPair<'_, R> {
         name: KeyName<'_>,
         value: Option<&SecretBytes>,
     ) -> Result<(), StoreError> {
-        let is_copy = match (self.to.get(claim, name).await, value) {
-            (Ok(found), Some(value)) => found == *value,
-            (Ok(_) | Err(StoreError::NotAuthentic { .. }), _) => {
-                value.is_none() && self.target_has_only_copies
-            }
-            (Err(StoreError::NotFound | StoreError::Deleted { .. }), _) => false,
-            (Err(error), _) if error.is_foreign_entry() => false,
-            (Err(error), _) => return Err(error),
+        let is_copy = match self.to.get(claim, name).await {
+            Ok(found) => match value {
+                Some(value) => found == *value,
+                None => self.target_has_only_copies,
+            },
+            // The target's key is unreadable, so it can't be shown to equal a `value`.
+            Err(StoreError::NotAuthentic { .. }) => value.is_none() && self.target_has_only_copies,
+            Err(StoreError::NotFound | StoreError::Deleted { .. }) => false,
+            Err(error) if error.is_foreign_entry() => false,
+            Err(error) => return Err(error),
         };
 
         if is_copy {

@@ -45,6 +45,7 @@ impl MigrationProgress {
             return copying;
         };
 
+        // Report a roll-back that was refused or is still running as the problem of the migration.
         let problem = match self.roll_back.result(migration.id) {
             Some(Err(reason)) => reason.to_string(),
             None if self.roll_back.is_requested(migration.id) => {
@@ -57,15 +58,14 @@ impl MigrationProgress {
         Some(state)
     }
 
-    /// Clears the progress report, except for skipped entries and for the reason why a cut-over was
-    /// rejected.
+    /// Resets the progress report, because this node is not copying keys.
     pub(super) fn end_copying(&self, location: KeyLocation) {
-        let current = match location {
-            KeyLocation::Migrating(migration) => Some(migration.id),
-            KeyLocation::InCluster | KeyLocation::Elsewhere => None,
-        };
-        if !current.is_some_and(|id| self.cut_over.is_rejected(id)) {
-            self.copying.end(current);
+        match location {
+            // Keep the whole report, because it shows why the cut-over was rejected.
+            KeyLocation::Migrating(migration) if self.cut_over.is_rejected(migration.id) => {}
+            // Keep only the list of the entries that this migration has skipped.
+            KeyLocation::Migrating(migration) => self.copying.end(Some(migration.id)),
+            KeyLocation::InCluster | KeyLocation::Elsewhere => self.copying.end(None),
         }
     }
 }

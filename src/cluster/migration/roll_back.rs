@@ -200,7 +200,7 @@ impl<'a, R: Replica> RollBack<'a, R> {
         // Without the names of the cluster's keys, not even a forced roll-back can report them.
         self.unverified = self.cluster_names().await.map_err(not_verified)?;
 
-        if let Err(reason) = self.secure_all_keys().await {
+        if let Err(reason) = self.ensure_keystore_has_all_keys().await {
             if !self.is_forced() {
                 return Err(reason);
             }
@@ -221,7 +221,7 @@ impl<'a, R: Replica> RollBack<'a, R> {
     }
 
     /// Makes sure that the keystore has every key of the cluster.
-    async fn secure_all_keys(&mut self) -> Result<(), RollBackError> {
+    async fn ensure_keystore_has_all_keys(&mut self) -> Result<(), RollBackError> {
         if self.unverified.is_empty() {
             return Ok(());
         }
@@ -231,20 +231,21 @@ impl<'a, R: Replica> RollBack<'a, R> {
             .await
             .map_err(not_verified)?
             .map_err(not_verified)?;
-        self.secure_unverified_keys().await?;
+        self.check_and_write_back().await?;
 
-        // The keystore may have been restored during a long comparison.
+        // The keystore may have been restored from a backup during a long comparison, and have lost
+        // keys again. Repeat the comparison for the keys that its listing lacks now.
         let names = self.cluster_names().await.map_err(not_verified)?;
         let listed = whole_listing(keystore).await.map_err(not_verified)?.names;
         let is_unlisted = |name: &String| listed.binary_search(name).is_err();
         self.unverified
             .extend(names.into_iter().filter(is_unlisted));
-        self.secure_unverified_keys().await
+        self.check_and_write_back().await
     }
 
     /// Compares the unverified keys, and writes back the missing ones. Unless the roll-back is
     /// forced, it writes nothing if the comparison finds an obstacle.
-    async fn secure_unverified_keys(&mut self) -> Result<(), RollBackError> {
+    async fn check_and_write_back(&mut self) -> Result<(), RollBackError> {
         for mode in [WriteBack::DryRun, WriteBack::Write] {
             let obstacles = self.write_back_unverified(mode).await?;
             if !self.is_forced() {
@@ -272,6 +273,7 @@ impl<'a, R: Replica> RollBack<'a, R> {
                 Ok(false) => {
                     self.unverified.remove(&name);
                 }
+                // Only the cluster has the key. It stays unverified until it is written back.
                 Ok(true) if mode == WriteBack::DryRun => {}
                 Ok(true) => {
                     tracing::warn!(key = %name, "wrote a key back that only the cluster had");
@@ -293,11 +295,11 @@ impl<'a, R: Replica> RollBack<'a, R> {
     /// Proposes the end of the migration, unless the request was withdrawn or a reload has replaced
     /// the keystore that was compared.
     async fn end(&self) -> Result<(), StoreError> {
-        let is_allowed = self
-            .progress
-            .roll_back
-            .force_flag(self.migration)
-            .is_some_and(|force| force || self.unverified.is_empty());
+        let is_allowed = match self.progress.roll_back.force_flag(self.migration) {
+            Some(is_forced) => is_forced || self.unverified.is_empty(),
+            // The request was withdrawn.
+            None => false,
+        };
         if !is_allowed || self.store.is_closed() {
             return Err(cluster_unavailable("the roll-back was interrupted"));
         }

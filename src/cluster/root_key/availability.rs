@@ -74,18 +74,15 @@ impl RootKeyAvailability {
         stored_ids: &Result<Vec<RootKeyId>, String>,
     ) {
         let previous = (*self.problem.load_full()).clone();
-        let mut missing = state
+        let is_stored = |id: &RootKeyId| stored_ids.as_ref().is_ok_and(|ids| ids.contains(id));
+        let newest_missing = state
             .roots()
             .iter()
             .rev()
             .map(|root| RootKeyId(root.key_id))
-            .filter(|id| {
-                !stored_ids
-                    .as_ref()
-                    .is_ok_and(|stored_ids| stored_ids.contains(id))
-            });
+            .find(|id| !is_stored(id));
 
-        let Some(key_id) = missing.next() else {
+        let Some(key_id) = newest_missing else {
             if previous.is_some_and(|previous| previous.logged_at.is_some()) {
                 tracing::info!("all root keys used by the cluster are in {place} again");
             }
@@ -99,6 +96,7 @@ impl RootKeyAvailability {
         };
         let text = format!("root key {key_id} is missing from {place}{reason}");
 
+        // Log only if the previous check has found the same key missing.
         let mut logged_at = None;
         if let Some(previous) = previous.filter(|previous| previous.key_id == key_id) {
             let is_due = |logged_at: Instant| logged_at.elapsed() >= ROOT_KEY_REMINDER_INTERVAL;
@@ -172,8 +170,11 @@ impl RootKeyAvailability {
     /// Records why the join secrets couldn't be read at a restart, or `None` if they could. Logs
     /// each change.
     pub fn record_join_secret_problem(&self, problem: Option<String>) {
+        if problem == self.join_secret_problem() {
+            return;
+        }
+
         match &problem {
-            _ if problem == self.join_secret_problem() => return,
             Some(problem) => tracing::error!(
                 "{problem}. This node still has the join secret in memory, but would not start \
                  again. Copy the file from another node. If no copy exists, see 'Join secrets' in \
@@ -185,8 +186,8 @@ impl RootKeyAvailability {
         self.join_secret_problem.publish(problem);
     }
 
-    /// Records the IDs of the join secrets after a start or reload. When a secret is added, the
-    /// others become former ones.
+    /// Records the IDs of the join secrets after a start or reload. If one of them is new, the
+    /// IDs that were loaded until now are remembered as the former secrets.
     pub fn record_join_secrets(&self, loaded: Vec<String>) {
         let previous = self.join_secrets.load();
         let has_new = loaded.iter().any(|id| !previous.loaded.contains(id));
@@ -216,6 +217,7 @@ impl RootKeyAvailability {
         })
     }
 
+    /// Describes a root key that at least two consecutive checks have found missing from storage.
     fn stored_problem(&self) -> Option<String> {
         let problem = self.problem.load();
         let problem = (**problem)

@@ -171,10 +171,10 @@ pub(crate) async fn rotate(
         .await
         .map_err(ProposeError::from)?;
 
-    let is_former = !allow_former && is_used(&members, key_id);
+    let is_forbidden_reuse = !allow_former && is_used(&members, key_id);
     if let Some(begin) = raft
         .local()
-        .with_state(|state| start_rotation_op(state, seals, key_id, is_former))?
+        .with_state(|state| start_rotation_op(state, seals, key_id, is_forbidden_reuse))?
     {
         raft.writes().propose(begin).await?;
     }
@@ -263,20 +263,31 @@ fn check_members(
 
 /// Builds the operation that starts a rotation to `key_id`. Returns `None` if that rotation has
 /// already started and only needs resuming.
+///
+/// `is_forbidden_reuse` means that the cluster has used `key_id` before, and the operator has not
+/// allowed a return to it.
 fn start_rotation_op(
     state: &State,
     seals: &RecordSealer,
     key_id: RootKeyId,
-    is_former: bool,
+    is_forbidden_reuse: bool,
 ) -> Result<Option<Op>, RotationError> {
     let current = state.current_root().ok_or(SealError::NotBootstrapped)?;
     let active = RootKeyId(current.key_id);
-    match state.roots().len() {
-        1 if key_id == active => Err(RotationError::NothingNew(active)),
-        _ if key_id == active => Ok(None),
-        _ if is_former => Err(RotationError::Former { key_id, active }),
-        _ => Ok(Some(seals.next_root_key_op(state, key_id)?)),
+    if key_id == active {
+        // The state keeps the old root key until the rotation has ended.
+        let is_finished = state.roots().len() == 1;
+        return if is_finished {
+            Err(RotationError::NothingNew(active))
+        } else {
+            Ok(None)
+        };
     }
+    if is_forbidden_reuse {
+        return Err(RotationError::Former { key_id, active });
+    }
+
+    Ok(Some(seals.next_root_key_op(state, key_id)?))
 }
 
 /// A batch of re-encryption operations, and the name at which the next batch starts.
@@ -557,8 +568,9 @@ mod tests {
         );
         let seals = test_samples::seals(&[1, 2]);
         let mut state = test_samples::bootstrapped(&test_samples::seals(&[2]));
-        let begin =
-            |state: &State, key_id, is_former| start_rotation_op(state, &seals, key_id, is_former);
+        let begin = |state: &State, key_id, is_forbidden_reuse| {
+            start_rotation_op(state, &seals, key_id, is_forbidden_reuse)
+        };
         assert!(matches!(
             begin(&state, active, true),
             Err(RotationError::NothingNew(_))

@@ -1,4 +1,7 @@
 //! Lists, restores and purges secrets for the admin.
+//!
+//! Clients can *remove* a whole secret, or *destroy* one version. The admin can restore both until
+//! they are purged. A version that is only *deleted* needs no admin: a client can undelete it.
 
 use keswick_base::secret_path::SecretPath;
 use keswick_base::stored_name::StoredName;
@@ -18,6 +21,22 @@ use crate::replica::Replica;
 /// Number of records that one page of a listing examines.
 const PAGE_RECORDS: usize = 1000;
 
+/// A removed secret or a destroyed version that can still be restored. `key` is the secret's ID.
+enum Restorable {
+    Secret { key: RequestId },
+    Version { key: RequestId, number: u32 },
+}
+
+/// A stored record that a listing examines.
+struct ExaminedRecord<'a> {
+    /// Stored name of the secret.
+    name: &'a str,
+    /// Value of `continue_at` for a page that starts with this record.
+    position: String,
+    /// What the listing shows, or `None` if it omits the record.
+    entry: Option<ListedSecret>,
+}
+
 impl<R: Replica> SecretStore<R> {
     /// Returns a page of the secrets whose `MOUNT/PATH` starts with `prefix`. `continue_at` comes
     /// from the previous page, and is empty for the first one.
@@ -32,6 +51,7 @@ impl<R: Replica> SecretStore<R> {
         continue_at: &str,
     ) -> Result<SecretList, SecretError> {
         let prefix = &*StoredName::Secret(prefix).encode();
+        // Current secrets are sorted by name. Removed secrets and versions are sorted by record ID.
         let first_id = first_secret_id(prefix);
         let first_id = continue_at.max(&first_id);
 
@@ -40,14 +60,22 @@ impl<R: Replica> SecretStore<R> {
                 ListingKind::Current => {
                     let records = state.keys_from(continue_at.max(prefix)).map(|(name, _)| {
                         let highest = state.latest_version(name).unwrap_or(FIRST_VERSION);
-                        (name, name.to_owned(), listed_version(state, name, highest))
+                        ExaminedRecord {
+                            name,
+                            position: name.to_owned(),
+                            entry: listed_version(state, name, highest),
+                        }
                     });
                     page(prefix, records)
                 }
                 ListingKind::Removed => {
                     let records = state.removed_keys_from(first_id).map(|(name, id, record)| {
                         let entry = listed_removal(state, name, record);
-                        (name, removed_id(name, id), entry)
+                        ExaminedRecord {
+                            name,
+                            position: removed_id(name, id),
+                            entry,
+                        }
                     });
                     page(prefix, records)
                 }
@@ -55,7 +83,11 @@ impl<R: Replica> SecretStore<R> {
                     let records = state.versions_from(first_id).map(|(name, number, _)| {
                         let entry = listed_version(state, name, number);
                         let entry = entry.filter(|entry| entry.purge_in_hours.is_some());
-                        (name, version_id(name, number), entry)
+                        ExaminedRecord {
+                            name,
+                            position: version_id(name, number),
+                            entry,
+                        }
                     });
                     page(prefix, records)
                 }
@@ -64,8 +96,10 @@ impl<R: Replica> SecretStore<R> {
         .await
     }
 
-    /// Restores a removed secret, or turns a destroyed version into a deleted one. Unlike other
-    /// changes, this works before a takeover ends, so that clients never get 404 for the secret.
+    /// Restores a removed secret, or turns a destroyed version into a deleted one.
+    ///
+    /// Unlike other changes, this also works while a takeover by another site has not been ended.
+    /// The admin can thus restore a secret before clients would get 404 for it.
     ///
     /// # Errors
     ///
@@ -73,8 +107,8 @@ impl<R: Replica> SecretStore<R> {
     pub async fn restore(&self, path: &SecretPath, target: Deleted) -> Result<(), SecretError> {
         let name = path.stored_name().to_owned();
         let op = match self.find_restorable(&name, target).await? {
-            (key, None) => Op::RestoreKey { name, key },
-            (key, Some(number)) => Op::ChangeVersion {
+            Restorable::Secret { key } => Op::RestoreKey { name, key },
+            Restorable::Version { key, number } => Op::ChangeVersion {
                 name,
                 key,
                 number,
@@ -113,8 +147,10 @@ impl<R: Replica> SecretStore<R> {
         objection.map_err(|objection| SecretError::Conflict(objection.to_string()))?;
 
         let op = match restorable {
-            (key, Some(number)) => self.0.version_purge_op(name, key, number, true)?,
-            (key, None) => Op::PurgeKey {
+            Restorable::Version { key, number } => {
+                self.0.version_purge_op(name, key, number, true)?
+            }
+            Restorable::Secret { key } => Op::PurgeKey {
                 name: name.to_owned(),
                 key,
                 wipes: true,
@@ -124,17 +160,16 @@ impl<R: Replica> SecretStore<R> {
         Ok(self.0.raft.until_wiped().await)
     }
 
-    /// Checks that `target` can still be restored. Returns the ID of its secret, and its number if
-    /// it is a version.
+    /// Checks that `target` can still be restored.
     async fn find_restorable(
         &self,
         name: &str,
         target: Deleted,
-    ) -> Result<(RequestId, Option<u32>), SecretError> {
+    ) -> Result<Restorable, SecretError> {
         self.with_current_state(|state| {
             let number = match target {
                 Deleted::Key(id) if state.removed_record(name, id).is_some() => {
-                    return Ok((id, None));
+                    return Ok(Restorable::Secret { key: id });
                 }
                 Deleted::Version(number) => number,
                 Deleted::Key(_) | Deleted::AddedVersion(..) => {
@@ -147,7 +182,12 @@ impl<R: Replica> SecretStore<R> {
                 .zip(state.stage(name, number))
                 .ok_or_else(|| self.absence_error(state))?;
             let problem = match stage {
-                VersionStage::Removed { .. } => return Ok((secret.request_id, Some(number))),
+                VersionStage::Removed { .. } => {
+                    return Ok(Restorable::Version {
+                        key: secret.request_id,
+                        number,
+                    });
+                }
                 VersionStage::Erased => "the version is already erased",
                 VersionStage::Disabled => "the version is only deleted; a client can undelete it",
                 VersionStage::Added | VersionStage::Used => "the version is not destroyed",
@@ -158,24 +198,23 @@ impl<R: Replica> SecretStore<R> {
     }
 }
 
-/// Builds a page from the first `records` whose names start with `prefix`. Each has its name, its
-/// ID, and its entry unless the listing omits it.
-fn page<'a>(
-    prefix: &str,
-    records: impl Iterator<Item = (&'a str, String, Option<ListedSecret>)>,
-) -> SecretList {
+/// Builds a page from the first `records` whose names start with `prefix`.
+fn page<'a>(prefix: &str, records: impl Iterator<Item = ExaminedRecord<'a>>) -> SecretList {
     let mut records = records
-        .take_while(|(name, ..)| name.starts_with(prefix))
+        .take_while(|record| record.name.starts_with(prefix))
         .fuse();
     let secrets = records
         .by_ref()
         .take(PAGE_RECORDS)
-        .filter_map(|(.., entry)| entry)
+        .filter_map(|record| record.entry)
         .collect();
 
     SecretList {
         secrets,
-        continue_at: records.next().map(|(_, id, _)| id).unwrap_or_default(),
+        continue_at: records
+            .next()
+            .map(|record| record.position)
+            .unwrap_or_default(),
         mounts: Vec::new(),
     }
 }

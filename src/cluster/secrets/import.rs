@@ -1,4 +1,6 @@
 //! Stores a secret from Vault with all its versions in one log entry, or compares it with its copy.
+//!
+//! An [`ImportedVersion`] is a creation time and a JSON value. A destroyed version has no value.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::ENCODED_BYTES_MAX;
@@ -44,12 +46,11 @@ impl<R: Replica> SecretStore<R> {
             let op = self
                 .with_current_state(|state| {
                     self.check_complete(state)?;
-                    match state.key(name) {
-                        Some(_) => self
-                            .check_same_versions(state, name, versions)
-                            .map(|()| None),
-                        None => self.import_op(state, id, name, versions).map(Some),
+                    if state.key(name).is_some() {
+                        self.check_same_versions(state, name, versions)?;
+                        return Ok(None);
                     }
+                    self.import_op(state, id, name, versions).map(Some)
                 })
                 .await?;
 
@@ -73,6 +74,10 @@ impl<R: Replica> SecretStore<R> {
         Err(ClusterError::TimedOut.into())
     }
 
+    /// Builds the operation that creates the secret `name` with all its `versions`.
+    ///
+    /// The secret's own record holds the first value. Each later version gets a version record, and
+    /// so does the first one if it is destroyed.
     fn import_op(
         &self,
         state: &State,
@@ -107,11 +112,11 @@ impl<R: Replica> SecretStore<R> {
             records.push((number, record));
         }
 
-        let first = versions
+        let (created_at, json) = versions
             .first()
             .copied()
             .ok_or_else(|| SecretError::Limit("a secret needs a version".into()))?;
-        let record = secret_record(id, seal(FIRST_VERSION, first)?, first.0);
+        let record = secret_record(id, seal(FIRST_VERSION, (created_at, json))?, created_at);
         let op = Op::MergeKeys {
             name: name.to_owned(),
             keys: vec![MergedKey {
@@ -149,17 +154,18 @@ impl<R: Replica> SecretStore<R> {
             let status = metadata_of(state, name, number)?.status;
             let is_readable = status == VersionStatus::Readable;
 
-            match json {
-                Some(json) if is_readable && self.open(state, name, number)?.expose() != *json => {
-                    return conflict(format!("version {number} has another value"));
-                }
-                _ if json.is_some() != is_readable => {
-                    let status = status.as_str();
-                    return conflict(format!(
-                        "version {number} is {status}, unlike at the source"
-                    ));
-                }
-                _ => {}
+            let is_readable_at_source = json.is_some();
+            if is_readable != is_readable_at_source {
+                let status = status.as_str();
+                return conflict(format!(
+                    "version {number} is {status}, unlike at the source"
+                ));
+            }
+
+            if let Some(json) = json
+                && self.open(state, name, number)?.expose() != *json
+            {
+                return conflict(format!("version {number} has another value"));
             }
         }
 

@@ -1,8 +1,9 @@
 //! The KV secrets of storage systems. Start with [`SecretStore`], then read `read.rs`.
 //!
-//! These clients replace a key that seems to be absent, and write back what they have read. Every
-//! call therefore waits for a read barrier, until this node has applied everything that the leader
-//! has committed. Nothing is cached.
+//! A storage system keeps its own encryption key in a secret. If the secret seems to be absent, it
+//! creates a new key, and it also writes back what it has read. An outdated response could thus
+//! destroy its key. Every call therefore waits for a read barrier, until this node has applied
+//! everything that the leader has committed. Nothing is cached.
 
 mod admin;
 mod import;
@@ -67,7 +68,9 @@ impl SecretError {
 impl From<StoreError> for SecretError {
     fn from(error: StoreError) -> Self {
         match error {
-            // The code for keys also reports a lost race in these ways.
+            // The code that secrets share with keys also returns these errors if a concurrent
+            // change came first. Report a timeout, so that the client retries and assumes no
+            // absence.
             StoreError::NotFound | StoreError::Exists => ClusterError::TimedOut.into(),
             error => Self::Store(error),
         }

@@ -32,7 +32,8 @@ impl SecretFolder {
                 return Some(relative_path);
             };
 
-            // Skip the rest of the subfolder: `0` is the character after the slash.
+            // Skip the rest of the subfolder. `0` follows `/` in ASCII, so `FOLDER0` sorts after
+            // all names that start with `FOLDER/`.
             names = self
                 .state
                 .key_names_from(format!("{}{folder}0", self.prefix));
@@ -55,16 +56,16 @@ impl<R: Replica> SecretStore<R> {
     ) -> Result<(VersionMetadata, Option<SecretString>), SecretError> {
         let name = path.stored_name();
         self.with_current_state(|state| {
-            let highest = state.latest_version(name);
-            let number = match highest.filter(|highest| number <= *highest) {
-                None => return Err(self.absence_error(state)),
+            let number = match state.latest_version(name) {
                 Some(highest) if number == 0 => highest,
-                Some(_) => number,
+                Some(highest) if number <= highest => number,
+                _ => return Err(self.absence_error(state)),
             };
 
             let version = metadata_of(state, name, number)?;
             match version.status {
                 VersionStatus::Readable => Ok((version, Some(self.open(state, name, number)?))),
+                // Like an absence, report a deletion only if this cluster has all changes.
                 _ => self.check_complete(state).map(|()| (version, None)),
             }
         })

@@ -1,4 +1,7 @@
 //! Tests of secrets on a replica without Raft, for states and races that real nodes reach rarely.
+//!
+//! Most tests use the secret `a` in the mount `m`, whose path is `m/a`. Reading version 0 returns
+//! the highest version.
 
 use std::sync::{Arc, Mutex};
 
@@ -84,6 +87,7 @@ impl Replica for TestReplica {
 
 type Store = SecretStore<TestReplica>;
 
+/// Name under which the state stores the secret `m/a`.
 const NAME: &str = "/m/a";
 
 fn path(text: &str) -> SecretPath {
@@ -165,6 +169,8 @@ async fn a_repeated_write_does_not_bring_back_a_removed_or_purged_secret() {
         let others = [removal(NAME)].into_iter().chain(purge);
         store.0.raft.between_attempts.lock().unwrap().extend(others);
 
+        // The write succeeds as version 2, and is repeated after the removal. After a purge, the
+        // store can no longer tell that it has succeeded.
         let result = store.put("m/a", "{}").await;
         assert_eq!(is_unavailable(&result), is_purged);
         assert_eq!(result.ok(), (!is_purged).then_some(2));
@@ -181,6 +187,7 @@ async fn nothing_is_absent_or_changes_beside_a_duplicate_cluster() {
     store.delete_highest().await.unwrap();
     store.0.raft.has_duplicate = true;
 
+    // Version 1 is readable, version 2 is deleted, and version 3 doesn't exist.
     assert_eq!(store.get(1).await.unwrap(), Some(1));
     assert!(is_unavailable(&store.get(2).await) && is_unavailable(&store.get(3).await));
     assert!(is_unavailable(&store.versions(&path("m/b")).await));
@@ -202,6 +209,7 @@ async fn an_interrupted_merge_shows_neither_an_older_version_nor_absence() {
     source.delete_highest().await.unwrap();
 
     for store in [empty, outdated].map(Store::with) {
+        // Apply only the first step. It brings the deleted version 4, but not versions 2 and 3.
         let mut merge_plan = plan(&source.state(), &store.state(), &store.0.seals, NAME).unwrap();
         assert_eq!(store.apply(merge_plan.steps.remove(0).op), Outcome::Done);
 
@@ -218,6 +226,7 @@ async fn the_state_machine_keeps_keys_and_secrets_apart() {
     let state = store.state();
     assert!(!state.needs_recording_start(NAME) && state.needs_recording_start("key-0"));
 
+    // Try to give a key the name of a secret, and a secret the name of a key.
     for (from, to) in [("key-0", "/m/b"), (NAME, "other")] {
         let record = state.key(from).unwrap().clone();
         assert_eq!(record.kind == KeyKind::Secret, from == NAME);
@@ -277,9 +286,12 @@ async fn version_5001_is_refused_after_a_warning() {
             .contains("'m/a' has 5000 of")
     );
 
+    // The first round removes the secret, which ends the warning. The state must survive being
+    // written to an image both before and after that.
     for is_near_limit in [true, false] {
         let mut bytes = Vec::new();
         image::write(&store.state(), &mut bytes).unwrap();
+        // The format version follows the 8 magic bytes.
         assert_eq!(bytes[8], 7, "older releases must reject the image");
         assert_eq!(image::read(&mut &bytes[..]).unwrap(), store.state());
 
@@ -361,6 +373,7 @@ async fn the_pages_of_a_listing_have_each_secret_once() {
         assert_eq!((first.secrets.len(), last.secrets.len()), (1000, 1));
         assert!(last.continue_at.is_empty() && !first.secrets.contains(&last.secrets[0]));
 
+        // The prefix matches `m/99`, and `m/990` to `m/999`.
         assert_eq!(
             store.list(kind, "m/99", "").await.unwrap().secrets.len(),
             11

@@ -48,6 +48,7 @@ impl<R: Replica> SecretStore<R> {
         write: &SecretWrite<'_>,
     ) -> Result<VersionMetadata, SecretError> {
         let name = path.stored_name();
+        // Catch up with the leader once. The attempts below read only the local state.
         self.with_current_state(|_| Ok(())).await?;
         if let Some(version) = self.try_write(name, write).await? {
             return Ok(version);
@@ -94,7 +95,9 @@ impl<R: Replica> SecretStore<R> {
             Err(error) => return Err(error.into()),
         }
 
-        // A purged secret no longer shows whether an earlier copy of the proposal has succeeded.
+        // A proposal is sent again if its response is lost, so an earlier copy may have succeeded.
+        // The secret's versions would show that. If the secret has been purged since, the outcome
+        // is unknown, and another attempt could bring the secret back.
         self.with_state(|state| match secret_id {
             Some(key) if !state.has_key(name, key) => Err(ClusterError::TimedOut.into()),
             _ => Ok(None),

@@ -251,7 +251,10 @@ impl RestoreCoordinator {
             "restoring a snapshot; all nodes return 503 until it completes"
         );
 
-        if let Some((key, begin)) = clients_key.zip(backup.operations(id).next()) {
+        // Delete the unused key for AWS KMS clients in the same log entry that begins the restore.
+        if let Some(key) = clients_key
+            && let Some(begin) = backup.operations(id).next()
+        {
             // Ignore the outcomes: the first batch repeats `begin`, and fails if the cluster is not
             // empty.
             self.propose_with_retries(key.replacement(begin)?).await?;

@@ -8,6 +8,9 @@
 //! Between two regular files, the member with the newest one saves new keys and changes of access
 //! in an *early* file. Early files count neither for the interval nor for `keep`, and members don't
 //! announce them.
+//!
+//! The scheduler reads its newest file, the *covered file*, to learn which keys have a backup. It
+//! also looks for files of a *predecessor*: an earlier cluster whose keys this cluster lacks.
 
 mod bucket;
 mod directory;
@@ -39,6 +42,7 @@ use tokio::time::{Instant, sleep};
 
 use self::bucket::SnapshotBucket;
 use self::directory::SnapshotDirectory;
+use self::failures::Failure;
 use self::node::SnapshotNode;
 pub use self::offer::OfferedSnapshots;
 use self::operations::FileOperations;
@@ -107,8 +111,8 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     is_cut_off: bool,
     /// Whether the cluster had never stored anything when a file was last due.
     is_unused: bool,
-    /// Unix time and message of the last failure, if the directory has no newer file.
-    failure: Option<(i64, String)>,
+    /// The last failure, if the directory has no newer file.
+    failure: Option<Failure>,
     /// Whether the last attempt to list the directory failed.
     is_unreadable: bool,
     /// Name of the new file that the listing lacks, if that is the cause of `failure`.
@@ -193,7 +197,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             self.check(current, cluster).await;
             self.search_predecessor(current).await;
 
-            // The jitter keeps two members from withdrawing at the same time again and again.
+            // Add jitter. Two members that begin a file at the same time may both give way to the
+            // other, and without jitter they could do so again and again.
             let pause = (current.interval / 10)
                 .min(pause::check_interval_max())
                 .mul_f64(0.5 + fastrand::f64() / 2.0);
@@ -218,11 +223,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     /// Looks for snapshots of an earlier cluster, until a search finds none that is still needed.
     async fn search_predecessor(&mut self, schedule: &SnapshotSchedule) {
         let last_search = self.predecessor.clone();
-        if self.is_unreadable
-            || last_search
-                .as_ref()
-                .is_some_and(|last_search| last_search.found.is_none())
-        {
+        let is_settled = last_search
+            .as_ref()
+            .is_some_and(|search| search.found.is_none());
+        if self.is_unreadable || is_settled {
             return;
         }
         let Some(state) = self.node.confirmed_state().await else {
@@ -261,16 +265,20 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             cluster,
             keep: schedule.keep,
         };
-        self.operations.set_place(snapshots.storage.to_string());
+        self.operations
+            .set_destination(snapshots.storage.to_string());
 
         self.free_space(&snapshots).await;
         let others = self.refresh(schedule, &snapshots).await;
-        if self.update_clock_correction(&others) || self.is_pausing(schedule) {
+        // After a change of the correction, the ages of the files must be computed again.
+        let has_correction_changed = self.update_clock_correction(&others);
+        if has_correction_changed || self.is_backing_off(schedule) {
             return;
         }
 
         let is_due = self.is_due(&others);
         let may_write_early = !is_due && self.may_write_early(&others);
+        // A node that was cut off continues in any case, to find out whether it has a quorum again.
         if !is_due && !may_write_early && !self.is_cut_off {
             return;
         }
@@ -278,9 +286,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let as_of = BootClock.elapsed();
         let state = self.node.confirmed_state().await;
         self.is_cut_off = state.is_none();
-        self.announce(state.is_some(), false);
-        // During a restore, a file of the new, empty cluster would look like the latest snapshot of
-        // the old one.
+        self.announce_idle(state.is_some());
+
+        // Write no file for a cluster that has never stored anything. It may be waiting for a
+        // restore, and its empty file would look like the latest snapshot of the old cluster.
         self.is_unused = state.as_ref().is_some_and(State::is_unused);
         if self.is_unused {
             return;
@@ -292,13 +301,13 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         if is_due && self.is_first(&others) {
             // Announce first and query afterwards, so that of two members that begin together at
             // least one sees the other.
-            self.announce(true, true);
+            self.announce_writing();
             if self.is_due(&self.node.others().await) {
                 self.write(FileKind::Regular, &snapshots, state, as_of)
                     .await;
             }
         } else if may_write_early && self.needs_early_file(&state).await {
-            self.announce(true, true);
+            self.announce_writing();
             self.write(FileKind::Early, &snapshots, state, as_of).await;
         } else {
             return;
@@ -315,10 +324,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             self.shortage_seen_at = None;
             return;
         }
-        let is_pausing = self
+        let is_backing_off = self
             .shortage_seen_at
             .is_some_and(|at| at.elapsed() < RETRY_PAUSE_MAX);
-        if is_pausing || self.is_unreadable {
+        if is_backing_off || self.is_unreadable {
             return;
         }
 
@@ -374,9 +383,18 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
     }
 
-    fn announce(&mut self, is_candidate: bool, is_writing: bool) {
+    /// Tells the other members that this node is not writing, and whether it expects that it can
+    /// write the next file.
+    fn announce_idle(&mut self, is_candidate: bool) {
         self.status.is_candidate = is_candidate;
-        self.status.is_writing = is_writing;
+        self.status.is_writing = false;
+        self.node.announce(Some(self.status));
+    }
+
+    /// Tells the other members that this node is about to write a file.
+    fn announce_writing(&mut self) {
+        self.status.is_candidate = true;
+        self.status.is_writing = true;
         self.node.announce(Some(self.status));
     }
 

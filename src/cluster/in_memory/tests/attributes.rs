@@ -1,4 +1,6 @@
 //! Follows descriptions, tags, aliases and the deletion protection through the lifecycle of a key.
+//!
+//! The number in `Step::Restore` and `Step::Purge` is an index among the removed keys of the name.
 
 use keswick_keystore::command::AliasChange;
 use keswick_state_machine::{KeyAttributes, KeyEdit};
@@ -42,7 +44,8 @@ impl ModelHarness {
             .attributes
     }
 
-    /// Asserts the name of the key with [`ALIAS`], and whether another key has replaced it.
+    /// Asserts what [`ALIAS`] refers to: `Some((key_name, is_replaced))`, or `None` if the alias
+    /// doesn't exist. `is_replaced` means that another key was created under that name.
     #[track_caller]
     fn assert_target(&self, expected: Option<(&str, bool)>) {
         let target = self
@@ -58,6 +61,7 @@ impl ModelHarness {
     }
 }
 
+/// Returns an edit that sets one tag for each of `numbers`.
 fn tags(numbers: std::ops::Range<u32>) -> KeyEdit {
     KeyEdit {
         tags: numbers
@@ -102,8 +106,11 @@ fn attributes_survive_snapshots_merges_and_removal() {
 fn a_later_key_with_the_same_name_gets_the_alias_only_together_with_the_removed_key() {
     let add = Step::Restore("a", 0, model::RestoreMode::AddToKey { gives_hmac: false });
     for (last_step, expected) in [
+        // The removed key becomes part of the new key, which takes over the alias.
         (add, Some(("a", false))),
+        // The alias is deleted together with the removed key.
         (Step::Purge("a", 0), None),
+        // The new key is removed too, and the alias stays with the first key.
         (Step::Delete("a"), Some(("a", true))),
     ] {
         let mut harness = ModelHarness::with_attributes();

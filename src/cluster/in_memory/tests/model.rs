@@ -1,5 +1,9 @@
 //! Reference model of the key operations of a cluster, written as plainly as possible.
 //!
+//! A test runs the same [`Step`]s on a real keystore and on the [`Model`], and compares the
+//! results. A *removed* key has been deleted, and can be restored until it is purged. An *added*
+//! key is a removed key that has become part of a newer key, which then decrypts its ciphertexts.
+//!
 //! The tests with real processes and the simulation include this file too, so it uses no other
 //! module of the crate.
 
@@ -43,7 +47,7 @@ pub(crate) enum RestoreMode {
     },
 }
 
-/// One operation in a test run.
+/// One operation in a test run. A string is a key name, and a `u32` is a version number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     Create(&'static str),
@@ -53,10 +57,11 @@ pub(crate) enum Step {
     Version(&'static str, u32, VersionChange),
     Setting(&'static str, SettingChange),
     PurgeVersion(&'static str, u32),
-    /// Restore the removed key at this index among the keys of the name.
+    /// Restore the removed key at this index among the removed keys of the name, oldest first.
     Restore(&'static str, usize, RestoreMode),
+    /// Delete the removed key at this index for good.
     Purge(&'static str, usize),
-    /// Add the added key at this index once more, with its HMAC key.
+    /// Repeat the addition of the added key at this index, so that its HMAC key is used again.
     AddAgain(&'static str, usize),
     /// Advance the cluster clock by an hour.
     Hour,
@@ -176,13 +181,23 @@ enum KeyVersionStage {
 struct Key {
     /// Unique ID among all keys ever created.
     uid: usize,
+    /// Stage of each version. Version 1 has the index 0.
     versions: Vec<KeyVersionStage>,
     is_disabled: bool,
     /// Hours between rotations, and the hour of the next rotation.
     schedule: Option<(u32, u64)>,
+    /// Removed keys that have become part of this key.
     added: Vec<Self>,
     /// `uid` of the key that computes HMACs.
     hmac_of: usize,
+}
+
+#[derive(Clone)]
+struct RemovedKey {
+    name: &'static str,
+    /// Hour at which the key is purged.
+    until: u64,
+    key: Key,
 }
 
 /// The key version that has encrypted a ciphertext.
@@ -198,13 +213,20 @@ pub(crate) struct Model {
     is_raised: bool,
     hours: u64,
     keys: BTreeMap<&'static str, Key>,
-    /// Removed keys in order of deletion: the name, the hour of the purge, and the key.
-    deleted: Vec<(&'static str, u64, Key)>,
+    /// Removed keys in order of deletion.
+    deleted: Vec<RemovedKey>,
     /// Number of keys ever created, which is the `uid` of the next key.
     count: usize,
 }
 
+/// Returns the hour at which a period of `length` hours ends, if it begins during the hour `now`.
+/// The rest of that hour doesn't count.
+fn deadline(now: u64, length: u32) -> u64 {
+    now + u64::from(length) + 1
+}
+
 impl Key {
+    /// Returns the number of the version that encrypts, which is the highest enabled one.
     fn active_number(&self) -> usize {
         let used = self
             .versions
@@ -213,6 +235,7 @@ impl Key {
         used.expect("a version that encrypts") + 1
     }
 
+    /// Adds a version whose number is above all numbers of this key and of its added keys.
     fn rotate(&mut self, hours: u64) {
         let highest_number = self
             .added
@@ -225,7 +248,7 @@ impl Key {
             .resize(highest_number, KeyVersionStage::LeftOut);
         self.versions.push(KeyVersionStage::Enabled);
         if let Some((every, next)) = &mut self.schedule {
-            *next = hours + u64::from(*every) + 1;
+            *next = deadline(hours, *every);
         }
     }
 
@@ -238,9 +261,75 @@ impl Key {
         }
     }
 
-    /// Restores or erases a version of an added key. Returns `None` if the request refers to this
-    /// key itself.
-    fn change_added_version(&mut self, number: usize, erases: bool) -> Option<StepResult> {
+    fn change_setting(&mut self, change: SettingChange, hours: u64) {
+        match change {
+            SettingChange::Disable => self.is_disabled = true,
+            SettingChange::Enable => self.is_disabled = false,
+            SettingChange::RotateEvery(0) => self.schedule = None,
+            SettingChange::RotateEvery(every) => {
+                self.schedule = Some((every, deadline(hours, every)));
+            }
+        }
+    }
+
+    /// Returns the stage of this key's own version `number`, or `None` if it has no such version.
+    fn own_version(&mut self, number: usize) -> Option<&mut KeyVersionStage> {
+        let stage = self.versions.get_mut(number - 1)?;
+        (*stage != KeyVersionStage::LeftOut).then_some(stage)
+    }
+
+    /// Applies `change` to version `number`. A removal can be undone until the hour `until`.
+    fn change_version(&mut self, number: usize, change: VersionChange, until: u64) -> StepResult {
+        use KeyVersionStage::{Disabled, Enabled, Erased, Removed};
+
+        if matches!(change, VersionChange::Restore)
+            && let Some(result) = self.change_added_version(number, Enabled)
+        {
+            return result;
+        }
+
+        let is_active = number == self.active_number();
+        let Some(stage) = self.own_version(number) else {
+            return StepResult::NotFound;
+        };
+        *stage = match (change, *stage) {
+            (_, Erased) => return StepResult::NotFound,
+            (VersionChange::Disable, Enabled) if is_active => return StepResult::Refused,
+            (VersionChange::Disable, Enabled | Disabled) => Disabled,
+            (VersionChange::Enable, Enabled | Disabled) => Enabled,
+            (VersionChange::Remove, Disabled) => Removed(until),
+            (VersionChange::Remove, Removed(earlier_deadline)) => Removed(earlier_deadline),
+            (VersionChange::Restore, Disabled | Removed(_)) => Disabled,
+            _ => return StepResult::Refused,
+        };
+        StepResult::Done
+    }
+
+    fn purge_version(&mut self, number: usize) -> StepResult {
+        if let Some(result) = self.change_added_version(number, KeyVersionStage::Erased) {
+            return result;
+        }
+
+        let Some(stage) = self.own_version(number) else {
+            return StepResult::NotFound;
+        };
+        if !matches!(stage, KeyVersionStage::Removed(_) | KeyVersionStage::Erased) {
+            return StepResult::Refused;
+        }
+        *stage = KeyVersionStage::Erased;
+        StepResult::Done
+    }
+
+    /// Moves the removed version `number` of an added key to `new_stage`. Refuses if several added
+    /// keys have such a version.
+    ///
+    /// Returns `None` if the request refers to this key itself: its own version is disabled,
+    /// removed or erased, or no added key has a removed version with that number.
+    fn change_added_version(
+        &mut self,
+        number: usize,
+        new_stage: KeyVersionStage,
+    ) -> Option<StepResult> {
         let own = self.versions.get(number - 1);
         if !matches!(
             own,
@@ -257,11 +346,7 @@ impl Key {
         if removed.next().is_some() {
             return Some(StepResult::Refused);
         }
-        *stage = if erases {
-            KeyVersionStage::Erased
-        } else {
-            KeyVersionStage::Enabled
-        };
+        *stage = new_stage;
         Some(StepResult::Done)
     }
 
@@ -311,7 +396,7 @@ impl Model {
 
     /// Returns whether the version `origin` has been deleted for good.
     pub(crate) fn is_purged(&self, origin: Origin) -> bool {
-        let removed = self.deleted.iter().map(|(_, _, key)| key);
+        let removed = self.deleted.iter().map(|removed| &removed.key);
         let stage = self
             .keys
             .values()
@@ -329,17 +414,18 @@ impl Model {
         }
     }
 
+    /// Converts an `index` among the removed keys of `name` to a position in `self.deleted`.
     fn deleted_index(&self, name: &str, index: usize) -> Option<usize> {
         self.deleted
             .iter()
             .enumerate()
-            .filter(|(_, (removed_name, _, _))| *removed_name == name)
+            .filter(|(_, removed)| removed.name == name)
             .nth(index)
             .map(|(position, _)| position)
     }
 
     pub(crate) fn deleted_uid(&self, name: &str, index: usize) -> Option<usize> {
-        Some(self.deleted[self.deleted_index(name, index)?].2.uid)
+        Some(self.deleted[self.deleted_index(name, index)?].key.uid)
     }
 
     pub(crate) fn added_uid(&self, name: &str, index: usize) -> Option<usize> {
@@ -348,7 +434,7 @@ impl Model {
 
     /// Applies `step` to the model and returns the expected result.
     pub(super) fn expect(&mut self, step: &Step, retention_hours: u32) -> StepResult {
-        let until = self.hours + u64::from(retention_hours) + 1;
+        let until = deadline(self.hours, retention_hours);
         match step {
             Step::Create(name) if self.has(name) => StepResult::Exists,
             Step::Create(name) => {
@@ -368,7 +454,7 @@ impl Model {
             Step::Delete(name) => match self.keys.remove(name) {
                 Some(key) => {
                     if self.is_raised {
-                        self.deleted.push((name, until, key));
+                        self.deleted.push(RemovedKey { name, until, key });
                     }
                     StepResult::Done
                 }
@@ -386,9 +472,9 @@ impl Model {
                 // The hours of two clusters don't begin at the same time, so a merge rounds each
                 // deadline up.
                 self.keys.values_mut().for_each(Key::postpone);
-                for (_, until, key) in &mut self.deleted {
-                    *until += 1;
-                    key.postpone();
+                for removed in &mut self.deleted {
+                    removed.until += 1;
+                    removed.key.postpone();
                 }
                 StepResult::Done
             }
@@ -398,6 +484,7 @@ impl Model {
             | Step::Save
             | Step::MergeSaved
             | Step::RotateRoot => StepResult::Done,
+            // All remaining steps need the raised feature level.
             _ if !self.is_raised => match step {
                 // A rotation reports a missing key before it checks the feature level.
                 Step::Rotate(name) if !self.has(name) => StepResult::NotFound,
@@ -443,13 +530,13 @@ impl Model {
             }
             key.purge_expired_versions(hours);
         }
-        let removed = self.deleted.iter_mut().map(|(_, _, key)| key);
+        let removed = self.deleted.iter_mut().map(|removed| &mut removed.key);
         for key in self.keys.values_mut().chain(removed) {
             key.added
                 .iter_mut()
                 .for_each(|added| added.purge_expired_versions(hours));
         }
-        self.deleted.retain(|(_, until, _)| *until > hours);
+        self.deleted.retain(|removed| removed.until > hours);
     }
 
     fn restore(&mut self, name: &'static str, index: usize, mode: RestoreMode) -> StepResult {
@@ -463,11 +550,11 @@ impl Model {
                 let Some(key) = self.keys.get_mut(name) else {
                     return StepResult::NotFound;
                 };
-                let deleted = &self.deleted[position].2;
+                let deleted = &self.deleted[position].key;
                 if key.added.len() + deleted.added.len() + 1 > ADDED_MAX {
                     return StepResult::Refused;
                 }
-                let mut deleted = self.deleted.remove(position).2;
+                let mut deleted = self.deleted.remove(position).key;
                 for stage in &mut deleted.versions {
                     if *stage == KeyVersionStage::Disabled {
                         *stage = KeyVersionStage::Enabled;
@@ -484,64 +571,27 @@ impl Model {
         if self.has(to) {
             return StepResult::Exists;
         }
-        let mut key = self.deleted.remove(position).2;
+        let mut key = self.deleted.remove(position).key;
         key.is_disabled |= matches!(mode, RestoreMode::Disabled);
         self.keys.insert(to, key);
         StepResult::Done
     }
 }
 
-/// Applies `step` to an existing key.
+/// Applies `step` to an existing key during the hour `hours`. A version that the step removes can
+/// be restored until the hour `until`.
 fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
-    // A purge has no `VersionChange`, so `None` stands for it.
-    let (number, change) = match step {
+    match *step {
         Step::Rotate(_) => {
             key.rotate(hours);
-            return StepResult::Done;
+            StepResult::Done
         }
         Step::Setting(_, change) => {
-            match change {
-                SettingChange::Disable => key.is_disabled = true,
-                SettingChange::Enable => key.is_disabled = false,
-                SettingChange::RotateEvery(0) => key.schedule = None,
-                SettingChange::RotateEvery(every) => {
-                    key.schedule = Some((*every, hours + u64::from(*every) + 1));
-                }
-            }
-            return StepResult::Done;
+            key.change_setting(change, hours);
+            StepResult::Done
         }
-        Step::Version(_, number, change) => (*number as usize, Some(change)),
-        Step::PurgeVersion(_, number) => (*number as usize, None),
+        Step::Version(_, number, change) => key.change_version(number as usize, change, until),
+        Step::PurgeVersion(_, number) => key.purge_version(number as usize),
         _ => panic!("{step:?}"),
-    };
-    if matches!(change, None | Some(VersionChange::Restore))
-        && let Some(result) = key.change_added_version(number, change.is_none())
-    {
-        return result;
     }
-    let active_number = key.active_number();
-    let known = key.versions.get_mut(number - 1);
-    let Some(stage) = known.filter(|stage| **stage != KeyVersionStage::LeftOut) else {
-        return StepResult::NotFound;
-    };
-    *stage = match (change, *stage) {
-        (None, KeyVersionStage::Removed(_)) => KeyVersionStage::Erased,
-        (None, KeyVersionStage::Erased) => KeyVersionStage::Erased,
-        (None, _) => return StepResult::Refused,
-        (_, KeyVersionStage::Erased) => return StepResult::NotFound,
-        (Some(VersionChange::Disable), KeyVersionStage::Enabled) if number == active_number => {
-            return StepResult::Refused;
-        }
-        (Some(VersionChange::Restore), KeyVersionStage::Disabled | KeyVersionStage::Removed(_))
-        | (Some(VersionChange::Disable), KeyVersionStage::Enabled | KeyVersionStage::Disabled) => {
-            KeyVersionStage::Disabled
-        }
-        (Some(VersionChange::Enable), KeyVersionStage::Enabled | KeyVersionStage::Disabled) => {
-            KeyVersionStage::Enabled
-        }
-        (Some(VersionChange::Remove), KeyVersionStage::Disabled) => KeyVersionStage::Removed(until),
-        (Some(VersionChange::Remove), removed @ KeyVersionStage::Removed(_)) => removed,
-        _ => return StepResult::Refused,
-    };
-    StepResult::Done
 }

@@ -1,5 +1,8 @@
 //! Tests that incremental policy updates, even if many revisions are skipped, give the same result
 //! as a rebuild from the whole state.
+//!
+//! The configuration file of the tests makes `root` the admin, and assigns its own policy `ops` to
+//! one identity. The random changes use these names too, to check that the configuration wins.
 
 use keswick_access::authz::policy_set::PolicySet;
 
@@ -54,10 +57,12 @@ impl Node {
     }
 
     /// Drops the record of changes, as after a restart or after installing a Raft snapshot.
-    fn reload(&mut self) {
+    fn restart(&mut self) {
         self.changes = PolicyChanges::unknown_until(self.revision);
     }
 
+    /// Returns the operations of a random log entry: usually a few changes, and now and then the
+    /// start of a restore. During a restore, they load a policy and an assignment, or end it.
     fn random_ops(&self, random: &mut fastrand::Rng) -> Vec<Op> {
         let Some(restore_id) = self.state.restore_in_progress() else {
             if random.usize(..25) == 0 {
@@ -113,13 +118,21 @@ impl Node {
         if identity == configured_identity {
             return path == "/v1/metrics";
         }
-        let assigned = self.state.identity(identity);
-        let is_overruled = |policy: &str| policy == "ops" || identity == "root";
-        let policy = assigned
-            .filter(|assigned| !is_overruled(&assigned.policy))
-            .and_then(|assigned| self.state.policy(&assigned.policy));
-        let is_allowed = policy.is_some_and(|policy| policy.allow.iter().any(|rule| rule == path));
-        is_allowed && self.state.restore_in_progress().is_none()
+        // Stored assignments don't apply to the admin, or during a restore.
+        if identity == "root" || self.state.restore_in_progress().is_some() {
+            return false;
+        }
+
+        let Some(assignment) = self.state.identity(identity) else {
+            return false;
+        };
+        // The configuration overrides the stored policy `ops`, together with its assignments.
+        if assignment.policy == "ops" {
+            return false;
+        }
+
+        let policy = self.state.policy(&assignment.policy);
+        policy.is_some_and(|policy| policy.allow.iter().any(|rule| rule == path))
     }
 }
 
@@ -185,7 +198,8 @@ fn incremental_updates_match_a_full_rebuild() {
             let ops = node.random_ops(&mut random);
             node.apply(ops);
             match random.usize(..20) {
-                0 => node.reload(),
+                0 => node.restart(),
+                // Reload the configuration, which may now assign `ops` to another identity.
                 1 => {
                     configured_identity = one_of(&mut random, &["amy", "bob", "eve"]);
                     let replicated = set.replicated().clone();
@@ -222,6 +236,8 @@ fn incremental_updates_match_a_full_rebuild() {
             }
         }
     }
+
+    // Check that the random runs have exercised both kinds of update.
     assert!(
         incremental_updates > full_updates && full_updates > 1000,
         "{incremental_updates} {full_updates}"

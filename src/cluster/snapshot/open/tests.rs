@@ -1,5 +1,8 @@
 //! Tests of opening snapshot files: only a complete one is accepted, and its operations restore the
 //! original state.
+//!
+//! `seals(&[1])` has the sample root key 1. `cluster(&seals, 500, 200)` is a state with 500 keys of
+//! 200 bytes each, one policy and one identity. The argument of `batches` is any restore ID.
 
 use keswick_base::limits::BATCH_BYTES_MAX;
 use keswick_state_machine::level::supported;
@@ -69,6 +72,7 @@ fn batches_of_large_records_have_fewer_operations() {
     let opened = open(&backup(&seals, &state), &seals).expect("a backup");
     let lengths: Vec<usize> = opened.batches(5).map(|batch| batch.len()).collect();
     assert!(lengths.iter().all(|length| *length <= 6), "{lengths:?}");
+    // One operation for each key, and four for the start, the policy, the identity and the end.
     assert_eq!(lengths.iter().sum::<usize>(), 12 + 4);
 }
 
@@ -89,6 +93,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
             .err()
             .expect("refused")
     };
+    // The file has a header of 60 bytes, and then chunks of 1 MiB, each with a tag of 16 bytes.
     let header = 60;
     let chunk = (1 << 20) + 16;
 
@@ -223,6 +228,7 @@ fn a_record_that_no_operation_restores_is_rejected() {
     let mut rotated = cluster(&seals, 3, 20);
     rotate(&seals, &mut rotated, "key-1", b"two");
 
+    // Copy all records but that of the key itself, so that its second version has no key.
     let mut orphaned = State::default();
     for (id, value) in rotated.records().filter(|(id, _)| id.name != "key-1") {
         orphaned.load(&id.to_bytes(), &value).expect("a record");

@@ -1,5 +1,9 @@
 //! Decides whether a merge may add a record of a change to the secrets of AWS KMS clients.
 //!
+//! The secrets are derived from one key, the *clients key*. Each change to them is stored as a
+//! *record*: an ordinary key whose name consists of the clients key's name and a sequence number,
+//! and whose creator field holds salts. A clients key and its records form a *history*.
+//!
 //! The record with the highest number decides which secrets are valid. A record from another
 //! history would invalidate the secrets that the clients have, and could make revoked secrets valid
 //! again.
@@ -10,8 +14,7 @@ use keswick_state_machine::State;
 use crate::keys::versions::decode_first_version;
 use crate::root_key::seals::{RecordSealer, SealError};
 
-/// Returns whether `name` is a record in `snapshot`, and `cluster` has another clients key, or
-/// other records up to its number.
+/// Returns whether `name` is a record in `snapshot` that doesn't continue the history of `cluster`.
 pub(super) fn is_record_of_other_history(
     snapshot: &State,
     cluster: &State,
@@ -28,6 +31,8 @@ pub(super) fn is_record_of_other_history(
         return Ok(false);
     }
 
+    // The histories differ if the cluster has another key in the place of this record, of an
+    // earlier record, or of the clients key.
     let records = (1..=number).map(|number| name_of(clients_key, number));
     for name in records.chain([clients_key.to_owned()]) {
         if cluster.key(&name).is_some() && !is_same_key(snapshot, cluster, seals, &name)? {
@@ -37,6 +42,7 @@ pub(super) fn is_record_of_other_history(
     Ok(false)
 }
 
+/// Returns whether both sides have a key called `name`, and it is the same key.
 fn is_same_key(
     snapshot: &State,
     cluster: &State,

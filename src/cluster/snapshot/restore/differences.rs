@@ -1,5 +1,8 @@
-//! Compares a node's data from before a takeover with the cluster. Either side may have the newer
-//! change, so only the operator can decide about a difference that is not a missing key.
+//! Compares a node's data from before a takeover (the *old data*) with the cluster.
+//!
+//! In a takeover, a second site continues the cluster without the first one. A merge can add the
+//! keys that the cluster then lacks. For all other differences, either side may have the newer
+//! change, so they are only reported, and the operator decides.
 
 mod wording;
 
@@ -109,12 +112,12 @@ fn compare_file(
 
     if !cluster.keys_elsewhere() {
         let report = compare(old, cluster, seals)?;
-        // After the takeover, the cluster purges removed keys that the file still has.
-        let removed = report
-            .removed
-            .difference(&report.missing)
-            .filter(|_| cluster.awaits_merge());
-        summary.missing = report.missing.len() + removed.count();
+        summary.missing = report.missing.len();
+        // Count missing removed keys only until the takeover has ended. Later, the cluster purges
+        // removed keys that the file still has, and those are not lost.
+        if cluster.awaits_merge() {
+            summary.missing += report.removed.difference(&report.missing).count();
+        }
         summary.differing_secrets = report
             .deleted
             .union(&report.conflicts)

@@ -1,5 +1,8 @@
 //! Decides whether an older snapshot file may hold the only copy of something that the cluster has
 //! lost.
+//!
+//! It plans a merge of the file without applying it. *Unknown material* in such a plan is a key or
+//! version that the cluster neither has nor remembers to have deleted.
 
 use keswick_state_machine::{RemovedKeyRecord, RemovedStage, State};
 
@@ -48,12 +51,14 @@ pub(crate) fn loss_since(
             return Ok(Some(loss));
         }
 
-        let is_needed = [old, &new].iter().any(|state| {
+        // A removed key matters only while the name has a removed key whose retention period is
+        // not over, in the file or in the cluster.
+        let has_restorable_key = [old, &new].iter().any(|state| {
             state
                 .removed_keys_of(name)
                 .any(|(_, key)| is_restorable(key))
         });
-        has_unknown_removed_key |= is_needed && plan.has_unknown_removed_material;
+        has_unknown_removed_key |= has_restorable_key && plan.has_unknown_removed_material;
         has_lost_settings |= plan.has_unknown_settings;
     }
 
@@ -67,13 +72,18 @@ pub(crate) fn loss_since(
 }
 
 /// Returns whether the state `other` of another cluster has keys that `current` lacks. With an
-/// external keystore, policies count instead.
+/// external keystore, the state holds no keys, so this returns whether only `other` has policies.
 pub(crate) fn lacks_keys_of(other: &State, current: &State, seals: &RecordSealer) -> bool {
-    let is_known =
-        |name| plan(other, current, seals, name).is_ok_and(|plan| !plan.has_unknown_material);
     if current.keys_elsewhere() {
-        current.counts().policies == 0 && other.counts().policies > 0
-    } else {
-        !other.key_names().into_iter().all(is_known)
+        return current.counts().policies == 0 && other.counts().policies > 0;
     }
+
+    other
+        .key_names()
+        .into_iter()
+        .any(|name| match plan(other, current, seals, name) {
+            Ok(plan) => plan.has_unknown_material,
+            // A key that can't be compared counts as lacking.
+            Err(_) => true,
+        })
 }

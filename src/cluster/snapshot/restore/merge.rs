@@ -128,11 +128,12 @@ impl RestoreCoordinator {
         let (snapshot, mut report) = self.open_and_compare(id).await?;
         self.check_level(&snapshot)?;
 
-        // Clear these lists, so that the final report shows only the changes that succeeded.
+        // Take the names to merge out of the report. Each change that succeeds puts its name back.
         let mut names = std::mem::take(&mut report.missing);
         names.append(&mut report.removed);
         let mut names: Vec<_> = names.into_iter().collect();
 
+        // Allow extra rounds for steps that are rejected because of a concurrent change.
         for _ in 0..MERGE_ROUNDS + SEAL_ATTEMPTS_MAX {
             if names.is_empty() {
                 return Ok(report);
@@ -144,18 +145,20 @@ impl RestoreCoordinator {
 
             let mut unfinished = Vec::new();
             for names in names.chunks(RESEAL_BATCH) {
-                let untouched = names
+                // Write one audit record per name, in the round that first changes it. Do so even
+                // if the step fails, because some of its changes may have been committed.
+                let unchanged_so_far = names
                     .iter()
                     .filter(|name| !report.has_changed(name))
                     .collect::<Vec<_>>();
                 let step_result = self.merge_step(&snapshot, names, &mut report).await;
 
-                let changes = untouched
+                let first_changes = unchanged_so_far
                     .into_iter()
                     .filter(|name| report.has_changed(name))
                     .map(|name| audit_change(name))
                     .collect::<Vec<_>>();
-                recorder.record_all(changes).await;
+                recorder.record_all(first_changes).await;
                 unfinished.extend(step_result?);
             }
             names = unfinished;
@@ -228,27 +231,30 @@ impl RestoreCoordinator {
             steps.extend(plan.steps.into_iter().map(|step| (name, step)));
         }
 
-        // A step with a signing key can have 40 KB, and all steps of a chunk share one log entry.
+        // Size the batches so that each fits into one log entry. A step with a signing key can have
+        // 40 KB.
         let largest = steps
             .iter()
             .map(|(_, step)| step.op.size_hint())
             .max()
             .unwrap_or(1);
-        for steps in steps.chunks((BATCH_BYTES_MAX / largest).clamp(1, RESEAL_BATCH)) {
-            let proposals = steps
+        let steps_per_batch = (BATCH_BYTES_MAX / largest).clamp(1, RESEAL_BATCH);
+        for batch in steps.chunks(steps_per_batch) {
+            let proposals = batch
                 .iter()
                 .map(|(_, step)| {
                     Ok(Proposal {
-                        request_id: step.request_id.map_or_else(request_id, Ok)?,
+                        request_id: match step.request_id {
+                            Some(original_id) => original_id,
+                            None => request_id()?,
+                        },
                         op: step.op.clone(),
                     })
                 })
                 .collect::<Result<_, ProposeError>>()?;
 
-            for ((name, step), outcome) in steps
-                .iter()
-                .zip(self.propose_with_retries(proposals).await?)
-            {
+            let outcomes = self.propose_with_retries(proposals).await?;
+            for ((name, step), outcome) in batch.iter().zip(outcomes) {
                 match outcome {
                     // A client has changed the key, or the root key was rotated. The next plan
                     // takes that into account.

@@ -50,8 +50,9 @@ impl UnusedClientsKey {
     pub(super) fn replacement(self, begin: Op) -> Result<Vec<Proposal>, ProposeError> {
         let Self { name, record } = self;
         let mut proposals = vec![Proposal {
-            // Derive the request ID from the key, so that a concurrent restore can't delete the
-            // restored key.
+            // Derive the request ID from the key's ID, by inverting its bits. A concurrent restore
+            // then uses the same request ID, so its deletion counts as a repetition, and can't
+            // delete the restored key with the same name.
             request_id: !record.request_id,
             op: Op::DeleteKey { name: name.clone() },
         }];

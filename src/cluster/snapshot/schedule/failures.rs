@@ -7,6 +7,13 @@ use super::node::SnapshotNode;
 use super::retention::SnapshotFileError;
 use super::{RETRY_PAUSE_MAX, SnapshotSchedule, SnapshotScheduler};
 
+/// A failure to list or write snapshot files.
+pub(super) struct Failure {
+    /// Unix time of the failure.
+    failed_at: i64,
+    pub(super) message: String,
+}
+
 impl<N: SnapshotNode> SnapshotScheduler<N> {
     pub(super) fn record_failure(&mut self, error: &SnapshotFileError) {
         let message = error.to_string();
@@ -17,7 +24,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         if self
             .failure
             .as_ref()
-            .is_none_or(|(_, last_message)| *last_message != message)
+            .is_none_or(|last| last.message != message)
         {
             tracing::warn!("this node cannot write scheduled snapshots, and will retry: {message}");
         }
@@ -29,16 +36,20 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 ..overview
             }));
 
-        self.failure = Some((self.node.now(), message));
-        self.announce(false, false);
+        self.failure = Some(Failure {
+            failed_at: self.node.now(),
+            message,
+        });
+        let is_candidate = false;
+        self.announce_idle(is_candidate);
     }
 
     /// Returns whether the last failure is so recent that this node must not try again yet.
-    pub(super) fn is_pausing(&self, schedule: &SnapshotSchedule) -> bool {
-        let pause = schedule.interval.min(RETRY_PAUSE_MAX).as_secs();
+    pub(super) fn is_backing_off(&self, schedule: &SnapshotSchedule) -> bool {
+        let backoff = schedule.interval.min(RETRY_PAUSE_MAX).as_secs();
         self.failure
             .as_ref()
-            .is_some_and(|(failed_at, _)| self.node.now().abs_diff(*failed_at) < pause)
+            .is_some_and(|failure| self.node.now().abs_diff(failure.failed_at) < backoff)
     }
 
     /// Ends the failures that the listed `files` show to be over. `latest` is the time of the
@@ -56,18 +67,22 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 .map(|file| file.state)
         };
 
+        // The failure may have been that the listing lacked a file which this node had just
+        // written.
         let is_listed_now =
             self.unlisted_file.as_deref().and_then(state_of) == Some(SnapshotState::Verified);
-        // Any newer file ends a failure, because this node may never get another turn in a shared
-        // directory.
-        let has_ended = |(failed_at, _): &mut (i64, String)| {
-            is_readable_again || is_listed_now || latest > Some(*failed_at)
+        let has_ended = |failure: &mut Failure| {
+            // A newer file of any member counts, because in a shared directory this node may never
+            // get another turn.
+            let has_newer_file = latest.is_some_and(|time| time > failure.failed_at);
+            is_readable_again || is_listed_now || has_newer_file
         };
         if self.failure.take_if(has_ended).is_some() {
             self.unlisted_file = None;
             tracing::info!("scheduled snapshots are written again");
         }
 
+        // A failed cleanup is over once its file is gone, or is marked to be kept.
         if !self.is_unreadable {
             self.cleanup_failure
                 .take_if(|failure| state_of(&failure.name).is_none_or(SnapshotState::is_kept));

@@ -1,5 +1,9 @@
 //! Offers this node's scheduled snapshot files to backup jobs, and confirms how complete the
 //! newest one is.
+//!
+//! A backup job lists the files of each member, and copies one in chunks. A file is *complete* if
+//! it has all keys, policies and identities of a state that a quorum has confirmed. Its *lag* is
+//! the time since it was last known to be complete.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -66,8 +70,16 @@ pub(super) struct NewestFile {
 struct Completeness {
     /// Latest time on the [`BootClock`] at which the file was complete, if one is known.
     as_of: Option<Duration>,
-    /// Log index and result of the last comparison.
-    last_comparison: Option<(Option<u64>, bool)>,
+    /// The last comparison, which is reused while the state doesn't change.
+    last_comparison: Option<Comparison>,
+}
+
+/// The result of comparing a file with the cluster's state.
+#[derive(Clone, Copy)]
+struct Comparison {
+    /// Log index of the state.
+    index: Option<u64>,
+    is_complete: bool,
 }
 
 impl NewestFile {
@@ -93,14 +105,23 @@ impl NewestFile {
     async fn lag(&self, confirmed: ConfirmedState) -> Option<Duration> {
         let last_comparison = lock(&self.completeness).last_comparison;
         let is_complete = match last_comparison {
-            Some((index, result)) if index == confirmed.index => result,
+            Some(last) if last.index == confirmed.index => last.is_complete,
             _ => Arc::clone(&self.content).covers(confirmed.state).await,
         };
 
         let mut completeness = lock(&self.completeness);
-        completeness.last_comparison = Some((confirmed.index, is_complete));
+        completeness.last_comparison = Some(Comparison {
+            index: confirmed.index,
+            is_complete,
+        });
         if is_complete {
-            completeness.as_of = completeness.as_of.max(Some(confirmed.as_of));
+            // A concurrent call may have recorded a later time.
+            if completeness
+                .as_of
+                .is_none_or(|as_of| as_of < confirmed.as_of)
+            {
+                completeness.as_of = Some(confirmed.as_of);
+            }
             return Some(Duration::ZERO);
         }
         Some(BootClock.elapsed().saturating_sub(completeness.as_of?))
@@ -117,7 +138,8 @@ enum Availability {
 #[derive(Clone)]
 pub struct OfferedSnapshots {
     availability: Published<Availability>,
-    /// Unix time in the name of a job's newest file, if no member could confirm that file.
+    /// Set if a job needs a file that is newer than this Unix time, because no member could confirm
+    /// the job's own newest file.
     requested_after: Published<Option<i64>>,
     reads: Arc<Semaphore>,
     /// The file of the last chunk. A slow job can finish it even if the scheduler removes it.
@@ -206,6 +228,7 @@ impl OfferedSnapshots {
 
     /// Reads the chunk at `offset` of the file `name`. Blocks.
     fn read_chunk(&self, name: String, offset: u64) -> io::Result<Bytes> {
+        // Continue with the open file, unless the job starts again from the beginning.
         let open_file = lock(&self.open).take_if(|open| offset > 0 && open.name == name);
         let mut source = match open_file {
             Some(open) => open.source,
@@ -246,7 +269,8 @@ impl OfferedSnapshots {
                 bucket: Arc::clone(bucket),
                 runtime: offer.runtime.clone(),
                 bytes: listed.bytes,
-                rest: (0, Bytes::new()),
+                buffer: Bytes::new(),
+                buffer_offset: 0,
             }),
         }
     }
@@ -303,8 +327,10 @@ enum Source {
         runtime: Handle,
         /// Size of the object.
         bytes: u64,
-        /// Offset and content of what is left of the last part, which is larger than a chunk.
-        rest: (u64, Bytes),
+        /// Unread rest of the last download. The bucket returns more than one chunk at a time.
+        buffer: Bytes,
+        /// Offset of `buffer` in the object.
+        buffer_offset: u64,
     },
 }
 
@@ -321,19 +347,20 @@ impl Source {
             Self::Object {
                 bucket,
                 runtime,
-                rest: (start, rest),
+                buffer,
+                buffer_offset,
                 ..
             } => {
-                if *start != offset || rest.is_empty() {
+                if *buffer_offset != offset || buffer.is_empty() {
                     let part = runtime
                         .block_on(bucket.get(name, offset))
                         .map_err(io::Error::other)?
                         .ok_or(io::ErrorKind::NotFound)?;
-                    *rest = part.bytes.into();
+                    *buffer = part.bytes.into();
                 }
 
-                let chunk = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));
-                *start = offset + chunk.len() as u64;
+                let chunk = buffer.split_to(buffer.len().min(CHUNK_BYTES_MAX));
+                *buffer_offset = offset + chunk.len() as u64;
                 Ok(chunk)
             }
         }

@@ -21,7 +21,7 @@ type TimedListing = (Result<Vec<SnapshotFile>, SnapshotFileError>, Duration);
 #[derive(Default)]
 pub(super) struct FileOperations {
     /// Description of the directory or bucket.
-    place: String,
+    destination: String,
     /// Lock that the thread of an operation holds until it ends, even after its time limit.
     running: Arc<Mutex<()>>,
     /// A listing of this cluster's files that has exceeded its time limit.
@@ -31,11 +31,12 @@ pub(super) struct FileOperations {
 }
 
 impl FileOperations {
-    /// Sets the directory or bucket. An operation that hangs elsewhere doesn't block it.
-    pub(super) fn set_place(&mut self, place: String) {
-        if self.place != place {
+    /// Sets the directory or bucket. If it has changed, an operation that still hangs in the former
+    /// one no longer blocks new operations.
+    pub(super) fn set_destination(&mut self, destination: String) {
+        if self.destination != destination {
             *self = Self {
-                place,
+                destination,
                 ..Self::default()
             };
         }
@@ -71,17 +72,21 @@ impl FileOperations {
             })?,
         };
 
-        let wait = limit.max((2 * self.listing_time).min(SLOW_LISTING_WAIT_MAX));
+        // Give a slow directory twice the time of its last listing. `result_by` counts from the
+        // start of the work, so add the time that a late listing has already been running.
+        let slow_limit = (2 * self.listing_time).min(SLOW_LISTING_WAIT_MAX);
+        let wait = limit.max(slow_limit);
         let Some(result) = listing.result_by(listing.age() + wait).await else {
             self.late_listing = Some((cluster, listing));
             return Err(self.timed_out());
         };
 
         let (files, time) = result.map_err(|_| SnapshotFileError::NoThread)?;
-        if time > limit && self.listing_time <= limit {
+        let has_become_slow = time > limit && self.listing_time <= limit;
+        if has_become_slow {
             tracing::warn!(
                 "{} has taken {} s for a listing",
-                self.place,
+                self.destination,
                 time.as_secs()
             );
         }
@@ -105,7 +110,7 @@ impl FileOperations {
     }
 
     fn timed_out(&self) -> SnapshotFileError {
-        SnapshotFileError::TimedOut(self.place.clone())
+        SnapshotFileError::TimedOut(self.destination.clone())
     }
 }
 
@@ -119,15 +124,15 @@ mod tests {
     async fn a_hung_operation_blocks_only_its_own_place() {
         let (_release, released) = std::sync::mpsc::channel::<()>();
         let mut operations = FileOperations::default();
-        operations.set_place("a".to_owned());
+        operations.set_destination("a".to_owned());
         let hung = operations.run(Duration::ZERO, move || Ok(released.recv()));
         assert_eq!(
             hung.await.expect_err("a timeout").to_string(),
             "a does not respond"
         );
 
-        for (place, works) in [("a", false), ("b", true), ("b", true)] {
-            operations.set_place(place.to_owned());
+        for (destination, works) in [("a", false), ("b", true), ("b", true)] {
+            operations.set_destination(destination.to_owned());
             assert_eq!(operations.run(WAIT_TIMEOUT, || Ok(())).await.is_ok(), works);
         }
     }

@@ -1,4 +1,8 @@
-//! The pause before an early snapshot file, which limits the cost of these files.
+//! Computes the minimum interval before an early snapshot file.
+//!
+//! An early file is written between two regular files, to save new keys or changes of access. The
+//! interval, called the pause, limits the cost of these files. It grows with the time that the
+//! previous file took to write.
 
 #[cfg(debug_assertions)]
 use std::sync::OnceLock;

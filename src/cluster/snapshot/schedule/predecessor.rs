@@ -1,5 +1,8 @@
-//! Notices a new cluster beside the snapshots of its predecessor. Nodes form such a cluster if all
-//! of them start without their data and without `cluster.id`.
+//! Searches the snapshot directory or bucket for files of a *predecessor*: an earlier cluster whose
+//! keys this cluster lacks.
+//!
+//! If all nodes start without their data and without `cluster.id`, they form a new, empty cluster.
+//! The files of the predecessor then reveal that keys were lost.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,6 +46,7 @@ impl PredecessorSearch {
         let mut found = None;
         for name in &files {
             let lacks_keys = |other: &State, _: &_| lacks_keys_of(other, state, seals);
+            // A large file is read in parts, with one result for each part.
             let parts = inspect_in_parts(storage, name, state, seals, lacks_keys)?;
             if parts.is_ok_and(|parts| parts.contains(&true)) {
                 found = Some(storage.path_of(name));
@@ -62,7 +66,8 @@ fn latest_of_other_clusters(
     storage: &dyn SnapshotStorage,
     state: &State,
 ) -> io::Result<Vec<String>> {
-    let mut latest = BTreeMap::new();
+    let mut latest = BTreeMap::<String, (i64, String)>::new();
+    // A file is named `kes-CLUSTER_ID-TIME.snapshot`.
     for file in storage.list("kes-")? {
         if let Some(time) = scheduled_snapshot_time(&file.name)
             && let Some(cluster) = file.name.split('-').nth(1)
@@ -70,9 +75,10 @@ fn latest_of_other_clusters(
                 .cluster_id()
                 .is_some_and(|own_id| own_id.to_string() != cluster)
         {
-            let newest_file: &mut (i64, String) = latest.entry(cluster.to_owned()).or_default();
-            if time > newest_file.0 {
-                *newest_file = (time, file.name);
+            let (latest_time, latest_name) = latest.entry(cluster.to_owned()).or_default();
+            if time > *latest_time {
+                *latest_time = time;
+                *latest_name = file.name;
             }
         }
     }

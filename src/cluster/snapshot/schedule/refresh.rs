@@ -1,5 +1,11 @@
 //! Lists the snapshot files, reads the newest one, and publishes the results to the other members,
 //! to backup jobs, and for metrics and `kes diagnose`.
+//!
+//! The newest verified file is the *covered file*, whose keys count as backed up. It is *unusable*
+//! if this node can't restore it, and *outdated* if it needs a root key that has been replaced.
+//!
+//! The times of files follow the clocks of most members. They differ from this node's clock by
+//! `clock_correction`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,22 +43,23 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let files = self.list(schedule, snapshots).await;
         let now = self.node.now();
         let correction = self.clock_correction;
+        let members_now = now + correction;
         let is_readable_again = self.is_unreadable && files.is_some();
         self.is_unreadable = files.is_none();
         let mut files = files.unwrap_or_default();
 
-        let newest = newest_verified(&files, now + correction).cloned();
+        let newest = newest_verified(&files, members_now).cloned();
         let former_root_key = self.root_key;
         self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
             .await;
 
-        // The former root key may be lost, so a rotation makes a file due.
-        let regular = files
-            .iter()
-            .filter(|file| FileKind::of(file) == FileKind::Regular);
-        let mut latest = newest_verified(regular, now + correction)
-            .filter(|_| !self.is_covered_file_outdated)
-            .and_then(|file| Some(plausible_time(file, now + correction)? - correction));
+        // `latest` decides when the next regular file is due, and `None` makes it due now. An
+        // outdated file doesn't count, because the former root key may be lost.
+        let mut latest = if self.is_covered_file_outdated {
+            None
+        } else {
+            latest_regular_time(&files, members_now).map(|time| time - correction)
+        };
 
         // A file that can't be restored is no backup, and must not postpone the next one.
         if self.is_covered_file_unusable
@@ -64,9 +71,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             latest = None;
         }
 
-        let newest_usable = newest
-            .filter(|_| !self.is_covered_file_outdated && !self.is_covered_file_unusable)
-            .filter(|file| plausible_time(file, now + correction).is_some());
+        let is_backup = !self.is_covered_file_outdated && !self.is_covered_file_unusable;
+        let newest_usable =
+            newest.filter(|file| is_backup && plausible_time(file, members_now).is_some());
         let usable_since = newest_usable.as_ref().map(|file| file.time - correction);
         self.end_failures(&files, usable_since, is_readable_again);
         self.offer(schedule, snapshots.cluster, &files, newest_usable);
@@ -77,7 +84,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             checked_at: now,
             ..self.status
         };
-        self.announce(!self.is_pausing(schedule) && !self.is_cut_off, false);
+        let is_candidate = !self.is_backing_off(schedule) && !self.is_cut_off;
+        self.announce_idle(is_candidate);
 
         let more_files = files.len().saturating_sub(LISTED_FILES_MAX);
         let with_lost_keys = files
@@ -88,20 +96,28 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             .filter(|file| file.state == SnapshotState::Unverified);
 
         let others = self.node.others().await;
+
+        // `since` is the time from which files are expected. It starts again while the cluster has
+        // never stored anything, and when the root key changes.
+        let previous_since = (**self.overview.load())
+            .as_ref()
+            .map(|overview| overview.since);
+        let since = match previous_since {
+            Some(since) if !self.is_unused && self.root_key == former_root_key => since,
+            _ => now,
+        };
+
         self.overview.publish(Some(ScheduledSnapshots {
             interval: self.status.interval_seconds,
             latest: self
                 .youngest_age(&others)
                 .map(|age| now.saturating_sub_unsigned(age)),
-            since: (**self.overview.load())
-                .as_ref()
-                .filter(|_| !self.is_unused && self.root_key == former_root_key)
-                .map_or(now, |overview| overview.since),
+            since,
             directory: match &schedule.destination {
                 SnapshotDestination::Directory(path) => path.display().to_string(),
                 SnapshotDestination::Bucket(bucket) => bucket.url().to_owned(),
             },
-            error: self.failure.as_ref().map(|(_, message)| message.clone()),
+            error: self.failure.as_ref().map(|failure| failure.message.clone()),
             cleanup_error: self
                 .cleanup_failure
                 .as_ref()
@@ -174,7 +190,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             cluster,
             files: files.to_vec(),
             newest,
-            error: self.failure.as_ref().map(|(_, message)| message.clone()),
+            error: self.failure.as_ref().map(|failure| failure.message.clone()),
             lag_max: pause::lag_max(self.write_duration),
         });
     }
@@ -220,10 +236,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         self.is_covered_file_outdated = root_key.is_some() && file_root_key != root_key;
         self.is_covered_file_unusable = newest.is_some() && keys.is_none();
-        self.coverage.set_scheduled(
-            keys.filter(|_| !self.is_covered_file_outdated)
-                .unwrap_or_default(),
-        );
+        let saved_keys = if self.is_covered_file_outdated {
+            None
+        } else {
+            keys
+        };
+        self.coverage.set_scheduled(saved_keys.unwrap_or_default());
 
         if let Some(encryption) = &encryption
             && self.bucket_encryption.as_ref() != Some(encryption)
@@ -232,4 +250,13 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
         self.bucket_encryption = encryption;
     }
+}
+
+/// Returns the Unix time of the newest verified regular file. Returns `None` if there is no such
+/// file, or if its time is in the future.
+fn latest_regular_time(files: &[SnapshotFile], now: i64) -> Option<i64> {
+    let regular = files
+        .iter()
+        .filter(|file| FileKind::of(file) == FileKind::Regular);
+    plausible_time(newest_verified(regular, now)?, now)
 }

@@ -1,4 +1,8 @@
 //! Names the situation of each key or secret of the snapshot. Nothing here changes a plan.
+//!
+//! A *source* is a key or secret in the snapshot, and its *counterpart* is the one in the cluster
+//! that it is compared with. *Material* is the confidential bytes of a version. An *added key* is a
+//! removed key that decrypts as part of another key, its *owner*.
 
 use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_state_machine::{ADDED_KEYS_MAX, RequestId};
@@ -82,6 +86,7 @@ pub(super) fn cases<'a>(
             Counterpart::Absent if source.is_current() => Case::Missing,
             Counterpart::Absent if removed_count >= KEY_REMOVED_MAX => Case::NoCapacity,
             Counterpart::Absent => {
+                // The merge will store one more removed key under this name.
                 removed_count += 1;
                 Case::Missing
             }
@@ -98,12 +103,22 @@ pub(super) fn counterpart_of_key<'a>(
     source: &Entry,
 ) -> Result<Counterpart<'a>, SealError> {
     let by_id = sides.cluster.find(source.id());
-    let by_name = sides.cluster.current().filter(|_| source.is_current());
+    let by_name = if source.is_current() {
+        sides.cluster.current()
+    } else {
+        None
+    };
 
-    // Prefer the current key to a removed one. A key that was migrated out of the cluster and back
-    // has a new ID, and its former ID may belong to a removed copy. An added key is no such copy.
-    let added = by_id.filter(|entry| entry.owner().is_some());
-    for candidate in [added.or(by_name), by_id].into_iter().flatten() {
+    // Usually try the current key first. A key that was migrated out of the cluster and back has a
+    // new ID, and its former ID may belong to a removed copy. An added key is never such a copy, so
+    // if the ID belongs to one, that is the only candidate.
+    let is_added_key = by_id.is_some_and(|entry| entry.owner().is_some());
+    let candidates = if is_added_key {
+        [by_id, None]
+    } else {
+        [by_name, by_id]
+    };
+    for candidate in candidates.into_iter().flatten() {
         if is_same_key(sides, source, candidate)? {
             return Ok(Counterpart::Same(candidate));
         }

@@ -1,4 +1,7 @@
 //! Copies records of the snapshot for the cluster, which has its own root key and its own clock.
+//!
+//! A *source* is a key or secret in the snapshot. An *added key* is a removed key that decrypts as
+//! part of another key, its *owner*.
 
 use std::collections::BTreeSet;
 
@@ -95,8 +98,11 @@ impl Sides<'_> {
         Ok(copy)
     }
 
-    /// Returns the versions `numbers` of `source` as an added key of the snapshot, or `None` if
-    /// `numbers` is empty.
+    /// Packs the versions `numbers` of `source` into a new added key, as if the snapshot had one.
+    /// Returns `None` if `numbers` is empty.
+    ///
+    /// This is for versions whose numbers the cluster has given to other versions, because both
+    /// sides have rotated the key. As an added key, they can decrypt beside the cluster's versions.
     pub(super) fn versions_as_added_key(
         &self,
         source: &Entry,
@@ -109,8 +115,8 @@ impl Sides<'_> {
             return Ok(None);
         };
 
-        // Erase the first version in the added key, so that it stops decrypting when it is disabled
-        // in the owner.
+        // Every key needs a first version, but the owner already has it. Give the added key an
+        // erased one, because a copy would keep decrypting after the owner's version is disabled.
         let record = &source.key.record;
         let sealed = erased_first_version(self.seals, self.snapshot.state, self.name, record)?;
         let mut versions = source.key.versions.clone();
@@ -149,7 +155,8 @@ impl Sides<'_> {
     }
 
     /// Converts an hour from the snapshot's cluster clock to this cluster's clock. The conversion
-    /// never makes anything expire sooner.
+    /// adds an hour, because the hours of the two clocks don't begin at the same time, and nothing
+    /// may expire sooner.
     fn to_cluster_hour(&self, hour: u64) -> u64 {
         let hours_left = hour.saturating_sub(self.snapshot.state.hours());
         self.cluster

@@ -1,4 +1,5 @@
-//! Compares the material of a snapshot's key with that of a cluster's key.
+//! Compares the material (the confidential bytes) of a key in the snapshot, the *source*, with that
+//! of a key in the cluster, its *counterpart*.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +20,18 @@ pub(super) fn is_same_key(
         return Ok(true);
     }
 
-    // Erasing the first version replaces its material but keeps its HMAC key or public key. Two
-    // imports of one key from Vault can differ in their creator.
+    // The first versions of one key can still differ. An erased version has lost its material, and
+    // two imports of a key from Vault, which may be a signing key, can name different creators.
     let may_differ = source.is_first_version_erased()
         || counterpart.is_first_version_erased()
         || source.key.record.is_imported()
         || source.key.record.signing_type().is_some();
-    Ok(may_differ && (source.id() == counterpart.id() || has_same_origin(&first, &other_first)))
+    if !may_differ {
+        return Ok(false);
+    }
+
+    // Recognize such a key by its ID, or by its HMAC key or public key, which never change.
+    Ok(source.id() == counterpart.id() || has_same_origin(&first, &other_first))
 }
 
 /// Returns whether two first versions are valid, and have the same HMAC key or public key.
@@ -47,7 +53,9 @@ pub(super) fn diverged_versions(
     for (number, version) in source.later_versions() {
         let differs = match counterpart.key.version(number) {
             None => false,
+            // An erased version has no ciphertext.
             Some(_) if version.sealed.is_empty() => false,
+            // The cluster has erased its version, so compare the requests that created the two.
             Some(erased) if erased.sealed.is_empty() => erased.request_id != version.request_id,
             Some(other) => {
                 let [material, other] = sides.open_both(number, &version.sealed, &other.sealed)?;

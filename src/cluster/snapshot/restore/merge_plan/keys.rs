@@ -1,5 +1,8 @@
-//! Plans the merge of a key, with one action for each of its [`Case`]s. The parent module explains
-//! the terms.
+//! Plans the merge of a key, with one action for each of its [`Case`]s.
+//!
+//! A *source* is a key or secret in the snapshot, and its *counterpart* is the one in the cluster
+//! that it is compared with. *Material* is the confidential bytes of a version. An *added key* is a
+//! removed key that decrypts as part of another key, its *owner*.
 
 use std::collections::BTreeSet;
 
@@ -89,11 +92,12 @@ impl Planner<'_> {
             self.plan.report(MergeConflict::OtherSigningVersion);
         }
 
-        let mut rest = source.clone();
-        rest.key
+        let mut without_diverged = source.clone();
+        without_diverged
+            .key
             .versions
             .retain(|(number, _)| !diverged.contains(number));
-        self.merge_attributes_and_versions(&rest, counterpart, usage)?;
+        self.merge_attributes_and_versions(&without_diverged, counterpart, usage)?;
 
         let diverged_key = sides.versions_as_added_key(source, &diverged)?;
         let added = sides
@@ -152,7 +156,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Stores the new `keys` in one step.
+    /// Stores the new `keys` in one step. Prefers `CreateKey` for a single key, because `MergeKeys`
+    /// needs a higher feature level.
     fn store(&mut self, keys: Vec<MergedKey>, usage: Usage) {
         let name = self.sides.name.to_owned();
         if let [key] = &keys[..]
@@ -174,8 +179,9 @@ impl Planner<'_> {
             return None;
         };
 
-        // The first version must be able to encrypt, and a version imported from Vault can't. The
-        // first version is among `versions` only if it is disabled, removed or erased.
+        // `CreateKey` stores a key with default settings, whose first version encrypts. A version
+        // that was imported from Vault can't encrypt. Nor can a first version that is listed in
+        // `versions`, because it is listed there only if it is disabled, removed or erased.
         let is_first_enabled = key
             .versions
             .iter()
@@ -183,7 +189,8 @@ impl Planner<'_> {
         let is_plain =
             *settings == KeySettings::default() && is_first_enabled && !record.is_imported();
 
-        // A takeover blocks `CreateKey`, and so does a remembered rejection of the key's ID.
+        // The cluster rejects `CreateKey` during a takeover by another site. The key's ID serves as
+        // the request ID, so it is also rejected if an earlier request with that ID was.
         let cluster = self.sides.cluster.state;
         let is_blocked = cluster.awaits_merge() || cluster.has_rejected(record.request_id);
         (is_plain && !is_blocked).then(|| record.clone())
@@ -210,7 +217,9 @@ impl Planner<'_> {
             self.plan.change_settings(op, usage);
         }
 
-        self.plan.is_deleted |= usage == Usage::InUse && has_removed_version(counterpart, source);
+        if usage == Usage::InUse && has_removed_version(counterpart, source) {
+            self.plan.is_deleted = true;
+        }
 
         for (number, version) in source.later_versions() {
             let Some(cluster_version) = counterpart.key.version(number) else {
@@ -310,10 +319,12 @@ impl Planner<'_> {
         Some(attributes)
     }
 
-    /// Returns whether `alias` has another meaning in the cluster. A key of that name doesn't count
-    /// if it is in the snapshot too: it was then created after the alias, which keeps its meaning.
+    /// Returns whether the cluster already uses `alias`, as an alias or as the name of a key.
+    ///
+    /// A key with that name is no obstacle if the snapshot has it too. Such a key was created after
+    /// the alias, and the alias keeps its meaning in that case.
     fn is_alias_taken(&self, alias: &str) -> bool {
-        let ids = |state: &State| {
+        let key_ids = |state: &State| {
             Entry::all(state.named_keys(alias))
                 .iter()
                 .map(Entry::id)
@@ -321,8 +332,12 @@ impl Planner<'_> {
         };
 
         let cluster = self.sides.cluster.state;
-        cluster.alias_target(alias).is_some()
-            || !ids(cluster).is_subset(&ids(self.sides.snapshot.state))
+        if cluster.alias_target(alias).is_some() {
+            return true;
+        }
+        let has_only_keys_of_snapshot =
+            key_ids(cluster).is_subset(&key_ids(self.sides.snapshot.state));
+        !has_only_keys_of_snapshot
     }
 }
 
@@ -332,16 +347,19 @@ fn has_removed_version(counterpart: &Entry, source: &Entry) -> bool {
     counterpart.key.versions.iter().any(|(number, version)| {
         // The first version has no record while it is enabled.
         let stage_in_source = match source.key.version(*number) {
-            Some(version) => Some(version.stage),
-            None if *number == FIRST_VERSION => Some(VersionStage::Used),
-            None => None,
+            Some(version) => version.stage,
+            None if *number == FIRST_VERSION => VersionStage::Used,
+            None => return false,
         };
 
-        match (stage_in_source, version.stage) {
-            (None | Some(VersionStage::Erased), _) => false,
-            (Some(VersionStage::Removed { .. }), VersionStage::Removed { .. }) => false,
-            (Some(_), stage) => {
-                matches!(stage, VersionStage::Removed { .. } | VersionStage::Erased)
+        match stage_in_source {
+            VersionStage::Erased => false,
+            VersionStage::Removed { .. } => version.stage == VersionStage::Erased,
+            VersionStage::Added | VersionStage::Used | VersionStage::Disabled => {
+                matches!(
+                    version.stage,
+                    VersionStage::Removed { .. } | VersionStage::Erased
+                )
             }
         }
     })

@@ -1,5 +1,8 @@
 //! Plans the merge of a KV secret.
 //!
+//! A *source* is a secret in the snapshot, and its *counterpart* is the secret in the cluster that
+//! it is compared with.
+//!
 //! A secret has no attributes and no added keys. Clients read its versions by their numbers, so two
 //! values under one number are a conflict, and nothing of that secret is merged.
 
@@ -75,7 +78,11 @@ fn counterpart_of_secret<'a>(
     sides: &'a Sides<'a>,
     source: &Entry,
 ) -> Result<Counterpart<'a>, SealError> {
-    let by_path = sides.cluster.current().filter(|_| source.is_current());
+    let by_path = if source.is_current() {
+        sides.cluster.current()
+    } else {
+        None
+    };
     Ok(match sides.cluster.find(source.id()).or(by_path) {
         Some(found) if is_same_secret(sides, source, found)? => Counterpart::Same(found),
         Some(_) => Counterpart::Different,
@@ -89,19 +96,21 @@ fn is_same_secret(
     source: &Entry,
     counterpart: &Entry,
 ) -> Result<bool, SealError> {
-    // Another import of a secret may never have had a version that the snapshot's import has.
+    // Two secrets with different IDs can be separate imports of one secret from Vault. If a version
+    // is readable only in the snapshot, the cluster's import may never have had its value. Report
+    // that as a conflict, not as a deletion.
     let has_same_id = source.id() == counterpart.id();
     if !has_same_id && hides_version(counterpart, source) {
         return Ok(false);
     }
 
-    // An erased first version keeps only its origin.
-    let first_versions = sides.open_first_versions(source, counterpart)?;
+    // An erased first version has lost its value, but keeps its origin, which identifies the write
+    // that created it.
+    let [first, other_first] = sides.open_first_versions(source, counterpart)?;
     let has_same_origin =
-        decode(&first_versions).is_some_and(|(left, right)| left.origin == right.origin);
+        decode_both(&first, &other_first).is_some_and(|(left, right)| left.origin == right.origin);
     let is_erased = source.is_first_version_erased() || counterpart.is_first_version_erased();
-    let is_first_same =
-        first_versions[0] == first_versions[1] || (is_erased && (has_same_id || has_same_origin));
+    let is_first_same = first == other_first || (is_erased && (has_same_id || has_same_origin));
     if !is_first_same {
         return Ok(false);
     }
@@ -109,12 +118,15 @@ fn is_same_secret(
     for (number, version) in source.later_versions() {
         let is_same = match counterpart.key.version(number) {
             None => true,
+            // An erased version has no ciphertext, so compare the requests that created the two.
             Some(other) if other.sealed.is_empty() || version.sealed.is_empty() => {
                 other.request_id == version.request_id
             }
             Some(other) => {
-                let values = sides.open_both(number, &version.sealed, &other.sealed)?;
-                decode(&values).is_some_and(|(left, right)| left.json == right.json)
+                let [value, other_value] =
+                    sides.open_both(number, &version.sealed, &other.sealed)?;
+                decode_both(&value, &other_value)
+                    .is_some_and(|(left, right)| left.json == right.json)
             }
         };
         if !is_same {
@@ -124,7 +136,10 @@ fn is_same_secret(
     Ok(true)
 }
 
-fn decode([left, right]: &[SecretBytes; 2]) -> Option<(SecretValue<'_>, SecretValue<'_>)> {
+fn decode_both<'a>(
+    left: &'a SecretBytes,
+    right: &'a SecretBytes,
+) -> Option<(SecretValue<'a>, SecretValue<'a>)> {
     SecretValue::decode(left.expose()).zip(SecretValue::decode(right.expose()))
 }
 
@@ -134,8 +149,11 @@ fn hides_version(counterpart: &Entry, source: &Entry) -> bool {
         |version: &VersionRecord| matches!(version.stage, VersionStage::Added | VersionStage::Used);
 
     counterpart.key.versions.iter().any(|(number, version)| {
-        // The first version has no record while it is readable.
-        let in_source = source.key.version(*number);
-        !is_readable(version) && in_source.map_or(*number == FIRST_VERSION, is_readable)
+        let is_readable_in_source = match source.key.version(*number) {
+            Some(source_version) => is_readable(source_version),
+            // The first version has no record while it is readable.
+            None => *number == FIRST_VERSION,
+        };
+        is_readable_in_source && !is_readable(version)
     })
 }

@@ -1,4 +1,8 @@
 //! What the snapshot and the cluster have under one name.
+//!
+//! A name has at most one *current* key, and any number of removed ones. An *added key* is a
+//! removed key that decrypts as part of another key, its *owner*. A *source* is an entry of the
+//! snapshot, and its *counterpart* is the cluster's entry that it is compared with.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -55,7 +59,8 @@ impl Entry {
 
     /// Returns the ID of the key that this key was added to, or `None` if it is no added key.
     pub(super) fn owner(&self) -> Option<RequestId> {
-        self.removal?.1.added_to()
+        let (_, stage) = self.removal?;
+        stage.added_to()
     }
 
     /// Returns the ID of the key through which clients reach this one.

@@ -1,4 +1,8 @@
 //! Tests of merge plans. They apply the plans directly to states, without a running cluster.
+//!
+//! Both sides of a merge are a [`TestCluster`]. The first argument of `TestCluster::new` selects a
+//! sample root key, and the second is the feature level. An *added key* is a removed key that
+//! decrypts as part of a newer key.
 
 mod histories;
 mod properties;
@@ -28,6 +32,14 @@ use crate::test_samples;
 struct TestCluster {
     state: State,
     last_request: RequestId,
+}
+
+/// How far a version is withdrawn. Each value includes the steps before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Withdrawal {
+    Disabled,
+    Removed,
+    Erased,
 }
 
 fn seals() -> RecordSealer {
@@ -120,8 +132,8 @@ impl TestCluster {
         self.apply(Op::ChangeSetting { name, key, change });
     }
 
-    /// Performs the first `steps` of disabling, removing and erasing a version.
-    fn withdraw_version(&mut self, name: &str, number: u32, steps: usize) {
+    /// Disables version `number`, and then removes it for 10 hours and erases it, up to `until`.
+    fn withdraw_version(&mut self, name: &str, number: u32, until: Withdrawal) {
         let key = self.id(name);
         let first = self.state.key(name).map(|record| {
             erased_first_version(&seals(), &self.state, name, record).expect("a value")
@@ -139,15 +151,17 @@ impl TestCluster {
             first,
             wipes: true,
         };
-        let (disable, remove) = (VersionChange::Disable, VersionChange::Remove(10));
-        for op in [change(disable), change(remove), erase]
-            .into_iter()
-            .take(steps)
-        {
-            self.apply(op);
+
+        self.apply(change(VersionChange::Disable));
+        if until >= Withdrawal::Removed {
+            self.apply(change(VersionChange::Remove(10)));
+        }
+        if until == Withdrawal::Erased {
+            self.apply(erase);
         }
     }
 
+    /// Removes the current key for 10 hours, and returns its ID.
     fn remove(&mut self, name: &str) -> RequestId {
         let id = self.id(name);
         self.apply(Op::RemoveKey {
@@ -158,6 +172,7 @@ impl TestCluster {
         id
     }
 
+    /// Adds the removed key with the ID `key` to the current key.
     fn add(&mut self, name: &str, key: RequestId) {
         let (to, name) = (self.id(name), name.to_owned());
         self.apply(Op::AddRemovedKey {
@@ -228,6 +243,7 @@ impl TestCluster {
     fn merge_with(&mut self, snapshot: &Self, check: impl Fn(&Self, &str)) -> MergeReport {
         let report = self.compare(snapshot);
         for name in snapshot.state.key_names() {
+            // Three plans create the key, add its versions, and activate them.
             for _ in 0..3 {
                 for step in self.plan(snapshot, name).steps {
                     for _ in 0..2 {
@@ -331,7 +347,7 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
     let mut cluster = snapshot.fork();
     for (site, name) in [(&mut snapshot, "enabled"), (&mut cluster, "disabled")] {
         site.set(name, SettingChange::Disable);
-        site.withdraw_version(name, 1, 1);
+        site.withdraw_version(name, 1, Withdrawal::Disabled);
     }
     let removed = cluster.remove("removed");
     snapshot.rotate("removed");
@@ -363,7 +379,7 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
 
     let behind = snapshot.fork();
     snapshot.rotate("key");
-    snapshot.withdraw_version("key", 1, 3);
+    snapshot.withdraw_version("key", 1, Withdrawal::Erased);
 
     for mut cluster in [behind, migrated] {
         let first = cluster.material("key").remove(0);
@@ -390,12 +406,16 @@ fn a_version_that_the_cluster_has_removed_or_erased_counts_as_deleted() {
     snapshot.rotate("key");
 
     for number in [1, 2] {
-        for (steps, deleted) in [(1, names(&[])), (2, names(&["key"])), (3, names(&["key"]))] {
+        for (until, deleted) in [
+            (Withdrawal::Disabled, names(&[])),
+            (Withdrawal::Removed, names(&["key"])),
+            (Withdrawal::Erased, names(&["key"])),
+        ] {
             let mut cluster = snapshot.fork();
-            cluster.withdraw_version("key", number, steps);
+            cluster.withdraw_version("key", number, until);
 
             let report = cluster.compare(&snapshot);
-            assert_eq!(report.deleted, deleted, "{number}, {steps}");
+            assert_eq!(report.deleted, deleted, "{number}, {until:?}");
             assert!(!report.has_lost_keys);
             assert!(cluster.compare(&cluster).deleted.is_empty());
         }
@@ -449,7 +469,7 @@ fn a_key_that_was_replaced_in_the_cluster_is_reported_until_all_its_versions_dec
     assert_eq!(cluster.compare(&snapshot).same, 1);
     snapshot.rotate("key");
     snapshot.rotate("key");
-    snapshot.withdraw_version("key", 2, 1);
+    snapshot.withdraw_version("key", 2, Withdrawal::Disabled);
     cluster.merge(&snapshot);
     assert_eq!(cluster.compare(&snapshot).same, 1);
     let stages = cluster
@@ -497,6 +517,7 @@ fn a_comparison_distinguishes_lost_keys_from_deleted_keys() {
     let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
     snapshot.create("key");
     let mut cluster = snapshot.fork();
+    // Fork twice, so that the request IDs differ from those of `cluster`.
     let mut rotated = snapshot.fork().fork();
     rotated.rotate("key");
     assert!(cluster.compare(&rotated).has_lost_keys);
@@ -516,7 +537,7 @@ fn keys_that_need_level_3_are_left_out_below_it() {
         snapshot.rotate(name);
     }
     snapshot.set("disabled", SettingChange::Disable);
-    snapshot.withdraw_version("first-disabled", 1, 1);
+    snapshot.withdraw_version("first-disabled", 1, Withdrawal::Disabled);
     snapshot.remove("removed");
 
     let mut cluster = TestCluster::new(2, KEY_VERSIONS_LEVEL);
@@ -590,6 +611,7 @@ fn a_rejected_step_changes_nothing() {
     let MergedRecord::Removed(added) = &mut keys[1].record else {
         panic!("{keys:?}");
     };
+    // Make the second key of the step invalid. The valid first key must not be stored either.
     added.key.versions.clear();
     let (before, request_id) = (cluster.state.clone(), 7);
     let proposals = vec![Proposal { request_id, op }];
@@ -629,9 +651,12 @@ fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
     snapshot.create("key");
     snapshot.set("key", SettingChange::RotateEvery(20));
     snapshot.rotate("key");
-    snapshot.withdraw_version("key", 1, 2);
+    snapshot.withdraw_version("key", 1, Withdrawal::Removed);
     let id = snapshot.remove("key");
     cluster.merge(&snapshot);
+
+    // The snapshot's deadlines are at the hours 11 and 21, because the hour of a change doesn't
+    // count. The cluster's clock is 100 hours ahead, and the merge rounds up by another hour.
     let removed = cluster.state.removed_key("key", id).expect("a key");
     assert_eq!(removed.stage, RemovedStage::Kept { until: 112 });
     assert_eq!(

@@ -15,13 +15,16 @@ enum Action {
     AddVersion(u8),
     WithdrawVersion {
         number: u32,
-        steps: usize,
+        until: Withdrawal,
     },
     Set(SettingChange),
     Describe,
-    /// With `true`, gives the alias to the key. With `false`, creates another key with that name.
-    Alias(bool),
+    /// Gives the key the alias "alias".
+    CreateAlias,
+    /// Creates another key with the name "alias", which competes with the alias.
+    CreateKeyNamedLikeAlias,
     Remove,
+    /// Makes a removed key part of the current key.
     Add(usize),
     Restore(usize),
     Purge(usize),
@@ -36,22 +39,31 @@ enum Action {
 pub(super) struct Histories {
     pub(super) kind: KeyKind,
     level: Level,
+    /// Whether a second site has taken the cluster over, so that only a merge can add keys.
     is_takeover: bool,
+    /// Actions from before the two sides diverged.
     shared: Vec<Action>,
     only_snapshot: Vec<Action>,
     only_cluster: Vec<Action>,
 }
 
 fn actions(count_max: usize) -> impl Strategy<Value = Vec<Action>> {
-    let withdrawal = (1..4_u32, 1..4_usize);
+    let withdrawal = (
+        1..4_u32,
+        prop::sample::select(vec![
+            Withdrawal::Disabled,
+            Withdrawal::Removed,
+            Withdrawal::Erased,
+        ]),
+    );
     let action = prop_oneof![
         3 => Just(Action::Create),
         5 => (0..2_u8).prop_map(Action::AddVersion),
-        3 => withdrawal.prop_map(|(number, steps)| Action::WithdrawVersion { number, steps }),
+        3 => withdrawal.prop_map(|(number, until)| Action::WithdrawVersion { number, until }),
         1 => Just(Action::Set(SettingChange::Disable)),
         1 => Just(Action::Set(SettingChange::RotateEvery(5))),
         1 => Just(Action::Describe),
-        1 => any::<bool>().prop_map(Action::Alias),
+        1 => prop::sample::select(vec![Action::CreateAlias, Action::CreateKeyNamedLikeAlias]),
         2 => Just(Action::Remove),
         2 => (0..8_usize).prop_map(Action::Add),
         1 => (0..8_usize).prop_map(Action::Restore),
@@ -148,6 +160,7 @@ impl Histories {
             .removed_keys_of(name)
             .map(|(id, _)| id)
             .collect::<Vec<_>>();
+        // Any `choice` selects a removed key. If there is none, use the ID 0, which no key has.
         let removed_id = |choice| removed_ids.iter().cycle().nth(choice).copied().unwrap_or(0);
 
         match action {
@@ -155,7 +168,7 @@ impl Histories {
                 site.create_of_kind(name, self.kind.clone(), &self.new_value(site, 0));
             }
             Action::AddVersion(content) => site.add_version(name, &self.new_value(site, content)),
-            Action::WithdrawVersion { number, steps } => site.withdraw_version(name, number, steps),
+            Action::WithdrawVersion { number, until } => site.withdraw_version(name, number, until),
             Action::Set(_) if self.kind == KeyKind::Secret => {}
             Action::Set(change) => site.set(name, change),
             Action::Describe => site.apply(Op::EditKey {
@@ -166,12 +179,12 @@ impl Histories {
                     ..KeyEdit::default()
                 },
             }),
-            Action::Alias(true) => site.apply(Op::ChangeAlias {
+            Action::CreateAlias => site.apply(Op::ChangeAlias {
                 alias: "alias".to_owned(),
                 from: None,
                 to: Some((name.to_owned(), key)),
             }),
-            Action::Alias(false) => site.create("alias"),
+            Action::CreateKeyNamedLikeAlias => site.create("alias"),
             Action::Remove => drop(site.remove(name)),
             Action::Add(choice) => site.add(name, removed_id(choice)),
             Action::Restore(choice) => site.apply(Op::RestoreKey {
@@ -184,6 +197,7 @@ impl Histories {
                 site.add(name, key);
             }
             Action::Reimport => {
+                // Only a key that consists of an enabled first version can be created again.
                 if let [(_, first)] = &site.material(name)[..]
                     && site.state.latest_version(name) == Some(FIRST_VERSION)
                     && site.state.version(name, FIRST_VERSION).is_none()

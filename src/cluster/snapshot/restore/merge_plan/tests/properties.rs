@@ -12,6 +12,7 @@ fn usable_versions(site: &TestCluster, name: &str) -> BTreeSet<u32> {
         matches!(stage, Some(VersionStage::Added | VersionStage::Used))
     };
     let is_enabled = !site.state.settings(name).is_disabled;
+    // No history is long enough to reach version 40.
     (1..40)
         .filter(|number| is_enabled && is_used(number))
         .collect()
@@ -24,33 +25,39 @@ fn content(value: &[u8]) -> Vec<u8> {
         .to_vec()
 }
 
+fn is_erased(key: &WholeKey, number: u32) -> bool {
+    key.version(number)
+        .is_some_and(|version| version.stage == VersionStage::Erased)
+}
+
+/// Returns the number and the content of each version of the decrypted `key` that is not erased.
+fn contents(key: &WholeKey) -> Vec<(u32, Vec<u8>)> {
+    let mut copy = key.clone();
+    copy.material_mut()
+        .filter(|(number, _)| !is_erased(key, *number))
+        .map(|(number, value)| (number, content(value)))
+        .collect()
+}
+
 /// Returns whether `snapshot` has a version that `cluster` lacks, and has not deleted itself.
 fn lacks_material(cluster: &TestCluster, snapshot: &TestCluster, name: &str) -> bool {
-    let is_erased = |key: &WholeKey, number| {
-        key.version(number)
-            .is_some_and(|version| version.stage == VersionStage::Erased)
-    };
-    let contents = |key: &WholeKey| {
-        let mut copy = key.clone();
-        let readable = copy
-            .material_mut()
-            .filter(|(number, _)| !is_erased(key, *number));
-        readable
-            .map(|(number, value)| (number, content(value)))
-            .collect::<Vec<_>>()
-    };
-
-    let kept = cluster.comparable(name);
-    let is_known = |version: &(u32, Vec<u8>)| {
-        kept.iter()
-            .any(|(key, _)| is_erased(key, version.0) || contents(key).contains(version))
+    let cluster_keys = cluster.comparable(name);
+    let is_kept_or_erased = |version: &(u32, Vec<u8>)| {
+        let (number, _) = version;
+        cluster_keys
+            .iter()
+            .any(|(key, _)| is_erased(key, *number) || contents(key).contains(version))
     };
     let is_purged =
-        |id| cluster.state.has_deleted(id) && kept.iter().all(|(key, _)| key.id() != id);
+        |id| cluster.state.has_deleted(id) && cluster_keys.iter().all(|(key, _)| key.id() != id);
 
     snapshot.comparable(name).iter().any(|(key, stage)| {
+        // A key that was added to another key is purged together with that owner.
         let owner = stage.and_then(RemovedStage::added_to);
-        !owner.into_iter().chain([key.id()]).any(is_purged) && !contents(key).iter().all(is_known)
+        if is_purged(key.id()) || owner.is_some_and(is_purged) {
+            return false;
+        }
+        !contents(key).iter().all(is_kept_or_erased)
     })
 }
 
