@@ -1,4 +1,7 @@
 //! Sample cluster states and snapshot files for tests.
+//!
+//! The request IDs are arbitrary. They only have to differ, because the state machine treats a
+//! repeated ID as a retry.
 
 use std::io::Write;
 

@@ -1,8 +1,15 @@
 //! Names the scheduled snapshot files of a cluster, and decides which of them are removed. All
 //! functions block.
 //!
-//! A file is named `kes-CLUSTER-20261228T070000Z.snapshot`, and an early file ends with
-//! `.early.snapshot`. Files with other names are never touched.
+//! A *regular* file is written once per interval, and is named
+//! `kes-CLUSTER-20261228T070000Z.snapshot`. An *early* file saves important changes between two
+//! regular files, and ends with `.early.snapshot`. Files with other names are never touched.
+//!
+//! Each new file is followed by a cleanup. All older early files have *expired*, and so have the
+//! regular files beyond the newest `keep`. Before an expired file is removed, it is compared with
+//! the cluster's state. If the file has keys that the cluster has lost, or can't be decrypted, it
+//! is marked as *kept*, and later cleanups skip it. The *previous* file, which was the newest
+//! verified one until now, is compared even if it has not expired.
 
 use std::io;
 use std::sync::Arc;
@@ -59,8 +66,8 @@ pub(super) enum SnapshotFileError {
 pub(super) enum FileKind {
     /// The interval has passed.
     Regular,
-    /// The cluster has new keys or versions, or access has changed. The next file in the same place
-    /// replaces this one.
+    /// The cluster has new keys or versions, or access has changed. The next file in the same
+    /// directory or bucket replaces this one.
     Early,
 }
 
@@ -103,7 +110,8 @@ pub(super) struct LatestFile {
     pub(super) keys: Option<SavedKeys>,
     /// The root key that opens the file, or `None` if it needs several.
     pub(super) root_key: Option<RootKeyId>,
-    /// Set if the object store may need this cluster to deliver the file.
+    /// Set if the object store may have encrypted the file with a key of this cluster. Such a file
+    /// can't be downloaded while the cluster is down.
     pub(super) encryption: Option<BucketEncryption>,
 }
 
@@ -148,18 +156,26 @@ pub(super) fn newest_verified<'a>(
     files
         .into_iter()
         .filter(|file| file.state == SnapshotState::Verified)
-        .max_by_key(|file| (plausible_time(file, now), file.time))
+        .max_by_key(|file| (plausible_time(file, now).is_some(), file.time))
 }
 
-/// An older file that the cleanup has to open.
+/// An older file that the cleanup has to compare with the cluster's state.
 struct Review {
     file: SnapshotFile,
-    /// Whether the file was the newest one until now.
+    /// Whether the file was the newest verified one until now.
     is_previous: bool,
     is_expired: bool,
-    /// Whether a refused removal is a failure. A bucket may protect `keep` regular files, and the
-    /// early files between them.
+    /// Whether a refused removal is reported as a failure. That is so only for a regular file, and
+    /// only if there are more than `keep`, because a bucket may protect the more recent files.
     must_be_removable: bool,
+}
+
+/// The operation of the storage that has failed during a [`Review`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FailedStep {
+    Read,
+    Remove,
+    MarkAsKept,
 }
 
 impl ClusterSnapshots {
@@ -243,123 +259,136 @@ impl ClusterSnapshots {
         // Move the files from the future to the end.
         older.sort_by_key(|file| plausible_time(file, now).is_none());
 
-        let regular_files = older
+        let added_regular = usize::from(added_kind == FileKind::Regular);
+        let older_regular = older
             .iter()
-            .filter(|file| FileKind::of(file) == FileKind::Regular);
-        let mut newer_regular = usize::from(added_kind == FileKind::Regular);
-        let exceeds_keep = regular_files.count() + newer_regular > self.keep;
+            .filter(|file| FileKind::of(file) == FileKind::Regular)
+            .count();
+        let exceeds_keep = older_regular + added_regular > self.keep;
 
-        let mut has_seen_previous = false;
+        // Go from the newest file to the oldest, and count the verified regular files on the way.
+        let mut newer_regular = added_regular;
+        let mut has_seen_verified = false;
         let mut previous_early = Vec::new();
         let mut regular = Vec::new();
-        let mut early = Vec::new();
+        let mut other_early = Vec::new();
         for file in older {
             let is_verified = file.state == SnapshotState::Verified;
             let is_early = FileKind::of(&file) == FileKind::Early;
-            let is_expired = is_early || newer_regular >= self.keep;
-            // Compare the previous file now, while the cluster still remembers which keys were
-            // deleted since.
-            let is_previous = is_verified && !has_seen_previous;
-            has_seen_previous |= is_verified;
-            newer_regular += usize::from(is_verified && !is_early);
-            if !is_expired && !is_previous {
+            let review = Review {
+                file,
+                is_previous: is_verified && !has_seen_verified,
+                is_expired: is_early || newer_regular >= self.keep,
+                must_be_removable: exceeds_keep && !is_early,
+            };
+
+            has_seen_verified |= is_verified;
+            if is_verified && !is_early {
+                newer_regular += 1;
+            }
+
+            // Compare the previous file even if it has not expired. The cluster still remembers
+            // which keys were deleted since that file, so it can tell them from lost keys.
+            if !review.is_expired && !review.is_previous {
                 continue;
             }
 
-            let group = match (is_early, is_previous) {
-                (true, true) => &mut previous_early,
-                (true, false) => &mut early,
-                (false, _) => &mut regular,
-            };
-            group.push(Review {
-                file,
-                is_previous,
-                is_expired,
-                must_be_removable: exceeds_keep && !is_early,
-            });
+            if !is_early {
+                regular.push(review);
+            } else if review.is_previous {
+                previous_early.push(review);
+            } else {
+                other_early.push(review);
+            }
         }
 
-        // A bucket may refuse to remove recent files. That must not protect the older ones.
-        early.reverse();
-        let failures =
-            [previous_early, regular, early].map(|group| self.review(group, state, seals));
+        // The review of a group stops at the first refused removal, and a bucket may refuse to
+        // remove recent files. Separate groups, with the oldest early file first, keep such a
+        // refusal from protecting the older files.
+        other_early.reverse();
+        let failures = [previous_early, regular, other_early]
+            .map(|group| self.review_group(group, state, seals));
         failures.into_iter().flatten().next_back()
     }
 
-    /// Removes or keeps each file of `group`, until the storage refuses a change. Returns the last
-    /// failure, if any.
-    fn review(
+    /// Reviews each file of `group`, until the storage refuses a change. Returns the last failure,
+    /// if any.
+    fn review_group(
         &self,
         group: Vec<Review>,
         state: &State,
         seals: &RecordSealer,
     ) -> Option<CleanupFailure> {
         let mut failure = None;
-        for Review {
-            file,
-            is_previous,
-            is_expired,
-            must_be_removable,
-        } in group
-        {
-            let loss = |old: &State, _: &_| loss_since(old, state, seals);
-            let opened = inspect_in_parts(&*self.storage, &file.name, state, seals, loss);
-            let was_read = opened.is_ok();
-            let mut is_needed = true;
-            let result = opened.and_then(|losses| {
-                let reason = losses.and_then(reason_to_keep);
-                is_needed = !matches!(reason, Ok(None));
-                self.remove_or_keep(&file.name, reason, is_previous, is_expired)
-            });
-
+        for review in group {
+            let Err((step, error)) = self.remove_or_keep(&review, state, seals) else {
+                continue;
+            };
             // Another node that shares the storage may have removed the file.
-            if let Err(error) = result
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                if !is_needed && !must_be_removable {
-                    break;
-                }
+            if error.kind() == io::ErrorKind::NotFound {
+                continue;
+            }
+            if step == FailedStep::Remove && !review.must_be_removable {
+                break;
+            }
 
-                let message = format!(
-                    "{}: {}",
-                    self.storage.path_of(&file.name),
-                    os_error::reason(&error)
-                );
-                tracing::warn!("this node can't check or remove an older snapshot: {message}");
-                failure = Some(CleanupFailure {
-                    name: file.name,
-                    message,
-                });
-                // Stop if the storage refuses changes. Otherwise each new snapshot would download
-                // all expired ones again.
-                if was_read {
-                    break;
-                }
+            let name = review.file.name;
+            let message = format!(
+                "{}: {}",
+                self.storage.path_of(&name),
+                os_error::reason(&error)
+            );
+            tracing::warn!("this node can't check or remove an older snapshot: {message}");
+            failure = Some(CleanupFailure { name, message });
+
+            // Stop if the storage refuses changes. Otherwise each new snapshot would download all
+            // expired ones again.
+            if step != FailedStep::Read {
+                break;
             }
         }
 
         failure
     }
 
-    /// Removes an older file if it has expired and there is no `reason` to keep it. `is_previous`
-    /// says whether the file was the newest one until now.
+    /// Compares an older file with the cluster's `state`. Marks the file as kept if it may still be
+    /// needed, and otherwise removes it if it has expired.
     fn remove_or_keep(
         &self,
-        name: &str,
-        reason: Result<Option<(SnapshotState, &str)>, OpenSnapshotError>,
-        is_previous: bool,
-        is_expired: bool,
-    ) -> io::Result<()> {
-        let (kept_state, reason) = match reason {
-            Ok(None) if is_expired => return self.storage.remove(name),
+        review: &Review,
+        state: &State,
+        seals: &RecordSealer,
+    ) -> Result<(), (FailedStep, io::Error)> {
+        let name = &review.file.name;
+        let find_loss = |old: &State, _: &_| loss_since(old, state, seals);
+        let losses = inspect_in_parts(&*self.storage, name, state, seals, find_loss)
+            .map_err(|error| (FailedStep::Read, error))?;
+
+        let (kept_state, reason) = match losses.and_then(most_serious_loss) {
+            // The cluster has lost nothing that the file has.
+            Ok(None) if review.is_expired => {
+                return self
+                    .storage
+                    .remove(name)
+                    .map_err(|error| (FailedStep::Remove, error));
+            }
             Ok(None) => return Ok(()),
-            // A restore makes the cluster forget the deletions before the restored snapshot.
-            Ok(Some(_)) if !is_previous => (
-                SnapshotState::Unverified,
-                FORGOTTEN_DELETIONS_REASON.to_owned(),
-            ),
-            Ok(Some((kept_state, reason))) => (kept_state, reason.to_owned()),
-            Err(_) if !is_expired => return Ok(()),
+
+            Ok(Some(loss)) => {
+                // Only the previous file can prove a loss. The missing keys of an older file may
+                // have been deleted on purpose: after a restore, the cluster no longer knows the
+                // deletions from before the restored snapshot.
+                let loss = if review.is_previous {
+                    loss
+                } else {
+                    Loss::Undecided
+                };
+                let (kept_state, reason) = reason_to_keep(loss);
+                (kept_state, reason.to_owned())
+            }
+
+            // The file can't be compared. That matters only when it would be removed.
+            Err(_) if !review.is_expired => return Ok(()),
             Err(OpenSnapshotError::UnknownRootKey { key_id, .. }) => (
                 SnapshotState::Unverified,
                 format!("it needs the former root key {key_id}"),
@@ -367,7 +396,11 @@ impl ClusterSnapshots {
             Err(error) => (SnapshotState::Unverified, error.to_string()),
         };
 
-        let path = self.storage.path_of(&self.storage.keep(name, kept_state)?);
+        let kept_name = self
+            .storage
+            .keep(name, kept_state)
+            .map_err(|error| (FailedStep::MarkAsKept, error))?;
+        let path = self.storage.path_of(&kept_name);
         tracing::warn!(file = %path, "this snapshot is kept until you move it: {reason}");
         Ok(())
     }
@@ -412,6 +445,7 @@ impl ClusterSnapshots {
     /// of this cluster.
     fn time_in_name(&self, name: &str, state: SnapshotState) -> Option<i64> {
         let (time, rest) = split_at_suffix(name.strip_prefix(&self.prefix())?)?;
+        // The name of a kept file may end with its state, as in `.snapshot.lost-keys`.
         let has_state_suffix = state.is_kept() && rest.strip_prefix('.') == Some(state.name());
         if rest.is_empty() || has_state_suffix {
             parse_time(time)
@@ -425,8 +459,9 @@ impl ClusterSnapshots {
     }
 }
 
-/// Returns what is known about the key of an object store, or `None` if it is not a key of the
-/// cluster with `state`.
+/// Decides whether the key with which an object store has encrypted a file may belong to the
+/// cluster with `state`. Returns `None` if it doesn't. The result names the key only if the cluster
+/// is known to have it.
 fn dependency_on(state: &State, encryption: ObjectEncryption) -> Option<BucketEncryption> {
     let has_key = |name: &str| state.key(name).is_some() || state.alias_target(name).is_some();
     match encryption {
@@ -439,15 +474,20 @@ fn dependency_on(state: &State, encryption: ObjectEncryption) -> Option<BucketEn
     }
 }
 
-/// Returns the state and the reason with which a file must be kept, given the `losses` in each of
-/// its parts. Returns `None` if the file may be removed.
-fn reason_to_keep(
+/// Returns the most serious of the `losses` in the parts of a file, or `None` if there is no loss.
+fn most_serious_loss(
     losses: Vec<Result<Option<Loss>, SealError>>,
-) -> Result<Option<(SnapshotState, &'static str)>, OpenSnapshotError> {
+) -> Result<Option<Loss>, OpenSnapshotError> {
     let losses: Vec<_> = losses.into_iter().collect::<Result<_, _>>()?;
-    Ok(losses.into_iter().flatten().min().map(|loss| match loss {
+    // The most serious loss sorts first.
+    Ok(losses.into_iter().flatten().min())
+}
+
+/// Returns the state in which a file is kept because of `loss`, and the reason for the log.
+fn reason_to_keep(loss: Loss) -> (SnapshotState, &'static str) {
+    match loss {
         Loss::Keys => (SnapshotState::LostKeys, LOST_KEYS_REASON),
         Loss::Settings => (SnapshotState::LostKeys, LOST_SETTINGS_REASON),
         Loss::Undecided => (SnapshotState::Unverified, FORGOTTEN_DELETIONS_REASON),
-    }))
+    }
 }

@@ -12,10 +12,25 @@ use super::retention::{ClusterSnapshots, newest_verified};
 use super::storage::inspect_in_parts;
 use crate::root_key::seals::RecordSealer;
 
+/// A file, and the sorted fingerprints of the key versions in it.
+struct InspectedFile {
+    file: SnapshotFile,
+    versions: Vec<u64>,
+}
+
+impl InspectedFile {
+    fn has_all_versions_of(&self, other: &Self) -> bool {
+        other
+            .versions
+            .iter()
+            .all(|version| self.versions.binary_search(version).is_ok())
+    }
+}
+
 impl ClusterSnapshots {
-    /// Removes the oldest of `files` until the storage has space for `bytes` more, and for the
-    /// largest change of `state`. Returns whether it has. `files` are sorted newest first, and
-    /// `now` is the Unix time.
+    /// Removes the oldest of `files` until the disk has space for a new file of `bytes`, and for
+    /// the largest growth of the database that one operation on `state` can cause. Returns whether
+    /// the disk has that space. `files` are sorted newest first, and `now` is the Unix time.
     ///
     /// A file is removed only if the next newer one has all of its keys and versions. So the newest
     /// file stays, and so does the last one from before a purge.
@@ -45,26 +60,28 @@ impl ClusterSnapshots {
             return false;
         }
 
-        let mut older: Option<(SnapshotFile, Vec<u64>)> = None;
-        for file in verified.into_iter().rev().take_while(|_| !has_space()) {
+        // Go from the oldest file to the newest, and compare each file with the one before it.
+        let mut previous: Option<InspectedFile> = None;
+        for file in verified.into_iter().rev() {
+            if has_space() {
+                break;
+            }
             let Some(versions) = self.versions_in(&file, state, seals) else {
                 continue;
             };
+            let newer = InspectedFile { file, versions };
 
-            if let Some((old, old_versions)) = older.take()
-                && !is_newest(&old)
-                && old_versions
-                    .iter()
-                    .all(|version| versions.binary_search(version).is_ok())
-                && self.storage.remove(&old.name).is_ok()
-            {
-                tracing::warn!(
-                    file = %self.storage.path_of(&old.name),
-                    "removed a scheduled snapshot before its time, because disk space is low"
-                );
-                files.retain(|file| *file != old);
+            if let Some(older) = previous.take() {
+                let is_redundant = !is_newest(&older.file) && newer.has_all_versions_of(&older);
+                if is_redundant && self.storage.remove(&older.file.name).is_ok() {
+                    tracing::warn!(
+                        file = %self.storage.path_of(&older.file.name),
+                        "removed a scheduled snapshot before its time, because disk space is low"
+                    );
+                    files.retain(|file| *file != older.file);
+                }
             }
-            older = Some((file, versions));
+            previous = Some(newer);
         }
 
         has_space()
@@ -100,12 +117,17 @@ fn fingerprints(state: &State) -> Vec<u64> {
     hashes
 }
 
+/// Returns a hash for each version of `key` that has not been erased.
+///
+/// The hash covers the key's ID and the version number. For a version after the first, it also
+/// covers the ID of the request that added the version.
 fn version_fingerprints(key: &WholeKey) -> impl Iterator<Item = u64> {
     let first = key
         .record
         .versions
         .iter()
         .map(|first| (first.version, None));
+    // Skip the records without a secret, such as one that only holds the first version's stage.
     let later = key
         .versions
         .iter()
@@ -157,10 +179,12 @@ mod tests {
         let files = || snapshots.list().expect("listed");
         let times = || files().iter().map(|file| file.time).collect::<Vec<_>>();
 
+        // Write files at the times 1 to 5. File 3 is the last one with the deleted key.
         for now in 1..=5 {
             if now == 4 {
                 let name = state.keys_from("").next().expect("a key").0.to_owned();
-                apply(&mut state, 1 << 64, Op::DeleteKey { name });
+                let unused_request_id = 1 << 64;
+                apply(&mut state, unused_request_id, Op::DeleteKey { name });
             }
             add(&state, now).expect("written");
         }
@@ -172,9 +196,11 @@ mod tests {
         let huge = File::create(database.join("huge")).expect("created");
         huge.set_len(1 << 43).expect("sparse");
 
+        // No file is given up for a new one that would not fit anyway.
         assert!(add(&state, 6).is_err());
         assert_eq!(times(), [5, 4, 3, 2, 1]);
 
+        // To free space for the database, all redundant files are removed.
         assert!(!snapshots.make_space(0, &mut files(), &state, &seals, 6));
         assert_eq!(times(), [5, 3]);
     }

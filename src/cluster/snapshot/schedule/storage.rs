@@ -13,7 +13,8 @@ use crate::root_key::seals::RecordSealer;
 use crate::snapshot::open::OpenSnapshotError;
 use crate::snapshot::save::SaveSnapshotError;
 
-/// Memory that a file may always take beside the state, without being read in parts.
+/// A file is always read in one piece if its records that differ from the node's state need at most
+/// this much memory. Equal records are shared with the state, and need none.
 const UNSHARED_BYTES_MIN: u64 = 4 << 20;
 
 /// Why a directory or bucket has not stored a snapshot.
@@ -67,9 +68,9 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
     /// Removes the file `name`.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Returns how many bytes must be freed, so that a new file of `bytes` leaves the space that
-    /// the node needs, also for a new table of `table_bytes` in its database. That is 0 unless the
-    /// storage is on the disk of the data directory.
+    /// Returns how many bytes must be freed before a new file of `bytes` fits. The file must leave
+    /// the node's disk reserve free, and enough space for the database to grow by `table_bytes`.
+    /// Returns 0 unless the storage is on the disk of the data directory.
     fn missing_bytes(&self, _bytes: u64, _table_bytes: u64) -> u64 {
         0
     }

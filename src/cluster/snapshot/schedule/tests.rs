@@ -1,4 +1,12 @@
 //! Runs the schedulers of three nodes with a simulated clock, on real files.
+//!
+//! A test changes the state of a [`Site`], lets time pass with [`Site::advance`], and then checks
+//! the files. A *regular* file is due once per interval, and an *early* file saves new keys between
+//! two regular files. The extension of a file shows what the cleanup has decided:
+//!
+//! * `snapshot`: an ordinary file, which is removed when it expires;
+//! * `lost-keys`: kept, because the file has something that the cluster has lost;
+//! * `unverified`: kept, because the cleanup can't tell whether the file is still needed.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -28,6 +36,11 @@ mod offer;
 
 const INTERVAL: i64 = 6 * 3600;
 const KEEP: usize = 2;
+
+/// Number of directories if all nodes write to the same one.
+const SHARED_DIRECTORY: usize = 1;
+/// Number of directories if each node has its own.
+const SEPARATE_DIRECTORIES: usize = 3;
 
 /// What the nodes share.
 #[derive(Default)]
@@ -96,6 +109,7 @@ struct Site {
     directories: Vec<TempDir>,
     /// The bucket that all nodes use instead of the directories.
     bucket: Option<Arc<MemoryBucket>>,
+    /// ID of the last request. After `create_key`, this is also the ID of the new key.
     requests: u128,
 }
 
@@ -103,20 +117,24 @@ impl Site {
     /// Creates a cluster with one key.
     fn new(directories: usize) -> Self {
         let mut site = Self::unused(directories);
-        site.create("first");
+        site.create_key("first");
         site
     }
 
     /// Creates a cluster with one key, whose nodes write to the returned bucket.
     fn with_bucket() -> (Self, Arc<MemoryBucket>) {
-        let (mut site, bucket) = (Self::new(1), Arc::new(MemoryBucket::default()));
+        let (mut site, bucket) = (
+            Self::new(SHARED_DIRECTORY),
+            Arc::new(MemoryBucket::default()),
+        );
         site.bucket = Some(Arc::clone(&bucket));
         (site, bucket)
     }
 
     /// Lets all nodes renew their listings, and returns the report of the first one.
     async fn overview(&mut self) -> ScheduledSnapshots {
-        self.pass(61).await;
+        // A node reuses the listing of a bucket for 60 seconds.
+        self.advance(61).await;
         let scheduler = self.nodes[0].as_ref().expect("a node");
         Option::clone(&scheduler.overview.load()).expect("an overview")
     }
@@ -150,12 +168,21 @@ impl Site {
         site
     }
 
+    fn state(&self) -> State {
+        self.world.borrow().state.clone()
+    }
+
+    /// Makes the cluster lose all changes since `old_state`, as after a start from old disks.
+    fn revert_to(&self, old_state: State) {
+        self.world.borrow_mut().state = old_state;
+    }
+
     fn apply(&mut self, op: Op) {
         self.requests += 1;
         test_samples::apply(&mut self.world.borrow_mut().state, self.requests, op);
     }
 
-    fn create(&mut self, name: &str) {
+    fn create_key(&mut self, name: &str) {
         let value = KeyVersion::generate_encoded("").expect("a key");
         let sealed =
             seal_version(&self.seals, &self.world.borrow().state, name, 1, &value).expect("sealed");
@@ -176,6 +203,7 @@ impl Site {
         self.directories[node % self.directories.len()].path()
     }
 
+    /// Stops the node `stopped`, if there is one, and starts the other nodes unless they run.
     fn run_all_except(&mut self, stopped: Option<usize>) {
         for (index, scheduler) in self.nodes.iter_mut().enumerate() {
             let node = TestNode {
@@ -213,7 +241,7 @@ impl Site {
     }
 
     /// Advances the clock, and lets the nodes check often enough for each of them to get its turn.
-    async fn pass(&mut self, seconds: i64) {
+    async fn advance(&mut self, seconds: i64) {
         self.world.borrow_mut().now += seconds;
         let cluster = self.world.borrow().state.cluster_id().expect("an ID");
         let interval = Duration::from_secs(INTERVAL.unsigned_abs());
@@ -260,16 +288,14 @@ impl Site {
 #[tokio::test]
 #[ignore = "slow: .ci/run runs it"]
 async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
-    for (seed, directories) in [(1, 3), (2, 1)] {
-        let (mut site, mut rng, mut names) = (
-            Site::new(directories),
-            fastrand::Rng::with_seed(seed),
-            Vec::new(),
-        );
+    for (seed, directories) in [(1, SEPARATE_DIRECTORIES), (2, SHARED_DIRECTORY)] {
+        let mut site = Site::new(directories);
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut names = Vec::new();
 
         for step in 0..31 * 24 * 3600 / INTERVAL {
             names.push(format!("key-{step}"));
-            site.create(&names[names.len() - 1]);
+            site.create_key(&names[names.len() - 1]);
             if rng.bool() {
                 let name = names.swap_remove(rng.usize(..names.len()));
                 let deletion = if rng.bool() {
@@ -284,13 +310,16 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
                 site.apply(deletion);
             }
 
-            let (faulty_node, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
-            site.run_all_except(faulty_node.filter(|_| is_stopped));
+            // One node may be cut off, and may also be stopped. The writes of one node may fail.
+            let faulty_node = rng.bool().then(|| rng.usize(..3));
+            let stopped_node = if rng.bool() { faulty_node } else { None };
+            let failing_writer = rng.bool().then(|| rng.usize(..3));
+            site.run_all_except(stopped_node);
             site.world.borrow_mut().cut_off = faulty_node;
-            site.fail_writes_of(rng.bool().then(|| rng.usize(..3)).as_slice());
+            site.fail_writes_of(failing_writer.as_slice());
 
             let before = site.files("snapshot");
-            site.pass(INTERVAL).await;
+            site.advance(INTERVAL).await;
             let files = site.files("snapshot");
             let new = files
                 .iter()
@@ -308,19 +337,19 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
         }
 
         assert_eq!(site.files("snapshot").len(), KEEP * directories);
-        assert_eq!(site.files("lost-keys"), [""; 0].map(PathBuf::from));
+        assert_eq!(site.files("lost-keys"), Vec::<PathBuf>::new());
     }
 }
 
 #[tokio::test]
 async fn a_file_with_a_lost_key_or_version_is_never_removed() {
     for loses_key in [true, false] {
-        let mut site = Site::new(1);
-        site.create("old");
-        let old_disk = site.world.borrow().state.clone();
+        let mut site = Site::new(SHARED_DIRECTORY);
+        site.create_key("old");
+        let old_state = site.state();
 
         if loses_key {
-            site.create("new");
+            site.create_key("new");
         } else {
             test_samples::rotate(
                 &site.seals,
@@ -329,11 +358,11 @@ async fn a_file_with_a_lost_key_or_version_is_never_removed() {
                 b"version 2",
             );
         }
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
 
-        let complete = std::mem::replace(&mut site.world.borrow_mut().state, old_disk);
+        let complete = std::mem::replace(&mut site.world.borrow_mut().state, old_state);
         for _ in 0..=KEEP {
-            site.pass(INTERVAL).await;
+            site.advance(INTERVAL).await;
         }
 
         assert_eq!(
@@ -346,16 +375,16 @@ async fn a_file_with_a_lost_key_or_version_is_never_removed() {
 #[tokio::test]
 async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
     for is_purged in [true, false] {
-        let mut site = Site::new(1);
-        let old_disk = site.world.borrow().state.clone();
-        site.create("removed");
+        let mut site = Site::new(SHARED_DIRECTORY);
+        let old_state = site.state();
+        site.create_key("removed");
         let (name, key) = ("removed".to_owned(), site.requests);
         site.apply(Op::RemoveKey {
             name: name.clone(),
             deleted_at: Timestamp::ZERO,
             hours: 720,
         });
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         if is_purged {
             site.apply(Op::PurgeKey {
                 name,
@@ -363,27 +392,29 @@ async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
                 wipes: true,
             });
         } else {
-            site.world.borrow_mut().state = old_disk;
+            site.revert_to(old_state);
         }
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         assert_eq!(site.files("unverified").is_empty(), is_purged);
     }
 }
 
 #[tokio::test]
 async fn deletions_that_the_cluster_has_forgotten_do_not_excuse_a_lost_key() {
-    let mut site = Site::new(1);
-    let old_disk = site.world.borrow().state.clone();
-    site.create("lost");
-    site.pass(INTERVAL).await;
-    site.world.borrow_mut().state = old_disk;
+    let mut site = Site::new(SHARED_DIRECTORY);
+    let old_state = site.state();
+    site.create_key("lost");
+    site.advance(INTERVAL).await;
+    site.revert_to(old_state);
+
+    // Make so many requests that the cluster drops its older results, which record deletions.
     for _ in 0..CLUSTER_RESPONSES_MAX / 2 {
-        site.create("other");
+        site.create_key("other");
         site.apply(Op::DeleteKey {
             name: "other".to_owned(),
         });
     }
-    site.pass(INTERVAL).await;
+    site.advance(INTERVAL).await;
     assert!(
         site.open(&site.files("unverified")[0])
             .key("lost")
@@ -393,15 +424,15 @@ async fn deletions_that_the_cluster_has_forgotten_do_not_excuse_a_lost_key() {
 
 #[tokio::test]
 async fn corrupted_and_foreign_files_are_not_removed() {
-    let mut site = Site::new(1);
-    site.pass(INTERVAL).await;
+    let mut site = Site::new(SHARED_DIRECTORY);
+    site.advance(INTERVAL).await;
     fs::write(&site.files("snapshot")[0], "corrupted").expect("written");
     let foreign = site
         .directory(0)
         .join(format!("kes-{:032x}-20200101T000000Z.snapshot", 7));
     fs::write(&foreign, "of another cluster").expect("written");
     for _ in 0..=KEEP {
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
     }
     assert!(foreign.exists());
     assert_eq!(site.files("unverified").len(), 1);
@@ -409,23 +440,25 @@ async fn corrupted_and_foreign_files_are_not_removed() {
 
 #[tokio::test]
 async fn a_file_from_the_future_does_not_postpone_the_next_one() {
-    let mut site = Site::new(1);
+    let mut site = Site::new(SHARED_DIRECTORY);
     for (seconds, files) in [
+        // The clock is far ahead when the first file is written.
         (1000 * INTERVAL, 1),
         (INTERVAL - 1, 1),
+        // The clock is corrected, so the first file is now from the future.
         (-1000 * INTERVAL, 2),
     ] {
-        site.pass(seconds).await;
+        site.advance(seconds).await;
         assert_eq!(site.files("snapshot").len(), files);
     }
 }
 
 #[tokio::test]
 async fn all_nodes_stop_reporting_an_error_when_their_shared_directory_works_again() {
-    let mut site = Site::new(1);
+    let mut site = Site::new(SHARED_DIRECTORY);
     for failing in [&[0, 1, 2][..], &[]] {
         site.fail_writes_of(failing);
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         let overviews = site
             .nodes
             .iter()
@@ -440,13 +473,17 @@ async fn all_nodes_stop_reporting_an_error_when_their_shared_directory_works_aga
 
 #[tokio::test]
 async fn one_wrong_clock_neither_delays_nor_misnames_the_files() {
-    for (directories, error) in [(1, -3 * INTERVAL), (1, 3 * INTERVAL), (3, -3 * INTERVAL)] {
+    for (directories, error) in [
+        (SHARED_DIRECTORY, -3 * INTERVAL),
+        (SHARED_DIRECTORY, 3 * INTERVAL),
+        (SEPARATE_DIRECTORIES, -3 * INTERVAL),
+    ] {
         let mut site = Site::new(directories);
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         site.world.borrow_mut().clock_errors[1] = error;
         for step in 0..8 {
-            site.create(&format!("key-{step}"));
-            site.pass(INTERVAL).await;
+            site.create_key(&format!("key-{step}"));
+            site.advance(INTERVAL).await;
             let last = site.files("snapshot").pop().expect("a file");
             assert_eq!(
                 site.open(&last).content_digest(),
@@ -459,54 +496,54 @@ async fn one_wrong_clock_neither_delays_nor_misnames_the_files() {
 
 #[tokio::test]
 async fn a_key_that_was_deleted_before_a_restored_snapshot_is_not_reported_as_lost() {
-    let mut site = Site::new(1);
+    let mut site = Site::new(SHARED_DIRECTORY);
     // Like a restored state, this one has neither the key nor a record of its deletion.
-    let restored = site.world.borrow().state.clone();
-    site.create("deleted");
-    site.pass(INTERVAL).await;
+    let restored = site.state();
+    site.create_key("deleted");
+    site.advance(INTERVAL).await;
     site.apply(Op::DeleteKey {
         name: "deleted".to_owned(),
     });
-    site.pass(INTERVAL).await;
-    site.world.borrow_mut().state = restored;
-    site.pass(INTERVAL).await;
-    assert_eq!(site.files("lost-keys"), [""; 0].map(PathBuf::from));
+    site.advance(INTERVAL).await;
+    site.revert_to(restored);
+    site.advance(INTERVAL).await;
+    assert_eq!(site.files("lost-keys"), Vec::<PathBuf>::new());
     assert_eq!(site.files("unverified").len(), 1);
 }
 
 #[tokio::test]
 async fn the_error_about_a_missing_directory_ends_when_the_directory_is_created() {
-    let mut site = Site::new(3);
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
     let error = |site: &Site| Option::clone(&site.nodes[2].as_ref()?.overview.load())?.error;
     fs::remove_dir(site.directory(2)).expect("removed");
-    site.pass(INTERVAL).await;
+    site.advance(INTERVAL).await;
     assert!(error(&site).is_some());
     fs::create_dir(site.directory(2)).expect("created");
-    site.pass(1).await;
+    site.advance(1).await;
     assert_eq!(error(&site), None);
 }
 
 #[tokio::test]
 async fn a_cluster_gets_its_first_file_when_it_has_stored_something() {
-    let mut site = Site::unused(1);
-    site.pass(3 * INTERVAL).await;
-    site.pass(3 * INTERVAL).await;
+    let mut site = Site::unused(SHARED_DIRECTORY);
+    site.advance(3 * INTERVAL).await;
+    site.advance(3 * INTERVAL).await;
     assert_eq!(site.files("snapshot").len(), 0);
     let scheduler = site.nodes[0].as_ref().expect("a node");
     let overview = Option::clone(&scheduler.overview.load()).expect("an overview");
     assert_eq!(overview.age(site.world.borrow().now), 0);
-    site.create("deleted");
+    site.create_key("deleted");
     let name = "deleted".to_owned();
     site.apply(Op::DeleteKey { name });
-    site.pass(1).await;
+    site.advance(1).await;
     assert_eq!(site.files("snapshot").len(), 1);
 }
 
 #[tokio::test]
 async fn a_file_with_a_protection_is_kept_only_if_the_cluster_has_lost_it() {
     for is_lost in [true, false] {
-        let mut site = Site::new(1);
-        let (key, old_disk) = (site.requests, site.world.borrow().state.clone());
+        let mut site = Site::new(SHARED_DIRECTORY);
+        let (key, old_state) = (site.requests, site.state());
         let protect = |is_protected| Op::EditKey {
             name: "first".to_owned(),
             key,
@@ -516,27 +553,27 @@ async fn a_file_with_a_protection_is_kept_only_if_the_cluster_has_lost_it() {
             },
         };
         site.apply(protect(true));
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         if is_lost {
-            site.world.borrow_mut().state = old_disk;
+            site.revert_to(old_state);
         } else {
             site.apply(protect(false));
         }
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         assert_eq!(site.files("lost-keys").len(), usize::from(is_lost));
     }
 }
 
 #[tokio::test]
 async fn a_file_that_cannot_be_opened_does_not_stop_the_cleanup() {
-    let mut site = Site::new(1);
-    site.pass(INTERVAL).await;
-    site.pass(INTERVAL).await;
+    let mut site = Site::new(SHARED_DIRECTORY);
+    site.advance(INTERVAL).await;
+    site.advance(INTERVAL).await;
     // No user can open a link to itself, not even root.
     let [older, newer] = <[PathBuf; 2]>::try_from(site.files("snapshot")).expect("two files");
     fs::remove_file(&newer).expect("removed");
     std::os::unix::fs::symlink(&newer, &newer).expect("a link");
-    site.pass(INTERVAL).await;
+    site.advance(INTERVAL).await;
     assert!(!older.exists() && newer.is_symlink());
     for node in site.nodes.iter().flatten() {
         assert!(node.failure.is_none());
@@ -549,13 +586,13 @@ async fn a_bucket_keeps_the_newest_snapshots_those_with_lost_keys_and_foreign_ob
     let (mut site, bucket) = Site::with_bucket();
     let foreign = format!("kes-{:032x}-20200101T000000Z.snapshot", 7);
     bucket.content().objects.insert(foreign.clone(), vec![1]);
-    site.pass(INTERVAL).await;
-    let old_disk = site.world.borrow().state.clone();
-    site.create("lost");
-    site.pass(INTERVAL).await;
-    site.world.borrow_mut().state = old_disk;
+    site.advance(INTERVAL).await;
+    let old_state = site.state();
+    site.create_key("lost");
+    site.advance(INTERVAL).await;
+    site.revert_to(old_state);
     for _ in 0..=KEEP {
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
     }
     assert_eq!(site.states().await, [Verified, Verified, LostKeys]);
     let overview = site.overview().await;
@@ -564,7 +601,8 @@ async fn a_bucket_keeps_the_newest_snapshots_those_with_lost_keys_and_foreign_ob
     let kept = objects[&overview.files[2].name].as_slice();
     let kept = read_snapshot(kept, (*site.seals.keyring()).clone()).expect("a snapshot");
     assert!(kept.key("lost").is_some() && objects.contains_key(&foreign));
-    // Each snapshot has the marker `.verified`, and one also has `.lost-keys`.
+    // The foreign object, three snapshots with a `.verified` marker each, and a `.lost-keys`
+    // marker.
     assert_eq!(objects.len(), 1 + 3 * 2 + 1);
 }
 
@@ -574,12 +612,12 @@ async fn an_object_that_was_not_read_back_neither_counts_nor_displaces_another()
     for failing in [&[][..], &["get"], &["get", "delete"], &["put"]] {
         let (mut site, bucket) = Site::with_bucket();
         for _ in 0..KEEP {
-            site.pass(INTERVAL).await;
+            site.advance(INTERVAL).await;
         }
         let before = site.overview().await;
         bucket.content().corrupts_reads = true;
         bucket.content().failing = failing.iter().map(|text| (*text).to_owned()).collect();
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         let mut after = site.overview().await;
         after.files.retain(|file| file.state == Verified);
         assert_eq!((after.latest, after.files), (before.latest, before.files));
@@ -588,7 +626,7 @@ async fn an_object_that_was_not_read_back_neither_counts_nor_displaces_another()
         bucket.content().corrupts_reads = false;
         bucket.content().failing.clear();
         for _ in 0..=KEEP {
-            site.pass(INTERVAL).await;
+            site.advance(INTERVAL).await;
         }
         assert_eq!(site.states().await, [Verified; KEEP], "{failing:?}");
         assert_eq!(site.overview().await.error, None);
@@ -599,21 +637,22 @@ async fn an_object_that_was_not_read_back_neither_counts_nor_displaces_another()
 async fn an_object_whose_download_fails_is_checked_again_later() {
     use SnapshotState::Verified;
     let (mut site, bucket) = Site::with_bucket();
-    site.pass(INTERVAL).await;
+    site.advance(INTERVAL).await;
     let oldest = site.overview().await.files.remove(0).name;
     bucket.content().failing = vec![format!("get {oldest}")];
     for _ in 0..KEEP {
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
     }
     assert_eq!(site.states().await, [Verified; KEEP + 1]);
     bucket.content().failing.clear();
-    site.pass(INTERVAL).await;
+    site.advance(INTERVAL).await;
     assert_eq!(site.states().await, [Verified; KEEP]);
 }
 
 #[tokio::test]
 async fn a_bucket_that_may_depend_on_the_cluster_is_reported() {
     let key = |name: &str| ObjectEncryption::Key(name.to_owned());
+    // `None` means no report, and `Some(None)` a report that doesn't name a key.
     for (encryption, expected) in [
         (ObjectEncryption::Independent, None),
         (key("of-another-kms"), None),
@@ -622,7 +661,7 @@ async fn a_bucket_that_may_depend_on_the_cluster_is_reported() {
     ] {
         let (mut site, bucket) = Site::with_bucket();
         bucket.content().encryption = encryption;
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         let reported = site.overview().await.bucket_encryption;
         assert_eq!(reported.map(|encryption| encryption.key), expected);
     }
@@ -633,7 +672,7 @@ async fn a_listing_that_lacks_the_new_snapshot_is_a_failure() {
     let (mut site, bucket) = Site::with_bucket();
     bucket.content().lists_nothing = true;
     for _ in 0..20 {
-        site.pass(5).await;
+        site.advance(5).await;
     }
     let overview = site.overview().await;
     assert!(
@@ -655,14 +694,15 @@ async fn refused_removals_are_reported_and_cause_no_growing_downloads() {
     bucket.content().failing = vec!["delete".to_owned()];
     let mut reads = Vec::new();
     for _ in 0..10 {
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         reads.push(std::mem::take(&mut bucket.content().reads));
     }
+    // The tenth interval downloads no more than the fifth, although more files have expired.
     assert_eq!(reads[4], reads[9]);
     let overview = site.overview().await;
     assert!(overview.cleanup_error.is_some() && overview.error.is_none());
     bucket.content().failing.clear();
-    site.pass(INTERVAL).await;
+    site.advance(INTERVAL).await;
     let overview = site.overview().await;
     assert_eq!((overview.files.len(), overview.cleanup_error), (KEEP, None));
 }
@@ -670,7 +710,7 @@ async fn refused_removals_are_reported_and_cause_no_growing_downloads() {
 #[tokio::test]
 async fn a_damaged_latest_file_does_not_count_and_is_followed_by_a_new_one() {
     let (mut site, bucket) = Site::with_bucket();
-    site.pass(INTERVAL).await;
+    site.advance(INTERVAL).await;
     let name = site.overview().await.files.remove(0).name;
     bucket
         .content()
@@ -682,7 +722,7 @@ async fn a_damaged_latest_file_does_not_count_and_is_followed_by_a_new_one() {
     assert_eq!(site.states().await, [SnapshotState::NotReadBack]);
     assert_eq!(site.overview().await.latest, None);
     bucket.content().failing.clear();
-    site.pass(600).await;
+    site.advance(600).await;
     assert_ne!(site.overview().await.files[0].name, name);
 }
 
@@ -693,35 +733,40 @@ fn early_and_regular(site: &Site) -> (Vec<PathBuf>, Vec<PathBuf>) {
         .partition(|file| file.to_string_lossy().ends_with(".early.snapshot"))
 }
 
-/// Lets the nodes pause for the shortest time, however slow this machine was at the last file.
-async fn pass_early_pause(site: &mut Site) {
+/// Advances the clock by the shortest interval before an early file. The interval grows with the
+/// time that the last file took to write, so that time is reset first.
+async fn advance_to_early_file(site: &mut Site) {
     for node in site.nodes.iter_mut().flatten() {
         node.write_duration = Duration::ZERO;
     }
-    site.pass(60).await;
+    site.advance(60).await;
 }
 
 #[tokio::test]
 async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files() {
-    for directories in [1, 3] {
+    for directories in [SHARED_DIRECTORY, SEPARATE_DIRECTORIES] {
         let mut site = Site::new(directories);
         for _ in 0..KEEP * directories {
-            site.pass(INTERVAL).await;
+            site.advance(INTERVAL).await;
         }
         let history = site.files("snapshot");
-        pass_early_pause(&mut site).await;
+        advance_to_early_file(&mut site).await;
         assert_eq!(site.files("snapshot"), history, "nothing has changed");
 
-        // The order of the nodes' turns depends on their threads. Without the only node that has
-        // the newest regular file, another regular file would be due.
+        // Find the node with the newest regular file, which depends on the timing of threads. That
+        // node must keep running, or another regular file would be due.
         let announced = site.world.borrow().announced;
         let newest = (0..3)
             .max_by_key(|node| announced[*node].map(|status| status.latest))
             .expect("a node");
 
+        // Each step creates a key, except that step 1 rotates one. In step 2 the writes of that
+        // node fail, and in step 4 another node is stopped.
         for step in 0..6 {
-            site.fail_writes_of(&[newest][..usize::from(step == 2)]);
-            site.run_all_except((step == 4).then_some((newest + 1) % 3));
+            let failing_writer = (step == 2).then_some(newest);
+            let stopped_node = (step == 4).then_some((newest + 1) % 3);
+            site.fail_writes_of(failing_writer.as_slice());
+            site.run_all_except(stopped_node);
             match step {
                 1 => test_samples::rotate(
                     &site.seals,
@@ -729,9 +774,9 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
                     "first",
                     b"version 2",
                 ),
-                _ => site.create(&format!("key-{step}")),
+                _ => site.create_key(&format!("key-{step}")),
             }
-            pass_early_pause(&mut site).await;
+            advance_to_early_file(&mut site).await;
 
             let (early, regular) = early_and_regular(&site);
             let saved = site.open(early.last().expect("an early file"));
@@ -743,7 +788,8 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
             assert_eq!(regular, history);
         }
 
-        site.pass(INTERVAL - 7 * 60).await;
+        // Seven minutes of the interval have already passed.
+        site.advance(INTERVAL - 7 * 60).await;
         let (early, regular) = early_and_regular(&site);
         assert_ne!(regular, history, "early files don't postpone a regular one");
         assert!(early.len() < directories, "{early:?}");
@@ -752,30 +798,30 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
 
 #[tokio::test]
 async fn the_pause_before_an_early_file_grows_with_the_cost_of_a_file() {
-    for (seconds, pause) in [(0, 60), (30, 600)] {
-        let mut site = Site::new(1);
-        site.pass(INTERVAL).await;
-        site.nodes[0].as_mut().expect("a node").write_duration = Duration::from_secs(seconds);
-        site.create("new");
+    for (write_seconds, pause) in [(0, 60), (30, 600)] {
+        let mut site = Site::new(SHARED_DIRECTORY);
+        site.advance(INTERVAL).await;
+        site.nodes[0].as_mut().expect("a node").write_duration = Duration::from_secs(write_seconds);
+        site.create_key("new");
 
-        site.pass(pause - 1).await;
+        site.advance(pause - 1).await;
         assert_eq!(site.files("snapshot").len(), 1);
-        site.pass(1).await;
+        site.advance(1).await;
         assert_eq!(site.files("snapshot").len(), 2);
     }
 }
 
 #[tokio::test]
 async fn an_early_file_with_a_lost_key_is_kept() {
-    let mut site = Site::new(1);
-    site.pass(INTERVAL).await;
-    let old_disk = site.world.borrow().state.clone();
-    site.create("lost");
-    pass_early_pause(&mut site).await;
+    let mut site = Site::new(SHARED_DIRECTORY);
+    site.advance(INTERVAL).await;
+    let old_state = site.state();
+    site.create_key("lost");
+    advance_to_early_file(&mut site).await;
 
-    site.world.borrow_mut().state = old_disk;
-    site.create("later");
-    pass_early_pause(&mut site).await;
+    site.revert_to(old_state);
+    site.create_key("later");
+    advance_to_early_file(&mut site).await;
 
     assert!(site.open(&site.files("lost-keys")[0]).key("lost").is_some());
     assert_eq!(site.overview().await.files_with_lost_keys, 1);
@@ -784,14 +830,14 @@ async fn an_early_file_with_a_lost_key_is_kept() {
 #[tokio::test]
 async fn a_protected_early_file_does_not_protect_older_files() {
     let (mut site, bucket) = Site::with_bucket();
-    site.pass(INTERVAL).await;
+    site.advance(INTERVAL).await;
 
     for step in 0..2 * KEEP {
-        site.create(&format!("key-{step}"));
-        pass_early_pause(&mut site).await;
+        site.create_key(&format!("key-{step}"));
+        advance_to_early_file(&mut site).await;
         let early = site.overview().await.files.remove(0).name;
         bucket.content().failing = vec![format!("delete {early}")];
-        site.pass(INTERVAL - 60).await;
+        site.advance(INTERVAL - 60).await;
     }
 
     let overview = site.overview().await;

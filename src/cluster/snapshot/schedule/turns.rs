@@ -1,7 +1,13 @@
 //! Decides whether a regular or an early snapshot file is due and whether it is this node's turn to
 //! write it, based on the announcements of the members.
+//!
+//! A *regular* file is due once per interval. An *early* file saves important changes between two
+//! regular files. Each member announces a [`SnapshotStatus`] with the time of its latest regular
+//! file, and whether it is a *candidate*, which means that it expects to be able to write a file.
+//! The candidate whose latest file is the oldest writes the next regular file, and the candidate
+//! with the newest one writes the early files. In both cases, the lower node ID wins a tie.
 
-use std::cmp::Reverse;
+use std::cmp::Ordering;
 
 use keswick_raft::SnapshotStatus;
 use keswick_state_machine::State;
@@ -11,23 +17,26 @@ use super::node::SnapshotNode;
 use super::retention::{CLOCK_TOLERANCE_SECONDS, FileKind, newest_verified};
 use super::{SnapshotScheduler, pause};
 
-/// Maximum number of early files in one place. They accumulate only if they can't be removed.
+/// Maximum number of early files in one directory or bucket. They accumulate only if they can't be
+/// removed.
 const EARLY_FILES_MAX: usize = 100;
 
 /// Once a directory or bucket has this many early files, only new keys cause another one.
 pub(super) const EARLY_FILES_MAX_WITHOUT_KEYS: usize = EARLY_FILES_MAX / 2;
 
 impl<N: SnapshotNode> SnapshotScheduler<N> {
-    /// Sets the clock correction from the median of the members' clocks. Returns whether the
-    /// correction has changed.
+    /// Sets the clock correction, which is the offset from this node's clock to the median of all
+    /// members' clocks. Small offsets and small changes are ignored. Returns whether the correction
+    /// has changed.
     pub(super) fn update_clock_correction(&mut self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let now = self.node.now();
         // A member that is writing may have announced its time minutes ago.
         let idle = others.iter().filter(|(_, status)| !status.is_writing);
         let mut offsets = idle
             .map(|(_, status)| status.checked_at.saturating_sub(now))
-            .chain([0])
             .collect::<Vec<_>>();
+        // This node's own clock has no offset.
+        offsets.push(0);
         if offsets.len().is_multiple_of(2) {
             // The current correction breaks a tie.
             offsets.push(self.clock_correction);
@@ -64,7 +73,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             && !others.iter().any(|(_, status)| status.is_writing)
     }
 
-    /// Returns whether no other candidate has waited longer for its turn.
+    /// Returns whether it is this node's turn to write a regular file, because no other candidate
+    /// has waited longer. A candidate without a file (`None`) sorts first, so it has waited
+    /// longest.
     pub(super) fn is_first(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         others
             .iter()
@@ -72,48 +83,69 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             .all(|(id, status)| (self.status.latest, self.node.id()) < (status.latest, *id))
     }
 
-    /// Returns whether this node is the candidate with the newest regular file, and the limits
-    /// allow another early file.
+    /// Returns whether this node has a newer regular file than every other candidate. Any file is
+    /// newer than none.
+    fn has_newest_regular_file(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
+        others
+            .iter()
+            .filter(|(_, status)| status.is_candidate)
+            .all(
+                |(id, status)| match self.status.latest.cmp(&status.latest) {
+                    Ordering::Greater => true,
+                    Ordering::Equal => self.node.id() < *id,
+                    Ordering::Less => false,
+                },
+            )
+    }
+
+    /// Returns whether this node is responsible for early files, and the limits allow another one.
     pub(super) fn may_write_early(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let Some((_, files)) = &self.listing else {
             return false;
         };
 
-        let own_rank = (self.status.latest, Reverse(self.node.id()));
-        let is_responsible = others.iter().all(|(id, status)| {
-            !status.is_writing && (!status.is_candidate || (status.latest, Reverse(*id)) < own_rank)
-        });
+        let is_other_writing = others.iter().any(|(_, status)| status.is_writing);
+        let is_responsible = !is_other_writing && self.has_newest_regular_file(others);
 
+        // Every file must have a minimum age before an early file may follow it. Include the
+        // announced age, because the listing may lack a file that another member has just written.
         let now = self.node.now() + self.clock_correction;
-        let pause = pause::after(self.write_duration);
-        // The listing may lack a file that another member has just written.
-        let has_paused = files
+        let age_min = pause::after(self.write_duration).as_secs();
+        let are_files_old_enough = files
             .iter()
             .map(|file| now.abs_diff(file.time))
             .chain(self.youngest_age(others))
-            .all(|age| age >= pause.as_secs());
+            .all(|age| age >= age_min);
 
-        is_responsible && has_paused && self.early_files() < EARLY_FILES_MAX
+        is_responsible && are_files_old_enough && self.early_files() < EARLY_FILES_MAX
     }
 
     /// Returns whether `state` has changes that must not wait for the next regular file.
     pub(super) async fn needs_early_file(&self, state: &State) -> bool {
-        let has_spare_files = self.early_files() < EARLY_FILES_MAX_WITHOUT_KEYS;
-        let coverage = &self.coverage;
-        coverage.has_unsaved_keys(state).await
-            || (has_spare_files
-                && (self.is_file_requested() || coverage.has_unsaved_access(state).await))
+        if self.coverage.has_unsaved_keys(state).await {
+            return true;
+        }
+        if self.early_files() >= EARLY_FILES_MAX_WITHOUT_KEYS {
+            return false;
+        }
+        self.is_file_requested() || self.coverage.has_unsaved_access(state).await
     }
 
-    /// Returns whether a backup job waits for a newer file than this node has. The job's newest
-    /// file may come from a member that has died, and no other member can confirm that file.
+    /// Returns whether a backup job waits for a newer file than this node has.
+    ///
+    /// A job requests one if its newest file comes from a member that has died, because no other
+    /// member can confirm that this file is complete.
     fn is_file_requested(&self) -> bool {
         let now = self.node.now() + self.clock_correction;
+        let Some(requested_after) = self.offered.requested_after() else {
+            return false;
+        };
+
         let files = self.listing.iter().flat_map(|(_, files)| files);
-        let newest = newest_verified(files, now).map(|file| file.time);
-        self.offered
-            .requested_after()
-            .is_some_and(|time| time < now && newest <= Some(time))
+        let has_newer_file =
+            newest_verified(files, now).is_some_and(|file| file.time > requested_after);
+        let would_be_newer = now > requested_after;
+        !has_newer_file && would_be_newer
     }
 
     /// Returns the number of early files in the last listing.

@@ -1,4 +1,9 @@
 //! Tests what the nodes offer and confirm to a backup job.
+//!
+//! A backup job lists and downloads the snapshot files of the nodes. With its listing, a node
+//! *confirms* how complete its newest file is: the *lag* is the number of seconds since the file
+//! was last known to have every change. The tests run on a [`Site`], which has three nodes and a
+//! simulated clock.
 
 use keswick_raft::{ConfirmedState, SnapshotFileSource as _, SnapshotReadError};
 use keswick_wire::backup::MemberSnapshots;
@@ -11,7 +16,8 @@ impl Site {
         self.nodes[node].as_ref().expect("a node").offered()
     }
 
-    /// Returns the listing of `node` after a read barrier.
+    /// Returns the listing of `node` after a read barrier. With `newer_than`, the job also requests
+    /// a file that is newer than this Unix time.
     async fn listing(&self, node: usize, newer_than: Option<i64>) -> MemberSnapshots {
         let confirmed = ConfirmedState {
             state: self.world.borrow().state.clone(),
@@ -24,44 +30,52 @@ impl Site {
 
 #[tokio::test]
 async fn a_file_is_confirmed_only_up_to_a_time_at_which_it_lacked_nothing() {
-    let mut site = Site::new(3);
-    site.pass(INTERVAL).await;
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    site.advance(INTERVAL).await;
     let lag = async |site: &Site| Some(site.listing(0, None).await.confirmation?.lag);
     assert_eq!(lag(&site).await, Some(0));
+
+    // Without a read barrier, the node confirms nothing.
     assert_eq!(site.offered(0).list(None, None).await.confirmation, None);
 
     site.apply(put_policy("/*", 0));
-    assert!(lag(&site).await > Some(0));
+    assert!(lag(&site).await.is_some_and(|seconds| seconds > 0));
 
     // A restarted node doesn't know when the change was made.
     site.run_all_except(Some(0));
     site.run_all_except(None);
-    site.pass(1).await;
+    site.advance(1).await;
     assert_eq!(lag(&site).await, None);
 }
 
 #[tokio::test]
 async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
-    let mut site = Site::new(3);
-    site.pass(INTERVAL).await;
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    site.advance(INTERVAL).await;
 
-    // Another node saves a grant while the first one is down, and dies after the revocation.
+    // While node 0 is down, node 1 or 2 saves a new policy in an early file.
     site.run_all_except(Some(0));
     site.apply(put_policy("/*", 0));
-    site.pass(61).await;
-    // Let the first node announce its file, or the third one would find a regular file due.
+    site.advance(61).await;
+
+    // Restart node 0 and let it announce its regular file, so that no regular file becomes due.
     site.run_all_except(None);
-    site.pass(1).await;
+    site.advance(1).await;
+
+    // The policy is deleted, and the writer of the early file dies. The other nodes write no file,
+    // although the newest file still has the policy.
     let time = site.world.borrow().now;
     site.apply(delete_policy());
     let newest = site.files("snapshot").pop().expect("a file");
-    site.run_all_except((1..3).find(|node| newest.starts_with(site.directory(*node))));
-    pass_early_pause(&mut site).await;
+    let writer = (1..3).find(|node| newest.starts_with(site.directory(*node)));
+    site.run_all_except(writer);
+    advance_to_early_file(&mut site).await;
     assert_eq!(site.files("snapshot").last(), Some(&newest));
 
+    // The job requests a newer file. Repeating the request causes no second file.
     for _ in 0..2 {
         site.listing(0, Some(time)).await;
-        pass_early_pause(&mut site).await;
+        advance_to_early_file(&mut site).await;
     }
     let files = site.files("snapshot");
     assert_eq!(files[files.len() - 2], newest, "one file follows");
@@ -70,16 +84,18 @@ async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
 
 #[tokio::test]
 async fn a_large_file_is_read_in_chunks_even_if_it_is_removed_meanwhile() {
-    for mut site in [Site::new(1), Site::with_bucket().0] {
+    for mut site in [Site::new(SHARED_DIRECTORY), Site::with_bucket().0] {
         site.world.borrow_mut().state = test_samples::cluster(&site.seals, 100, 14_000);
-        site.pass(INTERVAL).await;
+        site.advance(INTERVAL).await;
         let name = site.overview().await.files.remove(0).name;
         let offered = site.offered(0);
 
         let mut content = offered.read(name.clone(), 0).await.expect("read").to_vec();
         let first_bytes = content.len();
+
+        // Let the file expire after its first chunk, and then read the rest.
         for _ in 0..=KEEP {
-            site.pass(INTERVAL).await;
+            site.advance(INTERVAL).await;
         }
         while let chunk = offered
             .read(name.clone(), content.len() as u64)
