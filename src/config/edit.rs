@@ -1,5 +1,8 @@
 //! Reads and changes single settings in the text of a configuration file. Comments and all other
 //! lines stay as they are.
+//!
+//! A section is given as the keys that lead to it, such as `["cluster", "timing"]`. A change edits
+//! lines of the text, and then parses the result to verify that no other setting has changed.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -90,13 +93,16 @@ pub fn absolute_paths(text: &str) -> Result<Vec<(String, String)>, EditError> {
 pub fn values(text: &str) -> Result<Vec<(String, String)>, EditError> {
     let root = parse_document(text)?.root;
     let mut pending: Vec<(String, &Node)> = vec![(String::new(), &root)];
-    // Aliases can lead to one node any number of times.
+    // Visit each node only once, because YAML aliases can lead to it any number of times.
     let mut visited = HashSet::new();
 
     let mut values = Vec::new();
     while let Some((setting, node)) = pending.pop() {
+        if !visited.insert(std::ptr::from_ref(node)) {
+            continue;
+        }
+
         match &node.kind {
-            _ if !visited.insert(std::ptr::from_ref(node)) => {}
             Kind::Scalar(value) => {
                 values.push((
                     setting.trim_start_matches('.').to_owned(),
@@ -146,6 +152,7 @@ pub fn set(
     let quoted = serde_json::Value::from(value).to_string();
     let existing = siblings.iter().find(|(name, _)| is_named(name, key));
     let last_scalar = siblings.iter().rfind(|(_, value)| value.scalar().is_some());
+    // The new line is placed at this setting, and gets its indentation.
     let neighbour = existing.or(last_scalar).map_or(first, |(name, _)| name);
 
     let mut lines = text.split_inclusive('\n').collect::<Vec<_>>();
@@ -154,24 +161,22 @@ pub fn set(
     let indent = &line[..line.len() - line.trim_start_matches(' ').len()];
     let line_ending = if text.contains("\r\n") { "\r\n" } else { "\n" };
 
-    // Replace the existing line. Otherwise insert after the last scalar setting, or else before the
-    // neighbour.
-    let (range, new_line) = match (existing, last_scalar) {
-        (Some(_), _) => (
-            index..index + 1,
-            format!(
-                "{indent}{key}: {quoted}{}{line_ending}",
-                trailing_comment(line)
-            ),
-        ),
-        (None, Some(_)) if line.ends_with('\n') => (
-            index + 1..index + 1,
-            format!("{indent}{key}: {quoted}{line_ending}"),
-        ),
-        (None, _) => (
-            index..index,
-            format!("{indent}{key}: {quoted}{line_ending}"),
-        ),
+    let comment = if existing.is_some() {
+        trailing_comment(line)
+    } else {
+        ""
+    };
+    let new_line = format!("{indent}{key}: {quoted}{comment}{line_ending}");
+
+    let range = if existing.is_some() {
+        // Replace the setting's line.
+        index..index + 1
+    } else if last_scalar.is_some() && line.ends_with('\n') {
+        // Insert after the last scalar setting.
+        index + 1..index + 1
+    } else {
+        // Insert before the neighbour, which is a subsection, a list or an unterminated last line.
+        index..index
     };
     if range.end <= lines.len() {
         lines.splice(range, [new_line.as_str()]);
@@ -211,11 +216,11 @@ pub fn comment_out(
         if !content.is_empty() && !content.starts_with('#') {
             // Count a dash as indentation, because list items may start in the column of their key.
             let indent = line.len() - content.len() + usize::from(content.starts_with('-'));
-            setting_indent = match setting_indent {
-                Some(first_indent) if indent > first_indent => Some(first_indent),
-                _ if number == name.at.line => Some(indent),
-                _ => None,
-            };
+            let continues_setting = setting_indent.is_some_and(|first| indent > first);
+            if !continues_setting {
+                let starts_setting = number == name.at.line;
+                setting_indent = starts_setting.then_some(indent);
+            }
             if setting_indent.is_some() {
                 parts.push(marker);
             }
@@ -236,10 +241,16 @@ pub fn comment_out(
 /// is recognized.
 fn trailing_comment(line: &str) -> &str {
     let line = line.trim_end();
-    let start = line
-        .rfind(" #")
-        .filter(|start| !line[*start..].contains(['"', '\'']));
-    start.map_or("", |start| &line[line[..start].trim_end().len()..])
+    let Some(start) = line.rfind(" #") else {
+        return "";
+    };
+    // If a quote follows, the `#` may be part of a quoted value.
+    if line[start..].contains(['"', '\'']) {
+        return "";
+    }
+
+    let value_end = line[..start].trim_end().len();
+    &line[value_end..]
 }
 
 fn find<'a>(root: &'a Node, path: &[&str]) -> Option<&'a Node> {
@@ -271,11 +282,15 @@ fn is_same_except(old: &Node, new: &Node, path: &[&str]) -> bool {
             .map(|(name, value)| (name.fingerprint(), value.fingerprint()))
             .collect::<Vec<_>>()
     };
-    others(old) == others(new)
-        && match (old.first_value_of(key), new.first_value_of(key)) {
-            (Some(old), Some(new)) => is_same_except(old, new, rest_of_path),
-            _ => rest_of_path.is_empty(),
-        }
+    if others(old) != others(new) {
+        return false;
+    }
+
+    match (old.first_value_of(key), new.first_value_of(key)) {
+        (Some(old), Some(new)) => is_same_except(old, new, rest_of_path),
+        // Only the setting itself may be missing, not a section on the way to it.
+        _ => rest_of_path.is_empty(),
+    }
 }
 
 #[cfg(test)]

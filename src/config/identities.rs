@@ -1,4 +1,7 @@
 //! Normalizes the identities in a configuration, and warns about those that can't match any client.
+//!
+//! An identity is the hash of a client's public key. Its canonical form is 64 hexadecimal digits in
+//! lower case. Other spellings, such as upper case, are normalized to that form.
 
 use std::collections::HashSet;
 
@@ -47,7 +50,9 @@ impl IdentityReader {
     pub(crate) fn admin(&mut self, text: &str) -> Identity {
         let admin = self.normalize_unless_duplicate(text);
         if !admin.is_key_hash() && !NO_ADMIN.contains(&user_input::trim_input(text)) {
-            let mistake = if Identity::from_user_input(text).is_key_hash() {
+            // A valid identity is left unnormalized only if another setting has it, too.
+            let is_duplicate = Identity::from_user_input(text).is_key_hash();
+            let mistake = if is_duplicate {
                 "also has a policy, or is a proxy".to_owned()
             } else {
                 describe_mistake(text).unwrap_or_else(|| "is not the identity of a key".to_owned())
@@ -65,13 +70,7 @@ impl IdentityReader {
     pub(crate) fn list(&mut self, key: &str, texts: &[String]) -> Vec<Identity> {
         let mut identities = Vec::with_capacity(texts.len());
         for text in texts {
-            let is_placeholder = text.is_empty() || NO_ADMIN.contains(&text.as_str());
-            let is_usable = is_placeholder || Identity::from_user_input(text).is_key_hash();
-            let mistake = match describe_mistake(text) {
-                None if !is_usable => Some("no client can have".to_owned()),
-                mistake => mistake,
-            };
-            if let Some(mistake) = mistake {
+            if let Some(mistake) = describe_list_mistake(text) {
                 self.warn(format!(
                     "'{key}' has an entry that {mistake}; {IDENTITY_FORMAT_HINT}"
                 ));
@@ -100,6 +99,17 @@ impl IdentityReader {
             self.warnings.push(text);
         }
     }
+}
+
+/// Returns an explanation if the entry `text` of a list of identities is probably a mistake.
+fn describe_list_mistake(text: &str) -> Option<String> {
+    if let Some(mistake) = describe_mistake(text) {
+        return Some(mistake);
+    }
+
+    let is_placeholder = text.is_empty() || NO_ADMIN.contains(&text);
+    let is_usable = is_placeholder || Identity::from_user_input(text).is_key_hash();
+    (!is_usable).then(|| "no client can have".to_owned())
 }
 
 /// Returns an explanation if `text` looks like a mistyped identity. The explanation doesn't quote

@@ -43,79 +43,61 @@ impl GivenSettings {
 
     /// Returns why the setting `path` doesn't have the expected effect, or `None` if it does.
     fn problem(&self, path: &str, value: &str, config: &Config) -> Option<&'static str> {
+        // The warnings about `enabled` apply only if it is missing. An explicit `false` is
+        // deliberate.
         let is_missing = |setting| !self.0.contains_key(setting);
-        let cluster = config.cluster.as_ref();
-        let stores_keys = matches!(config.keystore, KeystoreConfig::Cluster)
-            || cluster.is_some_and(|cluster| cluster.migrate);
-        let login_mounts = config.transit.as_ref().map(|transit| &transit.login);
-        let has_version_prefix =
-            |mounts: &[String]| mounts.iter().any(|mount| mount.starts_with("v1/"));
 
-        Some(match path.split('.').collect::<Vec<_>>()[..] {
-            ["tls", "ca"] if !config.tls.verify_clients => {
-                "has no effect without 'tls.auth: on': the certificates of clients are not verified"
-            }
+        match path.split('.').collect::<Vec<_>>()[..] {
+            ["tls", "ca"] if !config.tls.verify_clients => Some(
+                "has no effect without 'tls.auth: on': the certificates of clients are not \
+                 verified",
+            ),
             ["tls", "proxy", ..] if config.tls.proxy_identities.is_empty() => {
-                "has no effect without 'tls.proxy.identities'"
+                Some("has no effect without 'tls.proxy.identities'")
             }
-            // Don't warn if `enabled` is explicitly false, because that is deliberate.
+
             ["transit", _] if is_missing("transit.enabled") => {
-                "has no effect without 'transit.enabled'"
+                Some("has no effect without 'transit.enabled'")
             }
-            ["transit", "mount"] if has_version_prefix(&config.transit.as_ref()?.mounts) => {
-                "begins with 'v1/', which clients add themselves"
-            }
-            ["transit", "kv_mount"] => match &config.transit.as_ref()?.kv_mounts[..] {
-                [_, ..] if !stores_keys => {
-                    "needs a cluster that stores its own keys; this server responds with 501"
-                }
-                mounts if has_version_prefix(mounts) => {
-                    "begins with 'v1/', which clients add themselves"
-                }
-                _ => return None,
-            },
+            ["transit", key] => transit_problem(key, config),
             ["transit", "login", mount, "method"] if mount.starts_with("auth/") => {
-                "belongs to a mount that begins with 'auth/', which clients add themselves"
+                Some("belongs to a mount that begins with 'auth/', which clients add themselves")
             }
             ["aws_kms", key] if key != "clients_key" && is_missing("aws_kms.enabled") => {
-                "has no effect without 'aws_kms.enabled'"
+                Some("has no effect without 'aws_kms.enabled'")
             }
-            ["transit", "token_secrets"]
-                if login_mounts?.values().all(|mount| mount.roles.is_empty()) =>
-            {
-                "has no effect without a role in 'transit.login'"
-            }
+
             ["cache", "expiry", "unused"] if config.cache.unused > config.cache.any => {
-                "has no effect, because 'cache.expiry.any' empties the cache earlier"
+                Some("has no effect, because 'cache.expiry.any' empties the cache earlier")
             }
-            ["cluster", "keep_deleted"] if !stores_keys => {
-                "has no effect on the keys of an external keystore"
+            ["cluster", "keep_deleted"] if !cluster_stores_keys(config) => {
+                Some("has no effect on the keys of an external keystore")
             }
-            ["cluster", "keep_deleted" | "rotate_keys"]
-                if GoDuration::parse(value)?.to_std()?.as_secs() % 3600 != 0 =>
-            {
-                "is rounded up to whole hours"
+            ["cluster", "keep_deleted" | "rotate_keys"] if has_partial_hour(value) => {
+                Some("is rounded up to whole hours")
             }
+
             ["telemetry", "traces", ..] if config.telemetry.traces.is_none() => {
-                "has no effect, because no traces are exported"
+                Some("has no effect, because no traces are exported")
             }
             ["telemetry", "metrics", key, ..]
                 if key != "keys" && config.telemetry.metrics.is_none() =>
             {
-                "has no effect, because no metrics are exported"
+                Some("has no effect, because no metrics are exported")
             }
+
             ["keystore" | "migrate", .., "vault", "status", "ping"] => {
-                "has no effect: the keystore is checked every 10 s"
+                Some("has no effect: the keystore is checked every 10 s")
             }
             [.., "ca" | "cert"] if self.is_without_tls(path) => {
-                "has no effect, because the address beside it does not use TLS"
+                Some("has no effect, because the address beside it does not use TLS")
             }
-            _ => return None,
-        })
+            _ => None,
+        }
     }
 
-    /// Returns whether the section of the certificate setting `path` has only addresses without
-    /// TLS.
+    /// Returns whether the certificate setting `path` belongs to a service whose URL doesn't use
+    /// TLS. For example, `keystore.vault.tls.ca` belongs to `keystore.vault.endpoint`.
     fn is_without_tls(&self, path: &str) -> bool {
         let section = path
             .rsplit_once('.')
@@ -129,6 +111,43 @@ impl GivenSettings {
             address.contains("://") && !address.contains("https://") && !address.contains("tls://")
         })
     }
+}
+
+/// Returns why the setting `key` of the section `transit` doesn't have the expected effect. Returns
+/// `None` if it does, or if the transit API is disabled.
+fn transit_problem(key: &str, config: &Config) -> Option<&'static str> {
+    const VERSION_PREFIX: &str = "begins with 'v1/', which clients add themselves";
+    let transit = config.transit.as_ref()?;
+    let has_version_prefix =
+        |mounts: &[String]| mounts.iter().any(|mount| mount.starts_with("v1/"));
+
+    match key {
+        "mount" if has_version_prefix(&transit.mounts) => Some(VERSION_PREFIX),
+        "kv_mount" if !transit.kv_mounts.is_empty() && !cluster_stores_keys(config) => {
+            Some("needs a cluster that stores its own keys; this server responds with 501")
+        }
+        "kv_mount" if has_version_prefix(&transit.kv_mounts) => Some(VERSION_PREFIX),
+        "token_secrets" if transit.login.values().all(|mount| mount.roles.is_empty()) => {
+            Some("has no effect without a role in 'transit.login'")
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether the keys are in the cluster itself, or may be there after a migration.
+fn cluster_stores_keys(config: &Config) -> bool {
+    let may_migrate = config
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.migrate);
+    matches!(config.keystore, KeystoreConfig::Cluster) || may_migrate
+}
+
+/// Returns whether `text` is a duration that is not a whole number of hours.
+fn has_partial_hour(text: &str) -> bool {
+    GoDuration::parse(text)
+        .and_then(GoDuration::to_std)
+        .is_some_and(|duration| duration.as_secs() % 3600 != 0)
 }
 
 /// Returns a warning if `text` is taken literally although its author probably expects otherwise,

@@ -1,5 +1,9 @@
 //! The section `transit.login`, whose mounts let clients log in with a JWT.
 //!
+//! As in Vault, a *mount* is a named login endpoint. Its *method* is `kubernetes` or `jwt`, and
+//! decides how a JWT is verified. Each *role* of a mount grants a policy to the clients that its
+//! *binding* admits: certain service accounts for `kubernetes`, and certain claims for `jwt`.
+//!
 //! Unknown keys and empty conditions are errors here, because an ignored condition would admit more
 //! clients.
 
@@ -25,8 +29,11 @@ const TTL_MAX: u64 = 24 * 3600;
 /// Directory in which Kubernetes gives a pod its token and the CA of the API server.
 const POD_CREDENTIALS: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// Maximum number of segments in the path of a mount.
+/// Maximum number of segments in the name of a mount, which may be a path, as in Vault.
 const MOUNT_SEGMENTS_MAX: usize = 4;
+
+/// The name of a role is not a path.
+const ROLE_SEGMENTS_MAX: usize = 1;
 
 /// Mounts that the Vault API always has.
 const BUILT_IN_MOUNTS: [&str; 3] = ["approle", "cert", "token"];
@@ -36,62 +43,77 @@ pub(crate) fn read(
     reader: &mut Reader<'_>,
     transit: &mut Section,
 ) -> BTreeMap<String, MountSettings> {
-    read_entries(reader, transit, "login", |reader, name, mount| {
-        let method = read_optional(reader, mount, "method")
-            .unwrap_or_else(|| name.split('/').next().unwrap_or(name).to_owned());
-        let ca = reader.certificate_file(mount, "ca");
-        let access = IssuerAccess {
-            ca: (!ca.is_empty()).then(|| PathBuf::from(ca)),
-            token_file: read_optional(reader, mount, "token_file").map(PathBuf::from),
-        };
+    read_entries(reader, transit, "login", MOUNT_SEGMENTS_MAX, read_mount)
+}
 
-        // If the method is invalid, read the settings of both methods, so that they are not also
-        // reported as unknown.
-        let kubernetes = (method != "jwt").then(|| read_kubernetes(reader, mount, access.clone()));
-        let jwt = (method != "kubernetes").then(|| read_jwt(reader, mount, access));
-        let roles = read_entries(reader, mount, "roles", |reader, _, role| {
-            read_role(reader, role, &method)
-        });
+fn read_mount(
+    reader: &mut Reader<'_>,
+    name: &str,
+    mount: &mut Section,
+) -> Result<MountSettings, String> {
+    // The method defaults to the first segment of the name, as in `kubernetes/prod`.
+    let method_name = read_optional(reader, mount, "method")
+        .unwrap_or_else(|| name.split('/').next().unwrap_or(name).to_owned());
+    let ca = reader.certificate_file(mount, "ca");
+    let access = IssuerAccess {
+        ca: (!ca.is_empty()).then(|| PathBuf::from(ca)),
+        token_file: read_optional(reader, mount, "token_file").map(PathBuf::from),
+    };
 
-        if BUILT_IN_MOUNTS.contains(&name) {
-            return Err("another login method has this name".to_owned());
+    let method = match method_name.as_str() {
+        "kubernetes" => read_kubernetes(reader, mount, access),
+        "jwt" => read_jwt(reader, mount, access),
+        _ => {
+            // Read the settings of both methods, so that they are not also reported as unknown.
+            let _ = read_kubernetes(reader, mount, access.clone());
+            let _ = read_jwt(reader, mount, access);
+            Err("'method' must be 'kubernetes' or 'jwt'".to_owned())
         }
-        let method = match (kubernetes, jwt) {
-            (Some(method), None) | (None, Some(method)) => method?,
-            _ => return Err("'method' must be 'kubernetes' or 'jwt'".to_owned()),
-        };
-        Ok(MountSettings { method, roles })
+    };
+    let roles = read_entries(
+        reader,
+        mount,
+        "roles",
+        ROLE_SEGMENTS_MAX,
+        |reader, _, role| read_role(reader, role, &method_name),
+    );
+
+    // Fail only after all settings are read, because unread settings are reported as unknown.
+    if BUILT_IN_MOUNTS.contains(&name) {
+        return Err("another login method has this name".to_owned());
+    }
+    Ok(MountSettings {
+        method: method?,
+        roles,
     })
 }
 
 /// Reads each entry of the mapping `key` with `read_entry`, which gets the name and the settings of
-/// the entry.
+/// the entry. A name may consist of up to `segments_max` segments that are separated by slashes.
 fn read_entries<T>(
     reader: &mut Reader<'_>,
     parent: &mut Section,
     key: &'static str,
+    segments_max: usize,
     read_entry: impl Fn(&mut Reader<'_>, &str, &mut Section) -> Result<T, String>,
 ) -> BTreeMap<String, T> {
     let mut entries = BTreeMap::new();
-    for (name, node) in reader
-        .subsection(parent, key)
-        .into_iter()
-        .flat_map(Section::into_entries)
-    {
+    let Some(mapping) = reader.subsection(parent, key) else {
+        return entries;
+    };
+
+    for (name, node) in mapping.into_entries() {
         let path = format!("{}.{name}", parent.path_of(key));
         let mut section = reader
             .section(&node, &path, &path)
             .unwrap_or_else(|| Section::new(&path));
 
-        // The name of a mount may be a path, as in Vault.
-        let segments_max = if key == "login" {
-            MOUNT_SEGMENTS_MAX
-        } else {
-            1
-        };
-        let is_valid = name.splitn(segments_max, '/').all(is_valid_key_name);
+        // With too many segments, the last part contains a slash and is therefore invalid.
+        let has_valid_name = name.splitn(segments_max, '/').all(is_valid_key_name);
         match read_entry(reader, &name, &mut section) {
-            Ok(entry) if is_valid => drop(entries.insert(name, entry)),
+            Ok(entry) if has_valid_name => {
+                entries.insert(name, entry);
+            }
             Ok(_) => reader.record_error(
                 node.at,
                 format!(
@@ -149,9 +171,12 @@ fn read_kubernetes(
             .get_or_insert(Path::new(POD_CREDENTIALS).join("token"));
     }
 
-    let address = address.filter(|_| access.token_file.is_some()).ok_or(
-        "'address' and 'token_file' are required outside of a pod, and for another cluster",
-    )?;
+    let (Some(address), Some(_)) = (address, &access.token_file) else {
+        return Err(
+            "'address' and 'token_file' are required outside of a pod, and for another cluster"
+                .to_owned(),
+        );
+    };
     let address = parse_url(&address).map_err(|problem| format!("'address' {problem}"))?;
     Ok(Method::Kubernetes { address, access })
 }
@@ -194,10 +219,16 @@ fn read_jwt(
 }
 
 fn read_role(reader: &mut Reader<'_>, role: &mut Section, method: &str) -> Result<Role, String> {
-    // If the method is invalid, read both kinds of binding, so that their settings are not also
-    // reported as unknown.
-    let accounts = (method != "jwt").then(|| read_service_accounts(reader, role));
-    let claims = (method != "kubernetes").then(|| read_claims(reader, role));
+    let binding = match method {
+        "kubernetes" => read_service_accounts(reader, role),
+        "jwt" => read_claims(reader, role),
+        _ => {
+            // Read both kinds of binding, so that their settings are not also reported as unknown.
+            let _ = read_service_accounts(reader, role);
+            let _ = read_claims(reader, role);
+            Err("its mount has no valid 'method'".to_owned())
+        }
+    };
     let audience = read_optional(reader, role, "audience");
     let policy = reader.string(role, "policy");
     let ttl = reader.optional_duration(role, "ttl");
@@ -205,26 +236,23 @@ fn read_role(reader: &mut Reader<'_>, role: &mut Section, method: &str) -> Resul
         ttl.to_std().unwrap_or_default().as_secs()
     });
 
-    let binding = match (accounts, claims) {
-        (Some(binding), None) | (None, Some(binding)) => binding?,
-        _ => return Err("its mount has no valid 'method'".to_owned()),
-    };
+    let binding = binding?;
+    if method == "jwt" && audience.is_none() {
+        return Err("'audience' is required".to_owned());
+    }
+    if !is_valid_name(&policy) {
+        return Err("'policy' must be the name of a policy".to_owned());
+    }
+    if !(1..=TTL_MAX).contains(&ttl) {
+        return Err("'ttl' must be between 1s and 24h".to_owned());
+    }
 
-    let problem = if method == "jwt" && audience.is_none() {
-        "'audience' is required"
-    } else if !is_valid_name(&policy) {
-        "'policy' must be the name of a policy"
-    } else if !(1..=TTL_MAX).contains(&ttl) {
-        "'ttl' must be between 1s and 24h"
-    } else {
-        return Ok(Role {
-            audience,
-            binding,
-            policy,
-            ttl,
-        });
-    };
-    Err(problem.to_owned())
+    Ok(Role {
+        audience,
+        binding,
+        policy,
+        ttl,
+    })
 }
 
 fn read_service_accounts(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, String> {
@@ -259,18 +287,17 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
         claims.insert(name, patterns);
     }
 
-    if let Some(node) = subject
-        && claims
-            .insert(
-                "sub".to_owned(),
-                read_patterns(reader, role, "subject", &node)?,
-            )
-            .is_some()
-    {
-        return Err("set either 'subject' or 'claims.sub'".to_owned());
+    // `subject` is short for `claims.sub`.
+    if let Some(node) = subject {
+        let patterns = read_patterns(reader, role, "subject", &node)?;
+        if claims.contains_key("sub") {
+            return Err("set either 'subject' or 'claims.sub'".to_owned());
+        }
+        claims.insert("sub".to_owned(), patterns);
     }
 
-    // Every client of a shared issuer can get a JWT with that issuer and any audience.
+    // The claims `iss` and `aud` restrict nothing, because every client of a shared issuer can get
+    // a JWT with that issuer and any audience. A name with a leading slash is a JSON pointer.
     let is_restrictive = |(name, patterns): (&String, &Patterns)| {
         !matches!(name.trim_start_matches('/'), "iss" | "aud") && !patterns.matches_all()
     };

@@ -180,6 +180,8 @@ impl Node {
         // limited.
         *budget = budget.checked_sub(1)?;
 
+        // Each part starts with a distinct number for its kind, so that different trees can't yield
+        // the same bytes.
         let mut hash_part = |kind: u8, length: usize, text: &[u8]| {
             hash.update([kind]);
             hash.update((length as u64).to_be_bytes());
@@ -237,11 +239,13 @@ pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     let mut fixed_text = lenient_yaml::mask_control_chars(text);
     let mut bytes_left = PARSED_BYTES_MAX;
 
+    // Each pass fixes one syntax error that MinIO KES tolerates, and then starts over.
     loop {
         let current = fixed_text.as_deref().map_or(text, String::as_str);
         let error = match first_document(current) {
-            Ok(document) => return document,
-            Err(error) => error,
+            Ok(document) => return Ok(document),
+            Err(DocumentError::Tree(error)) => return Err(error),
+            Err(DocumentError::Parser(error)) => error,
         };
 
         bytes_left = bytes_left.saturating_sub(current.len());
@@ -252,33 +256,38 @@ pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     }
 }
 
-/// Parses the first document. The outer error comes from the YAML parser, the inner one from
-/// building the tree.
-fn first_document(text: &str) -> Result<Result<Document, ConfigError>, ScanError> {
+/// Reason why one pass over the text has failed.
+enum DocumentError {
+    /// The YAML parser has rejected the text. [`lenient_yaml`] may be able to fix it.
+    Parser(ScanError),
+    /// The parser's events don't yield a valid tree.
+    Tree(ConfigError),
+}
+
+/// Parses the first document, without fixing syntax errors.
+fn first_document(text: &str) -> Result<Document, DocumentError> {
     let mut parser = Parser::new_from_str_with_options(text, libyaml_options());
     let mut builder = Builder::default();
     while let Some(event) = parser.next_event() {
-        let (event, span) = event?;
-        match builder.accept(event, span) {
-            Ok(None) => {}
-            Ok(Some(root)) => {
-                let ignored_from = find_trailing_text(parser);
-                return Ok(Ok(Document { root, ignored_from }));
-            }
-            Err(error) => return Ok(Err(error)),
+        let (event, span) = event.map_err(DocumentError::Parser)?;
+        if let Some(root) = builder.accept(event, span).map_err(DocumentError::Tree)? {
+            let ignored_from = find_trailing_text(parser);
+            return Ok(Document { root, ignored_from });
         }
     }
 
-    Ok(Err(ConfigError::Empty))
+    Err(DocumentError::Tree(ConfigError::Empty))
 }
 
-/// Returns the position of any trailing text outside the document. `rest` yields the parser events
-/// after the root node.
+/// Returns the position of any trailing text outside the document, and why it is outside. `rest`
+/// yields the parser events after the root node.
 fn find_trailing_text<'a>(
     mut rest: impl Iterator<Item = Result<(Event<'a>, Span), ScanError>>,
 ) -> Option<(Position, &'static str)> {
     const SECOND_DOCUMENT: &str =
         "a line with '---' or '...' has ended the configuration; remove that line";
+
+    // Skip to the end of the first document.
     while !matches!(rest.next()?.ok()?, (Event::DocumentEnd { .. }, _)) {}
 
     rest.find_map(|event| match event {

@@ -2,6 +2,10 @@
 //! KES, resolves environment references, and warns about unknown keys.
 //!
 //! The amount of work is limited, because aliases can expand a small file into a huge document.
+//!
+//! A method that finds an invalid value records the error and returns an empty value, so that
+//! [`Reader::finish`] can report all errors together. The parameter `kind` is the name of the
+//! expected type in such an error. As in MinIO KES, it is often a Go type, such as `[]string`.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -23,6 +27,9 @@ use crate::section::{IgnoredKey, Section};
 /// Maximum number of node visits while reading a document. A long string counts as several visits.
 /// Only YAML aliases can make a file of permitted size exceed this limit.
 const VISITS_MAX: usize = 1_200_000;
+
+/// Number of bytes of a string that count as one more visit.
+const BYTES_PER_VISIT: usize = 64;
 
 /// Maximum nesting depth of merge keys (`<<`).
 const MERGE_DEPTH_MAX: usize = 16;
@@ -59,6 +66,7 @@ pub(crate) struct Reader<'a> {
     visits: usize,
     /// The settings that have been read, without secrets.
     pub(crate) listing: SettingsListing,
+    /// The settings that are not empty, for the warnings about ineffective ones.
     pub(crate) given: GivenSettings,
     /// The configured certificate files, as pairs of the setting and the file.
     pub(crate) certificate_files: Vec<(String, PathBuf)>,
@@ -133,7 +141,8 @@ impl<'a> Reader<'a> {
     /// Counts a visit to `node`. Returns `false` once `VISITS_MAX` is exceeded.
     fn visit(&mut self, node: &Node) -> bool {
         if self.visits <= VISITS_MAX {
-            self.visits += 1 + node.scalar().map_or(0, |scalar| scalar.text.len() / 64);
+            let text_bytes = node.scalar().map_or(0, |scalar| scalar.text.len());
+            self.visits += 1 + text_bytes / BYTES_PER_VISIT;
         }
         self.visits <= VISITS_MAX
     }
@@ -465,6 +474,7 @@ impl<'a> Reader<'a> {
                 tag: Tag::Str,
             }),
             None => {
+                // Settings are not read in file order, so keep the one that is first in the file.
                 let missing_variable = (node.at, name.to_owned());
                 if self
                     .missing_variable
@@ -478,6 +488,8 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Records that `node` is not of the type `kind`. The error quotes the start of a scalar,
+    /// unless `is_secret` is set.
     fn record_mismatch(&mut self, node: &Node, kind: &str, is_secret: bool) {
         let found = match &node.kind {
             Kind::Sequence(_) => "!!seq",

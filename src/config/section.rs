@@ -11,7 +11,9 @@ pub(crate) struct Section {
     /// Path of this section in the document. Empty for the root section.
     pub(crate) path: String,
     entries: Vec<(Rc<Node>, Rc<Node>)>,
+    /// Position in `entries` of each key.
     index: HashMap<String, usize>,
+    /// Keys that the code has tried to read, whether they are present or not.
     known_keys: Vec<&'static str>,
 }
 

@@ -127,9 +127,12 @@ fn resolve_hours(key: &str, time: GoDuration) -> Result<u32, ConfigError> {
 }
 
 fn resolve_id(id: &str) -> Result<Option<ClusterId>, ConfigError> {
+    if id.is_empty() {
+        return Ok(None);
+    }
+
     let is_hex = id.len() == 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     match u128::from_str_radix(id, 16) {
-        _ if id.is_empty() => Ok(None),
         Ok(number) if is_hex => Ok(Some(ClusterId(number.to_be_bytes()))),
         _ => Err(invalid_value(
             "cluster.id",
@@ -166,32 +169,35 @@ fn resolve_low_memory(mode: &str) -> Result<bool, ConfigError> {
 }
 
 fn resolve_site(site: String, id: &str) -> Result<String, ConfigError> {
-    let problem = match site.as_str() {
-        "" => return Ok(site),
-        name if !is_valid_name(name) => "is too long or contains invalid characters",
-        // Without the ID, nodes of a site that come back with empty disks would bootstrap a second
-        // cluster.
-        _ if id.is_empty() => {
-            "needs `cluster.id`; start the cluster without a site, and run 'kes cluster save-id' \
-             first"
-        }
-        _ => return Ok(site),
-    };
-    Err(invalid_value("cluster.site", &site, problem))
+    const KEY: &str = "cluster.site";
+    if site.is_empty() {
+        return Ok(site);
+    }
+
+    if !is_valid_name(&site) {
+        let problem = "is too long or contains invalid characters";
+        return Err(invalid_value(KEY, &site, problem));
+    }
+    // Without the ID, nodes of a site that come back with empty disks would bootstrap a second
+    // cluster.
+    if id.is_empty() {
+        let problem = "needs `cluster.id`; start the cluster without a site, and run 'kes cluster \
+                       save-id' first";
+        return Err(invalid_value(KEY, &site, problem));
+    }
+
+    Ok(site)
 }
 
 fn resolve_raise_level_after(after: &str) -> Result<Option<Duration>, ConfigError> {
     const KEY: &str = "cluster.raise_level_after";
-    match (after, GoDuration::parse(after)) {
-        ("", _) => Ok(Some(resolve_duration(KEY, RAISE_LEVEL_AFTER_DEFAULT)?)),
-        ("never", _) => Ok(None),
-        (_, Some(after)) => Ok(Some(resolve_duration(KEY, after)?)),
-        (_, None) => Err(invalid_value(
-            KEY,
-            after,
-            "is neither a duration nor 'never'",
-        )),
-    }
+    let delay = match after {
+        "never" => return Ok(None),
+        "" => RAISE_LEVEL_AFTER_DEFAULT,
+        text => GoDuration::parse(text)
+            .ok_or_else(|| invalid_value(KEY, text, "is neither a duration nor 'never'"))?,
+    };
+    resolve_duration(KEY, delay).map(Some)
 }
 
 fn check_name(name: &str) -> Result<(), ConfigError> {

@@ -16,7 +16,8 @@ use crate::keystore::file::{
 use crate::keystore::{
     AwsConfig, AzureAuthMethod, AzureConfig, EncryptedFsConfig, EntrustConfig, FortanixConfig,
     FsConfig, GcpConfig, KesAuthMethod, KesConfig, KeySecureConfig, KeystoreConfig,
-    KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit, WrappingKeyConfig,
+    KubernetesTokenSource, Pkcs11Settings, VaultAuthMethod, VaultConfig, VaultTransit,
+    WrappingKeyConfig,
 };
 
 const ENCRYPTED_FS: &str = "encryptedfs";
@@ -52,6 +53,7 @@ impl RawKeystoreConfig {
     }
 }
 
+/// Resolves `section` into `chosen` if it is present. Fails if a keystore is already chosen.
 fn select_keystore<T>(
     chosen: &mut Option<KeystoreConfig>,
     section: Option<T>,
@@ -378,16 +380,17 @@ fn kes_config(raw: RawKesConfig) -> Result<KesConfig, ConfigError> {
 }
 
 impl RawWrappingKeyConfig {
-    /// Returns the key wrapping service that is configured in the section named `key`.
+    /// Returns the key wrapping service that is configured in the section at `path`.
     ///
     /// # Errors
     ///
     /// [`ConfigError::Cluster`] if the section doesn't have exactly one service, or if its settings
     /// are incomplete.
-    pub(crate) fn resolve(self, key: &str) -> Result<WrappingKeyConfig, ConfigError> {
+    pub(crate) fn resolve(self, path: &str) -> Result<WrappingKeyConfig, ConfigError> {
+        // The checks are shared with the keystores, so move their errors to this section.
         let in_section = |service: &str, error: ConfigError| match error {
             ConfigError::Keystore { problem, .. } => ConfigError::Cluster {
-                key: format!("{key}.{service}"),
+                key: format!("{path}.{service}"),
                 problem,
             },
             error => error,
@@ -410,38 +413,35 @@ impl RawWrappingKeyConfig {
             .gcp
             .map(|(config, key)| Ok(WrappingKeyConfig::Gcp(config, key)));
 
-        let pkcs11 = self.pkcs11.map(|settings| {
-            let required_settings = [
-                ("module", settings.module.as_os_str().is_empty()),
-                ("token", settings.token.is_empty()),
-                ("pin", settings.pin.expose().is_empty()),
-                ("key", settings.key.is_empty()),
-            ];
-            match required_settings
-                .into_iter()
-                .find(|(_, is_missing)| *is_missing)
-            {
-                None => Ok(WrappingKeyConfig::Pkcs11(settings)),
-                Some((setting, _)) => Err(ConfigError::Cluster {
-                    key: format!("{key}.pkcs11"),
-                    problem: format!("{setting} not specified"),
-                }),
-            }
-        });
+        let pkcs11 = self.pkcs11.map(|settings| resolve_pkcs11(settings, path));
 
         let mut services = [vault, aws, gcp, azure, kes, pkcs11].into_iter().flatten();
-        match (services.next(), services.next()) {
-            (Some(service), None) => service,
-            (service, _) => Err(ConfigError::Cluster {
-                key: key.to_owned(),
-                problem: match service {
-                    Some(_) => "more than one service specified; give each a name of its own",
-                    None => {
-                        "no service specified; use one of vault, aws, gcp, azure, kes and pkcs11"
-                    }
-                }
-                .to_owned(),
-            }),
+        let problem = match (services.next(), services.next()) {
+            (Some(only_service), None) => return only_service,
+            (Some(_), Some(_)) => "more than one service specified; give each a name of its own",
+            (None, _) => "no service specified; use one of vault, aws, gcp, azure, kes and pkcs11",
+        };
+        Err(ConfigError::Cluster {
+            key: path.to_owned(),
+            problem: problem.to_owned(),
+        })
+    }
+}
+
+/// Checks that the subsection `pkcs11` of the section at `path` has all its settings.
+fn resolve_pkcs11(settings: Pkcs11Settings, path: &str) -> Result<WrappingKeyConfig, ConfigError> {
+    for (setting, is_missing) in [
+        ("module", settings.module.as_os_str().is_empty()),
+        ("token", settings.token.is_empty()),
+        ("pin", settings.pin.expose().is_empty()),
+        ("key", settings.key.is_empty()),
+    ] {
+        if is_missing {
+            return Err(ConfigError::Cluster {
+                key: format!("{path}.pkcs11"),
+                problem: format!("{setting} not specified"),
+            });
         }
     }
+    Ok(WrappingKeyConfig::Pkcs11(settings))
 }

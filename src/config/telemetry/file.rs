@@ -18,6 +18,9 @@ use crate::section::Section;
 /// Maximum number of keys that get per-key usage metrics. Each key adds a time series.
 const METRIC_KEYS_MAX: usize = 1000;
 
+/// Shortest export timeout. Any duration above zero is allowed.
+const TIMEOUT_MIN: Duration = Duration::from_nanos(1);
+
 #[derive(Default)]
 pub(crate) struct RawTelemetryConfig {
     pub(super) service: String,
@@ -140,7 +143,7 @@ impl RawExportConfig {
             })
             .collect();
 
-        let timeout = read_duration(reader, section, path, "timeout", Duration::from_nanos(1));
+        let timeout = read_duration(reader, section, path, "timeout", TIMEOUT_MIN);
         let mut raw = Self {
             endpoint: endpoint.unwrap_or_default(),
             protocol,
@@ -168,16 +171,19 @@ fn read_duration(
 ) -> Option<Duration> {
     let at = section.peek(key).map(|node| node.at);
     let configured = reader.optional_duration(section, key)?;
-    let duration = configured.to_std().filter(|duration| *duration >= min);
-    if let (Some(at), None) = (at, duration) {
-        let problem = match min.as_secs() {
-            0 => "must be greater than 0".to_owned(),
-            seconds => format!("must be at least {seconds}s"),
-        };
-        reader.record_error(at, format!("'{path}.{key}' {problem}"));
+    if let Some(duration) = configured.to_std()
+        && duration >= min
+    {
+        return Some(duration);
     }
 
-    duration
+    let problem = match min.as_secs() {
+        // The only minimum below one second is `TIMEOUT_MIN`.
+        0 => "must be greater than 0".to_owned(),
+        seconds => format!("must be at least {seconds}s"),
+    };
+    reader.record_error(at?, format!("'{path}.{key}' {problem}"));
+    None
 }
 
 /// Reads a string and parses it with `parse`. Returns `None` if the value is missing or invalid,

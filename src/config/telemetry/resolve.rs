@@ -116,9 +116,10 @@ impl RawExportConfig {
         signal: &Signal,
         ignored: &mut IgnoredVariables,
     ) -> Result<Option<ExportConfig>, ConfigError> {
-        let variables = [&environment.endpoint, &environment.common_endpoint];
-        let has_variable = variables.iter().any(|variables| !variables.is_empty());
-        if environment.is_disabled || (self.endpoint.is_empty() && !has_variable) {
+        let has_endpoint = !self.endpoint.is_empty()
+            || !environment.endpoint.is_empty()
+            || !environment.common_endpoint.is_empty();
+        if environment.is_disabled || !has_endpoint {
             return Ok(None);
         }
 
@@ -284,18 +285,35 @@ pub(super) fn parse_ratio(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "must be a number between 0 and 1".to_owned())
 }
 
-/// Parses an OpenTelemetry sampler name. Returns the sampling ratio and whether the sampler follows
-/// the caller's decision. The ratio is `None` if `OTEL_TRACES_SAMPLER_ARG` supplies it.
-fn parse_sampler(text: &str) -> Result<(Option<f64>, bool), String> {
-    Ok(match text {
-        "always_on" => (Some(1.0), false),
-        "always_off" => (Some(0.0), false),
-        "traceidratio" => (None, false),
-        "parentbased_always_on" => (Some(1.0), true),
-        "parentbased_always_off" => (Some(0.0), true),
-        "parentbased_traceidratio" => (None, true),
-        _ => return Err("is not a known sampler".to_owned()),
-    })
+/// An OpenTelemetry sampler, which selects the requests that are traced.
+struct Sampler {
+    /// Fraction of requests to trace, or `None` if `OTEL_TRACES_SAMPLER_ARG` supplies it.
+    ratio: Option<f64>,
+    /// Whether the caller's sampling decision takes precedence over the ratio.
+    follows_caller: bool,
+}
+
+impl Sampler {
+    fn parent_based(ratio: f64) -> Self {
+        Self {
+            ratio: Some(ratio),
+            follows_caller: true,
+        }
+    }
+
+    /// Parses a value of `OTEL_TRACES_SAMPLER`.
+    fn parse(text: &str) -> Result<Self, String> {
+        let ratio = match text {
+            "always_on" | "parentbased_always_on" => Some(1.0),
+            "always_off" | "parentbased_always_off" => Some(0.0),
+            "traceidratio" | "parentbased_traceidratio" => None,
+            _ => return Err("is not a known sampler".to_owned()),
+        };
+        Ok(Self {
+            ratio,
+            follows_caller: text.starts_with("parentbased_"),
+        })
+    }
 }
 
 fn resolve_sampling(
@@ -303,18 +321,18 @@ fn resolve_sampling(
     environment: &Environment,
     ignored: &mut IgnoredVariables,
 ) -> Result<Sampling, ConfigError> {
-    let (fixed_ratio, follows_caller) = match configured {
-        Some(ratio) => (Some(ratio), true),
-        None => ignored
-            .first_valid(&environment.sampler, parse_sampler)
-            .unwrap_or((Some(RATIO_DEFAULT), true)),
-    };
+    let sampler = configured
+        .map(Sampler::parent_based)
+        .or_else(|| ignored.first_valid(&environment.sampler, Sampler::parse))
+        .unwrap_or(Sampler::parent_based(RATIO_DEFAULT));
 
-    let ratio = fixed_ratio
+    // The specification's default for `OTEL_TRACES_SAMPLER_ARG` is 1.
+    let ratio = sampler
+        .ratio
         .or_else(|| ignored.first_valid(&environment.sampler_argument, parse_ratio))
         .unwrap_or(1.0);
 
-    Sampling::new(ratio, follows_caller).ok_or_else(|| {
+    Sampling::new(ratio, sampler.follows_caller).ok_or_else(|| {
         invalid(
             "telemetry.traces.sampling",
             "must be a number between 0 and 1",

@@ -1,4 +1,7 @@
 //! Tests of the `cluster` section, including its exact error messages.
+//!
+//! Each file starts with the six lines of `HEAD`. In the tests' environment, `${PASSWORD}` is
+//! `geheim`, `${NODE3}` is `node3:7374`, and `${EMPTY}` is empty.
 
 use std::path::Path;
 use std::time::Duration;

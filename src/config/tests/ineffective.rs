@@ -2,29 +2,33 @@
 
 use super::*;
 
+/// Returns a `transit` section, on one line, with the login mount `mount` and its `settings`. The
+/// mount has one role, which admits the clients that meet `condition`.
+fn login_section(mount: &str, settings: &str, condition: &str) -> String {
+    let role = format!("{{audience: a, policy: p, {condition}}}");
+    let login = format!("{{{mount}: {{{settings}, roles: {{r: {role}}}}}}}");
+    format!("transit: {{enabled: true, token_secrets: [t], login: {login}}}")
+}
+
 #[test]
 fn each_mistake_gets_one_warning_with_its_line() {
-    let login = |mount: &str, condition: &str| {
-        format!(
-            "transit: {{enabled: true, token_secrets: [t], login: {{{mount}, roles: {{r: \
-             {{audience: a, policy: p, {condition}}}}}}}}}}}"
-        )
-    };
-    let jwt = |condition| login("jwt/ci: {issuer: 'https://i'", condition);
+    let jwt = |condition| login_section("jwt/ci", "issuer: 'https://i'", condition);
     let pod = |condition| {
-        login(
-            "kubernetes/prod: {address: 'https://k', token_file: t",
+        login_section(
+            "kubernetes/prod",
+            "address: 'https://k', token_file: t",
             condition,
         )
     };
 
+    // Each case has YAML that becomes line 10 of a valid file, and a part of the expected warning.
     for (more, expected) in [
         ("--- {audit: {file: {path: a}}}", "'---'"),
         ("--- ]", "'---'"),
         ("transit: {mount: sops}", "'transit.enabled'"),
         ("transit: {enabled: true, mount: v1/transit}", "'v1/'"),
         (
-            &login("auth/jwt: {method: jwt, issuer: 'https://i'", "subject: a"),
+            &login_section("auth/jwt", "method: jwt, issuer: 'https://i'", "subject: a"),
             "'auth/'",
         ),
         ("aws_kms: {region: eu}", "'aws_kms.enabled'"),
@@ -67,6 +71,7 @@ fn each_mistake_gets_one_warning_with_its_line() {
         assert_eq!(parsed(&valid_file_with(intended)).warnings, [""; 0]);
     }
 
+    // `HEAD` ends in the section `tls`, so this sets `tls.ca`.
     assert!(parsed(&format!("{HEAD}  ca: c\n{FS}")).warnings[0].contains("'tls.auth: on'"));
 }
 

@@ -1,4 +1,7 @@
 //! Tests of each keystore's section: required settings, parsed values and support in this build.
+//!
+//! Each file starts with the six lines of `HEAD`. In the tests' environment, `${PASSWORD}` is
+//! `geheim`.
 
 use super::{HEAD, error, parsed};
 use crate::KeystoreConfig;

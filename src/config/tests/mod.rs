@@ -15,10 +15,13 @@ mod reference;
 mod sample;
 mod telemetry;
 
+/// The required settings except for the keystore, in six lines.
 const HEAD: &str = "version: v1\nadmin:\n  identity: disabled\ntls:\n  key: k\n  cert: c\n";
 const IDENTITY: &str = "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a97c59fd22";
+/// A keystore, in three lines.
 const FS: &str = "keystore:\n  fs:\n    path: /keys\n";
 
+/// Looks up the environment variables that the tests refer to as `${NAME}`.
 fn environment(name: &str) -> Option<String> {
     let value = match name {
         "ID" => "amy",
@@ -52,7 +55,7 @@ fn error(yaml: &str) -> String {
     }
 }
 
-/// Returns a valid file with `more` appended.
+/// Returns a valid file with `more` appended, which starts at line 10.
 fn valid_file_with(more: &str) -> String {
     format!("{HEAD}{FS}{more}")
 }

@@ -28,6 +28,7 @@ fn requested_paths(yaml: &str) -> BTreeSet<String> {
 /// Returns the paths that the code tries to read below `path` if that key is present.
 fn requested_paths_below(path: &str) -> BTreeSet<String> {
     let prefix = format!("{path}.");
+    // Nest each form in the keys of the path: `a.b` and `{}` yield `{"a": {"b": {}}}`.
     let documents = FORMS.iter().map(|form| {
         path.rsplit('.').fold((*form).to_owned(), |value, key| {
             format!("{{\"{key}\": {value}}}")
@@ -54,30 +55,44 @@ fn settings() -> BTreeSet<String> {
     settings
 }
 
-/// Returns the settings documented in `page`. Only tables whose first column heading starts with
-/// `setting` are read. A path in that heading is prepended to each setting.
+/// Returns the settings in the first column of the Markdown tables in `page`.
+///
+/// Only tables whose first heading starts with `setting` are read. If that heading has a path in
+/// backticks, the settings of the table are relative to the path.
 fn documented_settings(page: &str) -> BTreeSet<String> {
     let mut settings = BTreeSet::new();
+    // The prefix of the settings in the current table, or `None` outside of a table of settings.
     let mut prefix: Option<String> = None;
-    for line in page.lines().filter(|line| !line.starts_with("|-")) {
-        let cells = line.strip_prefix("| ");
-        let Some(cell) = cells.and_then(|cells| cells.split(" | ").next()) else {
+    let is_separator_row = |line: &str| line.starts_with("|-");
+    for line in page.lines().filter(|line| !is_separator_row(line)) {
+        let Some(cell) = first_cell(line) else {
             prefix = None;
             continue;
         };
-        let mut names = cell.split('`').skip(1).step_by(2);
+
         if cell.starts_with("setting") {
-            prefix = Some(
-                names
-                    .next()
-                    .map_or_else(String::new, |path| format!("{path}.")),
-            );
+            prefix = Some(match code_spans(cell).next() {
+                Some(path) => format!("{path}."),
+                None => String::new(),
+            });
         } else if let Some(prefix) = &prefix {
-            settings
-                .extend(names.map(|name| format!("{prefix}{name}").replace("<path>", "<name>")));
+            for name in code_spans(cell) {
+                // The manual calls a user-defined key `<name>` or `<path>`.
+                settings.insert(format!("{prefix}{name}").replace("<path>", "<name>"));
+            }
         }
     }
     settings
+}
+
+/// Returns the first cell of a table row, or `None` if `line` is not part of a table.
+fn first_cell(line: &str) -> Option<&str> {
+    line.strip_prefix("| ")?.split(" | ").next()
+}
+
+/// Returns the parts of `text` that are between backticks.
+fn code_spans(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
 }
 
 #[test]

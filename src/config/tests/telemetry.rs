@@ -1,4 +1,7 @@
 //! Tests of the `telemetry` section and the OpenTelemetry environment variables.
+//!
+//! The helpers take `more`, which is YAML that is appended to a valid file, and the names and
+//! values of the environment variables.
 
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::otlp::Protocol;
@@ -18,12 +21,12 @@ fn telemetry(more: &str, variables: &[(&str, &str)]) -> Result<TelemetryConfig, 
         .map_err(|error| error.to_string())
 }
 
-fn with_variables(more: &str, variables: &[(&str, &str)]) -> Result<Option<TracesConfig>, String> {
+fn traces_config(more: &str, variables: &[(&str, &str)]) -> Result<Option<TracesConfig>, String> {
     telemetry(more, variables).map(|telemetry| telemetry.traces)
 }
 
 fn enabled_traces(more: &str, variables: &[(&str, &str)]) -> TracesConfig {
-    with_variables(more, variables)
+    traces_config(more, variables)
         .unwrap_or_else(|error| panic!("{error}"))
         .expect("traces are on")
 }
@@ -73,7 +76,7 @@ fn without_an_endpoint_nothing_is_traced() {
         (SECTION, &[("OTEL_TRACES_EXPORTER", "console,zipkin")]),
     ] {
         assert!(
-            with_variables(more, variables).expect(more).is_none(),
+            traces_config(more, variables).expect(more).is_none(),
             "{more}"
         );
     }
@@ -219,7 +222,7 @@ fn metric_export_is_configured_independently_of_traces() {
     let metrics = metrics_config(FILE, &[ENDPOINT]).expect("an export");
     assert_eq!(metrics.export.endpoint, "http://file:1/v1/metrics");
     assert_eq!(metrics.interval, Duration::from_secs(5));
-    assert!(with_variables(FILE, &[ENDPOINT]).expect("valid").is_none());
+    assert!(traces_config(FILE, &[ENDPOINT]).expect("valid").is_none());
 
     let interval = ("OTEL_METRIC_EXPORT_INTERVAL", "1500");
     let headers = ("OTEL_EXPORTER_OTLP_METRICS_HEADERS", "a=b");
