@@ -1,5 +1,5 @@
-//! Keys of either purpose, for code that stores or describes them. To use a key, code has to choose
-//! one of the variants.
+//! Types that hold either an encryption key or a signing key, for code that stores or describes
+//! both kinds. To encrypt or sign, code has to match on the variant.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -117,7 +117,8 @@ impl AnyVersion {
     }
 
     /// Returns whether two first versions belong to the same key, even if one is erased or they
-    /// were imported separately.
+    /// were imported separately. It compares the parts that erasing keeps: the HMAC key of an
+    /// encryption key, and the public key of a signing key.
     pub fn has_same_origin(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Encryption(version), Self::Encryption(other)) => {

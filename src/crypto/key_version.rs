@@ -217,12 +217,14 @@ impl KeyVersion {
     ///
     /// # Errors
     ///
-    /// [`EncodeError`] if a key of our own has no HMAC key, or the creation time is invalid.
+    /// [`EncodeError`] if the creation time is invalid, or if the HMAC key is missing. Only a key
+    /// that was imported from Vault may lack it.
     pub fn encode(&self) -> Result<SecretBytes, EncodeError> {
-        match self.hmac {
-            None if self.key.vault_format().is_none() => Err(EncodeError::NoHmacKey),
-            _ => self.encode_as_is(),
+        let is_from_vault = self.key.vault_format().is_some();
+        if self.hmac.is_none() && !is_from_vault {
+            return Err(EncodeError::NoHmacKey);
         }
+        self.encode_as_is()
     }
 
     /// Encodes this version with a random key in place of its secret key, keeping all other fields.
@@ -324,14 +326,18 @@ impl KeyVersion {
 }
 
 fn cipher_number(key: &SecretKey) -> u32 {
+    if key.vault_format().is_some() {
+        return VAULT_CIPHER;
+    }
     match key.cipher() {
-        _ if key.vault_format().is_some() => VAULT_CIPHER,
         Cipher::Aes256 => AES256_CIPHER,
         Cipher::ChaCha20 => CHACHA20_CIPHER,
     }
 }
 
 fn decode_secret_key(message: &stored::SecretKey) -> Result<SecretKey, DecodeError> {
+    // Report a wrong length only after the type is checked, because signing keys have other
+    // lengths.
     let key =
         Key256::from_slice(&message.key).ok_or(DecodeError::SecretKeyLength(message.key.len()));
     let vault_format = message.vault.as_ref().and_then(decode_vault_format);
@@ -388,18 +394,23 @@ pub(crate) fn decode_timestamp(message: prost_types::Timestamp) -> Timestamp {
 /// Returns whether `stored`, which may not decode, has a part of the stored form of a key. Such a
 /// value is a damaged key, and not the secret of another program.
 pub fn resembles_stored_key(stored: &[u8]) -> bool {
-    // The base64 of the fields in front of the secret key, with and without a cipher.
+    // The protobuf message starts with the secret key: `0a 24 0a 20` is field 1 with 36 bytes, in
+    // which field 1 has 32 bytes. Without a cipher, it is `0a 22 0a 20`. These are the two in
+    // base64.
     const STARTS: [&[u8]; 2] = [b"CiQKI", b"CiIKI"];
-    // The fields in front of the HMAC key.
+    // The same protobuf bytes in front of the HMAC key, which is field 2.
     const HMAC_HEADER: &[u8] = &[0x12, 0x24, 0x0a, 0x20];
+    // The JSON member that holds the secret key in the legacy form.
     const LEGACY_MEMBER: &[u8] = b"\"bytes\"";
 
     let contains =
         |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
     let text = stored.trim_ascii();
-    STARTS
-        .iter()
-        .any(|start| text.starts_with(start) || start.starts_with(text))
+    let starts_like_key = STARTS.iter().any(|start| text.starts_with(start));
+    let is_truncated_start = STARTS.iter().any(|start| start.starts_with(text));
+
+    starts_like_key
+        || is_truncated_start
         || contains(text, LEGACY_MEMBER)
         || base64::decode(text).is_ok_and(|bytes| contains(&Zeroizing::new(bytes), HMAC_HEADER))
 }

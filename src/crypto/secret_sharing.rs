@@ -70,12 +70,18 @@ fn lagrange_coefficient(x: u8, coordinates: impl Iterator<Item = u8>) -> u8 {
         })
 }
 
-/// Multiplication in GF(256) modulo x⁸ + x⁴ + x³ + x + 1.
+/// Multiplies in GF(256) modulo x⁸ + x⁴ + x³ + x + 1, by shifting and adding.
 fn product(mut a: u8, mut b: u8) -> u8 {
+    // x⁴ + x³ + x + 1, which replaces an overflowing x⁸.
+    const REDUCTION: u8 = 0x1b;
+    // Turns the bit 1 into 0xff and the bit 0 into 0, to select a value without a branch.
+    let mask = |bit: u8| 0_u8.wrapping_sub(bit);
+
     let mut product = 0;
     for _ in 0..8 {
-        product ^= a & 0_u8.wrapping_sub(b & 1);
-        a = (a << 1) ^ (0x1b & 0_u8.wrapping_sub(a >> 7));
+        // Add `a` if the lowest bit of `b` is set, and then multiply `a` by x.
+        product ^= a & mask(b & 1);
+        a = (a << 1) ^ (REDUCTION & mask(a >> 7));
         b >>= 1;
     }
     product

@@ -3,6 +3,10 @@
 //! Each secret is an HMAC computed with a key from the keystore, so nothing is stored for a client.
 //! That key is as durable as any other, and its HMACs never change. To replace all secrets, a new
 //! salt is added to the HMAC input.
+//!
+//! An edge server, whose keystore is a central KES server, gets a secret with an HMAC request to
+//! that server. The message of the request names the client, and whether its current or its old
+//! secret is needed.
 
 use keswick_base::identity::Identity;
 use keswick_base::secret::SecretString;

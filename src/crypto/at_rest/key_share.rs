@@ -157,7 +157,11 @@ impl ShareSetMetadata {
 /// Returns whether a key can be split into `count` shares with this `threshold`. A threshold of 1
 /// requires a single share, because each share would equal the key.
 pub fn is_valid_split(threshold: u8, count: u8) -> bool {
-    threshold <= count && (threshold > 1 || (threshold, count) == (1, 1))
+    match threshold {
+        0 => false,
+        1 => count == 1,
+        _ => threshold <= count,
+    }
 }
 
 /// Splits `key` into `count` shares, any `threshold` of which reconstruct it. Also returns the
@@ -260,7 +264,9 @@ mod tests {
         let text = set.to_text();
         assert!(text.starts_with("3/5="), "{text}");
         assert_eq!(ShareSetMetadata::parse(&text), Some(set));
-        let tags = |count| "A".repeat(count);
+
+        // In base64, one tag has 11 characters, and two tags have 22.
+        let tags = |characters| "A".repeat(characters);
         assert!(ShareSetMetadata::parse(&format!("1/1={}", tags(11))).is_some());
         for text in [
             "3/5".to_owned(),

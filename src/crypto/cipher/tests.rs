@@ -14,6 +14,7 @@ fn decode(text: &str) -> Vec<u8> {
     base64::decode(text.as_bytes()).unwrap()
 }
 
+/// Returns a key whose bytes count up from `first`.
 fn counting_key(cipher: Cipher, first: u8) -> SecretKey {
     SecretKey::new(cipher, Key256::new(counting(first)))
 }
@@ -214,6 +215,7 @@ fn legacy_members_are_found_in_any_case() {
 }
 
 /// One in 128 ciphertexts starts with the same byte as a legacy ciphertext, and must still decrypt.
+/// That byte is 0x95 for MessagePack, and `{` for JSON.
 #[test]
 fn ciphertexts_that_begin_like_legacy_ones_open() {
     for cipher in CIPHERS {

@@ -1,6 +1,7 @@
 //! Translates key types and options to the parameters of aws-lc-rs.
 
 use std::borrow::Cow;
+use std::ops::RangeInclusive;
 
 use aws_lc_rs::digest::{self, Digest};
 use aws_lc_rs::rsa::{KeySize, RsaPssSaltLength};
@@ -23,7 +24,18 @@ pub(crate) enum Algorithm {
     ),
 }
 
-/// The parameters of an ECDSA curve. Each array has those for DER first, and then those for JWS.
+/// Index of the DER encoding in an array that has one item for each encoding of ECDSA signatures.
+pub(super) const DER: usize = 0;
+/// Index of the fixed-length encoding, which JSON Web Signatures (JWS) use.
+const JWS: usize = 1;
+
+/// Returns the index of the encoding of ECDSA signatures that `options` select.
+pub(super) fn encoding_index(options: SignatureOptions) -> usize {
+    if options.is_jws { JWS } else { DER }
+}
+
+/// The parameters of an ECDSA curve. The library has separate algorithms for the two encodings of a
+/// signature, so the arrays are indexed by [`DER`] and [`JWS`].
 pub(crate) struct Curve {
     pub(crate) signing: [&'static lc::EcdsaSigningAlgorithm; 2],
     pub(super) verifying: [&'static lc::EcdsaVerificationAlgorithm; 2],
@@ -110,20 +122,35 @@ impl Curve {
     }
 }
 
-/// A padding with a hash function and a salt length: its parameters for signing and for verifying.
-type RsaScheme = (lc::RsaSignatureEncoding, lc::RsaParameters);
+/// The library's parameters for one combination of padding, hash function and salt length.
+pub(super) struct RsaScheme {
+    pub(super) signing: lc::RsaSignatureEncoding,
+    pub(super) verifying: lc::RsaParameters,
+}
 
-/// Returns the schemes of one hash function: PKCS #1 v1.5, PSS with the longest salt, and PSS with
-/// the length of a digest.
+/// Index of PKCS #1 v1.5 in the result of `rsa_schemes!`.
+const PKCS1: usize = 0;
+/// Index of PSS with the longest possible salt.
+const PSS_LONGEST_SALT: usize = 1;
+/// Index of PSS with a salt that is as long as a digest.
+const PSS_DIGEST_SALT: usize = 2;
+
+/// Returns the three schemes of one hash function, given the names of the library's constants.
 macro_rules! rsa_schemes {
     ($pkcs1:ident, $verify_pkcs1:ident, $pss:ident, $verify_pss:ident) => {{
         static SCHEMES: [RsaScheme; 3] = [
-            (lc::$pkcs1, lc::$verify_pkcs1),
-            (
-                lc::$pss.with_pss_salt_length(RsaPssSaltLength::Max),
-                lc::$verify_pss.with_pss_salt_length(RsaPssSaltLength::Max),
-            ),
-            (lc::$pss, lc::$verify_pss),
+            RsaScheme {
+                signing: lc::$pkcs1,
+                verifying: lc::$verify_pkcs1,
+            },
+            RsaScheme {
+                signing: lc::$pss.with_pss_salt_length(RsaPssSaltLength::Max),
+                verifying: lc::$verify_pss.with_pss_salt_length(RsaPssSaltLength::Max),
+            },
+            RsaScheme {
+                signing: lc::$pss,
+                verifying: lc::$verify_pss,
+            },
         ];
         &SCHEMES
     }};
@@ -171,28 +198,40 @@ pub(super) fn rsa_parameters(
         }
     };
 
-    // The indexes refer to `rsa_schemes!`: 0 is PKCS #1 v1.5, 1 is PSS with the longest salt, and 2
-    // is PSS with a salt as long as a digest.
-    let scheme_range = match options.salt_length {
-        _ if options.padding == RsaPadding::Pkcs1 => 0..1,
-        _ if options.padding == RsaPadding::Unknown => {
+    let scheme_range = match options.padding {
+        RsaPadding::Pkcs1 => PKCS1..=PKCS1,
+        RsaPadding::Pss => pss_schemes(options.salt_length, modulus_bytes, hash.output_len())?,
+        RsaPadding::Unknown => {
             return Err(SignatureError::InvalidInput(
                 "unsupported rsa signature algorithm; use pss or pkcs1v15",
             ));
         }
-        SaltLength::Auto => 1..3,
-        SaltLength::Bytes(bytes) if bytes == modulus_bytes - hash.output_len() - 2 => 1..2,
-        SaltLength::Bytes(bytes) if bytes != hash.output_len() => {
-            return Err(SignatureError::InvalidInput(
-                "this salt length is not supported; use 'auto' or 'hash'",
-            ));
-        }
-        SaltLength::Hash | SaltLength::Bytes(_) => 2..3,
     };
 
     let digest = Digest::import_less_safe(&digest_of(input, options), hash)
         .map_err(|_| WRONG_DIGEST_LENGTH)?;
     Ok((digest, &schemes[scheme_range]))
+}
+
+/// Returns the indexes of the PSS schemes that `salt_length` allows.
+fn pss_schemes(
+    salt_length: SaltLength,
+    modulus_bytes: usize,
+    digest_bytes: usize,
+) -> Result<RangeInclusive<usize>, SignatureError> {
+    // Besides the salt, the encoded message has a digest and two fixed bytes (RFC 8017, 9.1.1).
+    let longest_salt = modulus_bytes - digest_bytes - 2;
+    match salt_length {
+        SaltLength::Auto => Ok(PSS_LONGEST_SALT..=PSS_DIGEST_SALT),
+        SaltLength::Hash => Ok(PSS_DIGEST_SALT..=PSS_DIGEST_SALT),
+        SaltLength::Bytes(bytes) if bytes == longest_salt => {
+            Ok(PSS_LONGEST_SALT..=PSS_LONGEST_SALT)
+        }
+        SaltLength::Bytes(bytes) if bytes == digest_bytes => Ok(PSS_DIGEST_SALT..=PSS_DIGEST_SALT),
+        SaltLength::Bytes(_) => Err(SignatureError::InvalidInput(
+            "this salt length is not supported; use 'auto' or 'hash'",
+        )),
+    }
 }
 
 fn digest_of(input: &[u8], options: SignatureOptions) -> Cow<'_, [u8]> {

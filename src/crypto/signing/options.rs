@@ -75,7 +75,8 @@ pub struct AwsAlgorithm {
     padding: RsaPadding,
 }
 
-/// The algorithms in the order in which AWS lists them. cosign signs with the first one of its key.
+/// The algorithms in the order in which AWS lists them. The order matters, because the client
+/// cosign signs with the first algorithm that is listed for a key.
 static AWS_ALGORITHMS: [AwsAlgorithm; 11] = {
     use HashAlgorithm::{Sha256, Sha384, Sha512};
     use SigningKeyType::{Ed25519, MlDsa44, MlDsa65, MlDsa87, P256, P384, P521, Secp256k1};
@@ -135,10 +136,10 @@ pub(super) const WRONG_DIGEST_LENGTH: SignatureError = SignatureError::InvalidIn
 );
 
 impl SignatureOptions {
-    /// Returns the options with which a key of `key_type` handles `input`: with its default hash
-    /// function, and with the parameters of the AWS algorithm.
+    /// Checks that the options suit a key of `key_type` and `input`. Returns them with the default
+    /// hash function filled in, and with the parameters of the AWS algorithm, if there is one.
     pub(super) fn resolve(
-        mut self,
+        self,
         key_type: SigningKeyType,
         input: &[u8],
     ) -> Result<Self, SignatureError> {
@@ -157,20 +158,25 @@ impl SignatureOptions {
             });
         };
 
-        self.hash = algorithm.hash.or(key_type.default_hash());
-        match self.hash {
-            _ if !algorithm.key_types.contains(&key_type) => Err(SignatureError::UnfitAlgorithm),
-            None if self.is_prehashed => Err(SignatureError::InvalidInput(
-                "this algorithm signs messages, not digests",
-            )),
-            Some(hash) if self.is_prehashed && input.len() != hash.digest_bytes() => {
-                Err(WRONG_DIGEST_LENGTH)
-            }
-            _ => Ok(Self {
-                padding: algorithm.padding,
-                salt_length: SaltLength::Hash,
-                ..self
-            }),
+        if !algorithm.key_types.contains(&key_type) {
+            return Err(SignatureError::UnfitAlgorithm);
         }
+
+        let hash = algorithm.hash.or(key_type.default_hash());
+        if self.is_prehashed {
+            let hash = hash.ok_or(SignatureError::InvalidInput(
+                "this algorithm signs messages, not digests",
+            ))?;
+            if input.len() != hash.digest_bytes() {
+                return Err(WRONG_DIGEST_LENGTH);
+            }
+        }
+
+        Ok(Self {
+            hash,
+            padding: algorithm.padding,
+            salt_length: SaltLength::Hash,
+            ..self
+        })
     }
 }

@@ -5,13 +5,14 @@ use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, PqdsaKeyPair, RsaKeyPair};
 use keswick_base::secret::SecretBytes;
 
-use super::algorithms::{Algorithm, Curve, rsa_parameters};
+use super::algorithms::{Algorithm, Curve, DER, encoding_index, rsa_parameters};
 use super::key_type::SigningKeyType;
 use super::options::{SignatureError, SignatureOptions};
 
 /// A parsed private key.
 pub(crate) enum PrivateKey {
-    /// The same key twice: for signatures in DER, and for those of JWS.
+    /// The library ties a key pair to one encoding of signatures, so this has the same key twice:
+    /// first for DER, and then for the fixed-length encoding of JWS.
     Ecdsa(Curve, [EcdsaKeyPair; 2]),
     Ed25519(Ed25519KeyPair),
     Rsa(RsaKeyPair),
@@ -27,12 +28,11 @@ impl From<Unspecified> for SignatureError {
 impl PrivateKey {
     pub(super) fn generate(key_type: SigningKeyType) -> Result<Self, Unspecified> {
         match Algorithm::of(key_type) {
-            Algorithm::Ecdsa(curve) => Self::parse(
-                key_type,
-                EcdsaKeyPair::generate(curve.signing[0])?
-                    .to_pkcs8v1()?
-                    .as_ref(),
-            ),
+            Algorithm::Ecdsa(curve) => {
+                // Go through PKCS #8 to get the same key for both encodings of signatures.
+                let pkcs8 = EcdsaKeyPair::generate(curve.signing[DER])?.to_pkcs8v1()?;
+                Self::parse(key_type, pkcs8.as_ref())
+            }
             Algorithm::Ed25519 => Ed25519KeyPair::generate().map(Self::Ed25519),
             Algorithm::Rsa(size) => RsaKeyPair::generate(size).map(Self::Rsa),
             Algorithm::MlDsa(algorithm, _) => PqdsaKeyPair::generate(algorithm).map(Self::MlDsa),
@@ -83,16 +83,19 @@ impl PrivateKey {
     ) -> Result<Vec<u8>, SignatureError> {
         Ok(match self {
             Self::Ecdsa(curve, keys) => {
-                let key = &keys[usize::from(options.is_jws)];
+                let key = &keys[encoding_index(options)];
                 key.sign_digest(&curve.digest(input, options)?)?
                     .as_ref()
                     .to_vec()
             }
             Self::Ed25519(key) => key.try_sign(input)?.as_ref().to_vec(),
             Self::Rsa(key) => {
-                let mut signature = vec![0; key.public_modulus_len()];
-                let (digest, schemes) = rsa_parameters(signature.len(), input, options)?;
-                key.sign_digest(&schemes[0].0, &digest, &mut signature)?;
+                let modulus_bytes = key.public_modulus_len();
+                let (digest, allowed_schemes) = rsa_parameters(modulus_bytes, input, options)?;
+                let preferred_scheme = &allowed_schemes[0];
+
+                let mut signature = vec![0; modulus_bytes];
+                key.sign_digest(&preferred_scheme.signing, &digest, &mut signature)?;
                 signature
             }
             Self::MlDsa(key) => {

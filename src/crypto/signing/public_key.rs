@@ -3,7 +3,7 @@
 use aws_lc_rs::signature::{ED25519, ParsedPublicKey, VerificationAlgorithm};
 use keswick_base::text::base64;
 
-use super::algorithms::{Algorithm, rsa_parameters};
+use super::algorithms::{Algorithm, encoding_index, rsa_parameters};
 use super::key_type::SigningKeyType;
 use super::options::{SignatureError, SignatureOptions};
 use crate::der;
@@ -27,6 +27,7 @@ impl PublicKey {
     /// Returns the key as Vault shows it: the raw bytes in base64 for Ed25519 and ML-DSA, and
     /// otherwise PEM.
     pub fn to_vault_text(&self) -> String {
+        // Only these two kinds of key sign without a separate hash function.
         let is_ed25519_or_ml_dsa = self.key_type.default_hash().is_none();
         match self.raw_bytes() {
             Some(raw) if is_ed25519_or_ml_dsa => base64::encode(raw),
@@ -34,9 +35,11 @@ impl PublicKey {
         }
     }
 
+    /// Returns the key without its SubjectPublicKeyInfo envelope, or `None` if that is malformed.
     fn raw_bytes(&self) -> Option<&[u8]> {
         let info = der::take_only_element(der::SEQUENCE, &self.der)?;
         let (_algorithm, key) = der::take(der::SEQUENCE, info)?;
+        // A bit string starts with the number of unused bits, which is 0 for a key.
         der::take_only_element(der::BIT_STRING, key)?.strip_prefix(&[0])
     }
 
@@ -54,7 +57,7 @@ impl PublicKey {
 
         let result = match Algorithm::of(self.key_type) {
             Algorithm::Ecdsa(curve) => {
-                let key = parse(curve.verifying[usize::from(options.is_jws)])?;
+                let key = parse(curve.verifying[encoding_index(options)])?;
                 key.verify_digest_sig(&curve.digest(input, options)?, signature)
             }
             Algorithm::Ed25519 => parse(&ED25519)?.verify_sig(input, signature),
@@ -62,8 +65,9 @@ impl PublicKey {
             Algorithm::Rsa(size) => {
                 // The library can't detect the length of a salt, so try each allowed one.
                 let (digest, schemes) = rsa_parameters(size.len(), input, options)?;
-                for (_, scheme) in schemes {
-                    if parse(scheme)?.verify_digest_sig(&digest, signature).is_ok() {
+                for scheme in schemes {
+                    let key = parse(&scheme.verifying)?;
+                    if key.verify_digest_sig(&digest, signature).is_ok() {
                         return Ok(true);
                     }
                 }

@@ -84,6 +84,7 @@ fn only_auto_accepts_both_salt_lengths() {
         salt_length,
         ..SignatureOptions::default()
     };
+    // Each case has the salt for signing, and whether each of the four salts below verifies.
     for (signing_salt, expected) in [
         (Auto, [true, false, false, true]),
         (Hash, [true, true, true, false]),
@@ -104,16 +105,22 @@ fn only_auto_accepts_both_salt_lengths() {
 fn new_versions_and_added_keys_verify_but_do_not_sign() {
     let (key_type, options) = (SigningKeyType::Ed25519, SignatureOptions::default());
     let (first, second) = (stored_version(key_type), stored_version(key_type));
+
+    // Sign with the versions 1 and 3 of a separate copy of the key.
     let mut old = VersionedSigningKey::new(first, VersionUse::SignAndVerify);
     old.add(3, Some(second.clone()), VersionUse::SignAndVerify);
     let [first_signature, second_signature] =
         [1, 3].map(|number| old.sign(Some(number), b"x", options).unwrap().1);
 
+    // In the key under test, version 1 is disabled and version 2 is enabled. Version 4 is new, and
+    // has the same key pair as version 3 of the copy, which a merge has added.
     let mut key = VersionedSigningKey::new(stored_version(key_type), VersionUse::Nothing);
     key.add(2, Some(stored_version(key_type)), VersionUse::SignAndVerify);
     key.add(4, Some(second), VersionUse::Verify);
     key.added.push(old);
-    assert_eq!(key.sign(None, b"x", options).unwrap().0, 2);
+
+    let (default_version, _) = key.sign(None, b"x", options).unwrap();
+    assert_eq!(default_version, 2);
     for number in [3, 4] {
         assert_eq!(key.verify(number, b"x", &second_signature, options), Ok(()));
         assert_eq!(
@@ -121,6 +128,8 @@ fn new_versions_and_added_keys_verify_but_do_not_sign() {
             Err(SignatureError::UnknownVersion)
         );
     }
+
+    // Disabling version 1 also disables version 1 of the added copy.
     assert_eq!(
         key.sign(Some(1), b"x", options),
         Err(SignatureError::DisabledVersion)

@@ -15,8 +15,8 @@ pub struct VersionedSigningKey {
     /// The first version without its private key.
     first: SigningKeyVersion,
     versions: BTreeMap<u32, Box<Version>>,
-    /// Copies of this key that were rotated separately, and that a merge has added. They verify,
-    /// but never sign.
+    /// Copies of this key that were rotated separately, and that the merge of a snapshot has added.
+    /// Their versions can have the same numbers as those of this key. They verify, but never sign.
     pub added: Vec<Self>,
     /// Whether the whole key is disabled.
     pub is_disabled: bool,
@@ -126,6 +126,7 @@ impl VersionedSigningKey {
         let (number, version) = entry.ok_or(SignatureError::UnknownVersion)?;
         let stored = match (&version.stored, version.allowed_use) {
             (Some(stored), VersionUse::SignAndVerify) => stored,
+            // Other nodes may not have a new version yet, so treat it as unknown here, too.
             (_, VersionUse::Verify) => return Err(SignatureError::UnknownVersion),
             _ => return Err(SignatureError::DisabledVersion),
         };

@@ -90,6 +90,7 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
 
+        // An issuer uses the name and the key identifier of the parameters, but not the lifetime.
         let issuer = Issuer::new(ca_parameters(&self.key, Duration::ZERO)?, &self.key);
         let certificate = params
             .signed_by(&key, &issuer)
@@ -120,6 +121,7 @@ fn ca_parameters(
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.extended_key_usages.clear();
+    // The key identifier is the start of the public key, and has the usual length of 20 bytes.
     params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(key.der_bytes()[..20].to_vec());
     Ok(params)
 }
@@ -163,13 +165,11 @@ impl ServerNames {
             match *name {
                 GeneralName::DNSName(name) => names.dns.push(name.to_owned()),
                 GeneralName::IPAddress(bytes) => {
-                    // The length decides whether the address is IPv4 or IPv6.
-                    names
-                        .ips
-                        .extend(<[u8; 4]>::try_from(bytes).map(IpAddr::from));
-                    names
-                        .ips
-                        .extend(<[u8; 16]>::try_from(bytes).map(IpAddr::from));
+                    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
+                        names.ips.push(IpAddr::from(v4));
+                    } else if let Ok(v6) = <[u8; 16]>::try_from(bytes) {
+                        names.ips.push(IpAddr::from(v6));
+                    }
                 }
                 _ => {}
             }
