@@ -5,8 +5,8 @@
 //! because object stores derive credentials from such an HMAC. `imported.rs` has the exceptions for
 //! keys from Vault.
 //!
-//! A removed key of the same name can be added to the key, so that its ciphertexts can still be
-//! decrypted.
+//! If a key was removed and its name was used again, the removed key can be merged into the new
+//! one, so that its ciphertexts can still be decrypted. Such a key is called an *added* key.
 
 mod imported;
 
@@ -28,9 +28,8 @@ pub struct VersionedKey {
     first_is_erased: bool,
     /// Versions after the first, sorted by number.
     later: Vec<LaterVersion>,
-    /// Selects the version used for encryption: 0 for the first version, otherwise a one-based
-    /// index into [`Self::later`].
-    active_position: usize,
+    /// Index into [`Self::later`] of the version that encrypts, or `None` for the first version.
+    active_index: Option<usize>,
     /// Removed keys with the same name that were merged into this key, so that their ciphertexts
     /// can still be decrypted.
     added: Vec<Self>,
@@ -65,7 +64,7 @@ impl From<KeyVersion> for VersionedKey {
             first_is_disabled: false,
             first_is_erased: false,
             later: Vec::new(),
-            active_position: 0,
+            active_index: None,
             added: Vec::new(),
             hmac_source_index: None,
             is_disabled: false,
@@ -77,7 +76,12 @@ impl VersionedKey {
     /// Adds a key version. `number` must be higher than all existing version numbers. If `is_used`
     /// is set, the new version is used for encryption from now on.
     pub fn add(&mut self, number: u32, version: KeyVersion, is_used: bool) {
-        let imported_hmac = version.key.vault_format().and(version.hmac).map(Box::new);
+        let is_imported = version.key.vault_format().is_some();
+        let imported_hmac = if is_imported {
+            version.hmac.map(Box::new)
+        } else {
+            None
+        };
         let key = Some(version.key);
         self.later.push(LaterVersion {
             number,
@@ -86,7 +90,7 @@ impl VersionedKey {
         });
 
         if is_used {
-            self.active_position = self.later.len();
+            self.active_index = Some(self.later.len() - 1);
         }
     }
 
@@ -191,23 +195,32 @@ impl VersionedKey {
     /// Returns the key version that `ciphertext` needs, if that version is disabled, removed or
     /// erased. Returns `None` otherwise.
     pub fn disabled_version_of(&self, ciphertext: &[u8], context: &[u8]) -> Option<u32> {
-        let number = version_of(ciphertext);
-        let is_disabled = match self.version(number) {
-            _ if is_too_short(ciphertext) => false,
-            Some(version) => version.key.is_none(),
-            // Any bytes look like a ciphertext of the first version, so check that they are one.
-            None if number == FIRST_VERSION && self.first_is_disabled => {
-                self.first_is_erased || self.first.key.open(ciphertext, context).is_ok()
-            }
-            None => false,
-        };
-
-        if is_disabled {
-            return Some(number);
+        if self.is_for_own_disabled_version(ciphertext, context) {
+            return Some(version_of(ciphertext));
         }
         self.added
             .iter()
             .find_map(|added| added.disabled_version_of(ciphertext, context))
+    }
+
+    /// Returns whether `ciphertext` needs a disabled version of this key itself, ignoring added
+    /// keys.
+    fn is_for_own_disabled_version(&self, ciphertext: &[u8], context: &[u8]) -> bool {
+        if is_too_short(ciphertext) {
+            return false;
+        }
+
+        let number = version_of(ciphertext);
+        if let Some(version) = self.version(number) {
+            return version.key.is_none();
+        }
+        if number != FIRST_VERSION || !self.first_is_disabled {
+            return false;
+        }
+
+        // Any bytes without a version mark look like a ciphertext of the first version, so decrypt
+        // them to make sure. That is impossible if the secret key was erased.
+        self.first_is_erased || self.first.key.open(ciphertext, context).is_ok()
     }
 
     /// Encrypts `plaintext` with the version in use. See [`SecretKey::seal_into`] for the
@@ -264,9 +277,10 @@ impl VersionedKey {
     }
 
     fn active_later_version(&self) -> Option<&LaterVersion> {
-        self.later.get(self.active_position.checked_sub(1)?)
+        self.later.get(self.active_index?)
     }
 
+    /// Returns version `number`, or `None` if it is the first version or doesn't exist.
     fn version(&self, number: u32) -> Option<&LaterVersion> {
         let index = self
             .later

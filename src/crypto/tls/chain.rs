@@ -87,6 +87,7 @@ impl FallbackVerifier {
             .filter_map(|der| Certificate::parse(der).ok())
             .collect();
 
+        // Climb from the certificate to its issuer, until a root has issued the end of the chain.
         let mut chain_end = &certificate;
         for intermediates in 0..=INTERMEDIATES_MAX {
             if self
@@ -111,6 +112,8 @@ impl FallbackVerifier {
         Err(CertificateError::UnknownIssuer.into())
     }
 
+    /// Returns whether `root` has issued `certificate`. A root with name constraints never counts,
+    /// because this module doesn't check them.
     fn is_issued_by_root(&self, certificate: &Certificate<'_>, root: &TrustAnchor<'_>) -> bool {
         let issuer = der::take_only_element(der::SEQUENCE, certificate.parsed.issuer().as_raw());
         issuer == Some(&*root.subject)
@@ -256,6 +259,7 @@ impl<'a> Certificate<'a> {
                     certificate.is_for_servers = usage.any || usage.server_auth;
                     certificate.is_for_clients = usage.any || usage.client_auth;
                 }
+                // Accept the names even if the extension is critical.
                 ParsedExtension::SubjectAlternativeName(names)
                     if names.general_names.iter().any(is_supported_by_go) => {}
                 ParsedExtension::ParseError { .. } => return Err(CertificateError::BadEncoding),
@@ -280,6 +284,7 @@ impl<'a> Certificate<'a> {
         self.is_ca && self.signs_certificates && is_within_path_length
     }
 
+    /// Checks that the certificate is valid at `now`, and may be used for `purpose`.
     fn check(&self, purpose: Purpose, now: UnixTime) -> Result<(), CertificateError> {
         check_validity(&self.parsed, now)?;
         let allows_purpose = match purpose {

@@ -1,9 +1,13 @@
 //! Decides which of several certificates expires next, and from when an operator should be warned.
 //!
-//! A certificate is *due* for replacement in the last tenth of its lifetime, but for at most 30
-//! days (90 for a CA). Programs that renew certificates act earlier than that. The expiry of a
-//! long-lived certificate is also *announced* 90 days ahead.
+//! There are two levels of warning:
+//!
+//! * A certificate is *due* for replacement in the last tenth of its lifetime, but no earlier than
+//!   30 days before it expires (90 days for a CA). Programs that renew certificates act earlier
+//!   than that, so a due certificate needs an operator.
+//! * The expiry of a long-lived certificate is also *announced* 90 days ahead.
 
+use std::cmp::Reverse;
 use std::path::Path;
 
 use keswick_base::text::printable::truncate;
@@ -18,12 +22,12 @@ const DAY: i64 = 24 * 60 * 60;
 /// Maximum length of a certificate's subject in a message.
 pub const SUBJECT_BYTES_MAX: usize = 128;
 
-/// Number of trusted certificates above which a file counts as a public bundle, in which some are
-/// always about to expire.
+/// Maximum number of certificates in a file with the operator's own CAs. A file with more counts as
+/// a bundle of public CAs. It causes no warning, because some of those are always about to expire.
 const OWN_AUTHORITIES_MAX: usize = 20;
 
-/// Longest lifetime of a certificate that is never due. Only a program can renew it, and no
-/// operator could react in time.
+/// A certificate with at most this lifetime, in seconds, is never due. A program must renew such a
+/// certificate, because no operator could react to a warning in time.
 const SHORT_LIFETIME_MAX: i64 = DAY + 2 * 60 * 60;
 
 /// Shortest lifetime of a certificate whose expiry is announced early. Its renewal is so rare that
@@ -33,6 +37,13 @@ const LONG_LIFETIME_MIN: i64 = 2 * 365 * DAY;
 /// How many seconds ahead the expiry of a long-lived certificate is announced.
 const ANNOUNCEMENT: i64 = 90 * DAY;
 
+/// Minimum number of seconds between the time at which the issuer of a server's certificate is due
+/// and its expiry. The warning about the server's own certificate comes just as early.
+const ISSUER_NOTICE_MIN: i64 = 14 * DAY;
+
+/// Value of `Expiry::due_from` for a certificate that is never due.
+const NEVER: i64 = i64::MAX;
+
 /// The expiry of a certificate, and the time from which to warn about it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expiry {
@@ -40,7 +51,7 @@ pub struct Expiry {
     pub subject: String,
     /// Unix time at which the certificate expires.
     pub at: i64,
-    /// Unix time from which the certificate should be replaced.
+    /// Unix time from which the certificate should be replaced, or [`NEVER`].
     due_from: i64,
     has_long_lifetime: bool,
 }
@@ -55,14 +66,16 @@ impl Expiry {
         } else {
             30 * DAY
         };
+        let due_from = if lifetime <= SHORT_LIFETIME_MAX {
+            NEVER
+        } else {
+            at - (lifetime / 10).min(notice_max)
+        };
 
         Self {
             subject: truncate(&certificate.subject().to_string(), SUBJECT_BYTES_MAX).to_owned(),
             at,
-            due_from: match lifetime {
-                ..=SHORT_LIFETIME_MAX => i64::MAX,
-                lifetime => at - (lifetime / 10).min(notice_max),
-            },
+            due_from,
             has_long_lifetime: lifetime >= LONG_LIFETIME_MIN,
         }
     }
@@ -85,8 +98,7 @@ impl Expiry {
 
     /// Returns the issuer in a server's `chain` that is due first, or `None` without issuers. A
     /// trusted certificate in `authorities` also counts if it has issued a certificate of the
-    /// chain. Like the server's own certificate, an issuer is due at least 14 days before it
-    /// expires.
+    /// chain.
     pub fn of_issuers(
         chain: &[CertificateDer<'_>],
         authorities: &[CertificateDer<'_>],
@@ -104,7 +116,7 @@ impl Expiry {
         issuers.extend_from_slice(intermediates);
 
         first_due(latest_of_each_key(issuers).into_iter().map(|issuer| Self {
-            due_from: issuer.due_from.min(issuer.at - 14 * DAY),
+            due_from: issuer.due_from.min(issuer.at - ISSUER_NOTICE_MIN),
             ..issuer
         }))
     }
@@ -137,10 +149,11 @@ fn parse_all<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<
 
 /// Returns the latest expiry for each public key, so that a renewed certificate replaces the old.
 fn latest_of_each_key(mut certificates: Vec<X509Certificate<'_>>) -> Vec<Expiry> {
+    // Sort the latest certificate of each key first, because `dedup_by_key` keeps the first.
     certificates.sort_by_key(|certificate| {
         (
             certificate.tbs_certificate.subject_pki.raw,
-            -not_after(certificate),
+            Reverse(not_after(certificate)),
         )
     });
     certificates.dedup_by_key(|certificate| certificate.tbs_certificate.subject_pki.raw);
@@ -242,10 +255,12 @@ mod tests {
             [certificate(5, false), certificate(20, true)],
             [certificate(2, true)],
         );
+        // The issuer in the chain is due 14 days before it expires.
         assert_eq!(
             first_due_day(Expiry::of_issuers(&chain, &unrelated)),
-            Some(6)
+            Some(20 - 14)
         );
+        // A self-signed server certificate has no issuer, even if it is trusted.
         assert_eq!(Expiry::of_issuers(&chain[..1], &chain[..1]), None);
     }
 
@@ -257,15 +272,21 @@ mod tests {
             certificate(100, true),
             certificate_of(&key, 200, true),
         ];
-        for (day, end) in [(0, 100), (101, 200), (201, 200)] {
+        for (today, expiry_day) in [
+            // The certificate that expires on day 10 was renewed.
+            (0, 100),
+            // An expired certificate is ignored while another one is valid.
+            (101, 200),
+            // If all have expired, the last one counts.
+            (201, 200),
+        ] {
             assert_eq!(
-                Expiry::of_authorities(&trusted, day * DAY).map(|expiry| expiry.at),
-                Some(end * DAY)
+                Expiry::of_authorities(&trusted, today * DAY).map(|expiry| expiry.at),
+                Some(expiry_day * DAY)
             );
         }
-        assert_eq!(
-            Expiry::of_authorities(&vec![certificate(10, true); 21], 0),
-            None
-        );
+
+        let public_bundle = vec![certificate(10, true); OWN_AUTHORITIES_MAX + 1];
+        assert_eq!(Expiry::of_authorities(&public_bundle, 0), None);
     }
 }

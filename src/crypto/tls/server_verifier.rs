@@ -85,23 +85,19 @@ impl ServerCertVerifier for TrustedServerVerifier {
             ocsp_response,
             now,
         );
-        let result = result.map(drop).or_else(|rejection| match rejection {
-            // webpki checks the name only after it has verified the chain, including all name
-            // constraints.
-            Error::InvalidCertificate(
+        let result = match result {
+            Ok(_) => Ok(()),
+            // Check the name again, with Go's rule for wildcards. The chain is valid, including all
+            // name constraints, because webpki checks the name last.
+            Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            ) => verify_name(end_entity, server_name),
-            rejection => {
-                self.fallback.verify_rejected(
-                    rejection,
-                    end_entity,
-                    intermediates,
-                    Purpose::Server,
-                    now,
-                )?;
-                verify_name(end_entity, server_name)
-            }
-        });
+            )) => verify_name(end_entity, server_name),
+            // Give version 1 and CA certificates a second chance.
+            Err(rejection) => self
+                .fallback
+                .verify_rejected(rejection, end_entity, intermediates, Purpose::Server, now)
+                .and_then(|()| verify_name(end_entity, server_name)),
+        };
 
         result.map_err(|error| unsupported::explain(error, end_entity))?;
         Ok(ServerCertVerified::assertion())

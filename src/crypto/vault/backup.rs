@@ -1,5 +1,9 @@
-//! Reads the backup of a transit key, which is unencrypted JSON in base64. No error quotes the
-//! backup.
+//! Reads the backup of a key from the transit engine of Vault or OpenBao, in order to import it.
+//!
+//! A backup is unencrypted JSON in base64, so no error quotes it. It lists the key's versions
+//! twice: `policy.keys` has those that Vault currently uses, and `archived_keys` has all that were
+//! not *trimmed*, which is Vault's term for deleting old versions. [`VaultBackup::parse`] merges
+//! the two lists, and [`VaultBackup::to_key`] validates and decodes the result.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -132,11 +136,14 @@ struct Settings {
     /// The versions that can decrypt. Parsing moves them to the archive.
     keys: BTreeMap<u32, Entry>,
     derived: bool,
+    /// Vault's number for the key derivation function.
     kdf: u32,
     convergent_encryption: bool,
     latest_version: u32,
     min_decryption_version: u32,
     deletion_allowed: bool,
+    /// Version of the scheme for convergent encryption. The current scheme is 3. Vault writes -1
+    /// if each key version names its own scheme, which is then at least 3.
     #[serde(default)]
     convergent_version: i32,
     #[serde(default)]
@@ -221,10 +228,14 @@ impl VaultBackup {
         for (number, entry) in std::mem::take(&mut backup.policy.keys) {
             let archived = backup
                 .index_of(number)
-                .and_then(|index| backup.archived_keys.keys.get_mut(index));
-            // The archive lacks a private key that was imported after its public key.
-            let archived = archived.filter(|old| old.key == entry.key || !old.has_secret());
-            *archived.ok_or(BackupError::Version(number))? = entry;
+                .and_then(|index| backup.archived_keys.keys.get_mut(index))
+                .ok_or(BackupError::Version(number))?;
+            // Both entries must have the same key. But an archived entry has no secret at all if
+            // the private key was imported into Vault after its public key.
+            if archived.has_secret() && archived.key != entry.key {
+                return Err(BackupError::Version(number));
+            }
+            *archived = entry;
         }
 
         Ok(backup)
@@ -238,20 +249,18 @@ impl VaultBackup {
     pub fn to_text(&self) -> Result<SecretString, BackupError> {
         // Upper bounds for the JSON of one version. Key pairs are much larger than secret keys.
         let is_signing_key = self.policy.signing_type().is_some();
-        let version_bytes = if is_signing_key { 6 << 10 } else { 256 };
+        let version_bytes = if is_signing_key { 6 * 1024 } else { 256 };
 
         // Use a buffer that can't grow, because growing would leave copies of the keys in memory.
-        let mut json = Zeroizing::new(vec![
-            0;
-            1024 + version_bytes * self.archived_keys.keys.len()
-        ]);
+        let settings_bytes = 1024;
+        let capacity = settings_bytes + version_bytes * self.archived_keys.keys.len();
+        let mut json = Zeroizing::new(vec![0; capacity]);
 
+        // Writing to a slice shrinks the slice to its unused part.
         let mut unused = json.as_mut_slice();
         serde_json::to_writer(&mut unused, self).map_err(|_| BackupError::Malformed)?;
-        let unused = unused.len();
-        Ok(SecretString::new(base64::encode(
-            &json[..json.len() - unused],
-        )))
+        let length = capacity - unused.len();
+        Ok(SecretString::new(base64::encode(&json[..length])))
     }
 
     /// Validates the backup and decodes its versions.
@@ -333,6 +342,10 @@ impl VaultBackup {
 }
 
 impl Settings {
+    fn is_from_openbao(&self) -> bool {
+        self.soft_deleted.is_some()
+    }
+
     /// Returns the type of a signing key, or `None` for any other key.
     fn signing_type(&self) -> Option<SigningKeyType> {
         Some(match self.kind {
@@ -343,25 +356,27 @@ impl Settings {
             3 => SigningKeyType::Rsa2048,
             9 => SigningKeyType::Rsa3072,
             4 => SigningKeyType::Rsa4096,
-            // The following numbers are those of OpenBao, whose backups have `soft_deleted`. In
-            // Vault, they stand for other types.
-            _ if self.soft_deleted.is_none() => return None,
-            12 => SigningKeyType::MlDsa44,
-            13 => SigningKeyType::MlDsa65,
-            14 => SigningKeyType::MlDsa87,
+            // In Vault, the following numbers stand for other types.
+            12 if self.is_from_openbao() => SigningKeyType::MlDsa44,
+            13 if self.is_from_openbao() => SigningKeyType::MlDsa65,
+            14 if self.is_from_openbao() => SigningKeyType::MlDsa87,
             _ => return None,
         })
     }
 
+    /// Returns the ciphertext format of an encryption key. Fails for any other type of key.
     fn format(&self) -> Result<VaultFormat, BackupError> {
         let unsupported = |name: &str| Err(BackupError::Type(name.to_owned()));
+        if self.key_size != 0 {
+            return unsupported("hmac");
+        }
+
         let cipher = match self.kind {
-            _ if self.key_size != 0 => return unsupported("hmac"),
             0 => VaultCipher::Aes256,
             5 => VaultCipher::ChaCha20,
             8 => VaultCipher::Aes128,
-            // Only in OpenBao. In Vault, this number stands for an HMAC key.
-            11 if self.soft_deleted.is_some() => VaultCipher::XChaCha20,
+            // In Vault, this number stands for an HMAC key.
+            11 if self.is_from_openbao() => VaultCipher::XChaCha20,
             number => return unsupported(&number.to_string()),
         };
 
@@ -420,6 +435,7 @@ impl Entry {
 
     /// Decodes the version. Returns `None` if a field is invalid.
     fn decode(&self, format: VaultFormat) -> Option<KeyVersion> {
+        // Decodes a key of `length` bytes, and pads it with zeros to 256 bits.
         let decode = |text: &String, length: usize| {
             let bytes = Zeroizing::new(base64::decode(text.as_bytes()).ok()?);
             let mut padded = Zeroizing::new([0; 32]);
@@ -460,7 +476,8 @@ impl VaultKey {
     /// Returns version 1 with `creator`, or a placeholder if that version was trimmed. Returns
     /// `None` only for a key without versions.
     ///
-    /// The placeholder is the same in every import, so that a merge of snapshots recognizes the
+    /// Every key of ours needs a version 1, so the placeholder is derived from the oldest version
+    /// that was kept. It is the same in every import, so that a merge of snapshots recognizes the
     /// key.
     pub fn first_version(&self, creator: &str) -> Option<AnyVersion> {
         let mut first = self.version(*self.kept.start())?;

@@ -1,5 +1,5 @@
-//! The ciphertext format of Vault: `nonce ‖ encrypted data ‖ tag (16)`. The key version is only in
-//! the text prefix.
+//! The ciphertext format of Vault: `nonce ‖ encrypted data ‖ tag (16)`. The key version is not in
+//! these bytes, but in the prefix of their text form, such as `vault:v2:`.
 
 use aes_gcm::aead::{Aead, KeyInit, Nonce, Payload};
 use aes_gcm::{Aes128Gcm, Aes256Gcm};
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::cipher::Cipher;
 use crate::{hmac, random};
 
-/// Length of the shortest ciphertext of Vault.
+/// Length of the shortest ciphertext of Vault: a nonce of 12 bytes, and a tag of 16.
 pub const VAULT_OVERHEAD_MIN: usize = 28;
 
 /// A key type of Vault that can be imported. The numbers are part of stored keys.
@@ -122,6 +122,7 @@ impl VaultFormat {
         seal(&self.derive(key, context)?, message)
     }
 
+    /// Returns the key that encrypts the data for `context`.
     fn derive(self, key: &Key256, context: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let key = &key[..self.cipher.key_bytes()];
         let mut derived = Zeroizing::new(key.to_vec());
@@ -131,7 +132,10 @@ impl VaultFormat {
                 .expand(context, &mut derived)
                 .ok()?,
             Derivation::Counter => {
-                let input = [&0_u32.to_be_bytes(), context, &256_u32.to_be_bytes()].concat();
+                // One block of HMAC output is enough for any key, so the counter stays at 0.
+                let counter = 0_u32.to_be_bytes();
+                let output_bits = 256_u32.to_be_bytes();
+                let input = [&counter[..], context, &output_bits[..]].concat();
                 derived.copy_from_slice(&hmac::sum_with(key, &input)[..key.len()]);
             }
         }

@@ -8,6 +8,9 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::signing::{Algorithm, PrivateKey, SigningKeyType};
 
+/// First byte of a curve point whose two coordinates follow in full (SEC 1).
+const UNCOMPRESSED_POINT_TAG: u8 = 4;
+
 /// The decimal digits of a large number. Vault writes it as a JSON number, which a float would
 /// round. We write a string.
 #[derive(Serialize, Zeroize, ZeroizeOnDrop)]
@@ -37,7 +40,9 @@ impl Decimal {
         for digit in self.0.chars() {
             let mut carry = u8::try_from(digit.to_digit(10)?).ok()?;
             for byte in bytes.iter_mut().rev() {
-                [carry, *byte] = (u16::from(*byte) * 10 + u16::from(carry)).to_be_bytes();
+                let [high, low] = (u16::from(*byte) * 10 + u16::from(carry)).to_be_bytes();
+                *byte = low;
+                carry = high;
             }
             if carry != 0 {
                 return None;
@@ -88,15 +93,17 @@ pub(super) fn private_key(
         Algorithm::Ecdsa(curve) => {
             let [d, x, y] =
                 numbers.map(|number| number.as_ref()?.to_padded_bytes(curve.number_bytes));
-            let uncompressed_point = [&[4], &x?[..], &y?[..]].concat();
+            let uncompressed_point = [&[UNCOMPRESSED_POINT_TAG], &x?[..], &y?[..]].concat();
+            let [der_algorithm, _jws_algorithm] = curve.signing;
             let key = EcdsaKeyPair::from_private_key_and_public_key(
-                curve.signing[0],
+                der_algorithm,
                 &d?,
                 &uncompressed_point,
             );
             PrivateKey::parse(key_type, key.ok()?.to_pkcs8v1().ok()?.as_ref()).ok()
         }
         Algorithm::Ed25519 => {
+            // Go stores an Ed25519 private key as its seed, followed by the public key.
             let (seed, public_key) = seed.split_at_checked(32)?;
             Ed25519KeyPair::from_seed_and_public_key(seed, public_key)
                 .ok()
@@ -146,6 +153,7 @@ mod tests {
         );
         assert_eq!(bytes("\"258\""), Some(258_u128.to_be_bytes().to_vec()));
         for invalid in [
+            // This is `u128::MAX + 1`, which needs 17 bytes.
             "340282366920938463463374607431768211456",
             "-1",
             "1e3",

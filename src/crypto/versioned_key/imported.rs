@@ -1,4 +1,8 @@
 //! Uses a key that has versions from Vault, by the rules of the transit API.
+//!
+//! Such a key begins with its *imported* versions, which have Vault's ciphertext format. Later
+//! rotations append versions in our own format. An *added* key is a removed key of the same name
+//! that was merged into this one, so that its ciphertexts can still be decrypted.
 
 use keswick_base::secret::SecretBytes;
 
@@ -44,7 +48,8 @@ impl VersionedKey {
         self.first.key.vault_format()
     }
 
-    /// Returns the bytes that the transit API binds to a new ciphertext.
+    /// Returns the bytes that the transit API binds to a new ciphertext. As in Vault, an imported
+    /// key without key derivation ignores the field `context`.
     pub fn bound_context<'a>(&self, fields: TransitContext<'a>) -> &'a [u8] {
         match self.vault_format() {
             Some(format) if !format.is_derived() => fields.associated_data,
@@ -60,34 +65,47 @@ impl VersionedKey {
         ciphertext: &[u8],
         fields: TransitContext<'_>,
     ) -> Option<SecretBytes> {
-        let plaintext = self
-            .usable_key(number)
-            .and_then(|key| match key.vault_format() {
-                Some(format) => format.open(
-                    key.bytes(),
-                    ciphertext,
-                    fields.context,
-                    fields.associated_data,
-                ),
-                None if version_of(ciphertext) != number => None,
-                // The other APIs, and edge servers of older releases, bind the context even if this
-                // key ignores it.
-                None => [self.bound_context(fields), fields.combined]
-                    .iter()
-                    .find_map(|context| key.open(ciphertext, context).ok()),
-            });
-        if plaintext.is_some() {
-            return plaintext;
+        if let Some(plaintext) = self.open_with_own_version(number, ciphertext, fields) {
+            return Some(plaintext);
         }
 
-        // Try the added keys. Skip an earlier copy of a disabled version, which would still
-        // decrypt. If the version is usable, the copy may have another secret, because clones of a
-        // Vault are rotated separately.
+        // An added key may be an earlier import of the same key of Vault. If this key has disabled
+        // the version, skip that copy, which would still decrypt. If the version is usable, try the
+        // copy too: it may have another secret, because clones of a Vault are rotated separately.
         let is_usable = self.usable_key(number).is_some();
         self.added
             .iter()
             .filter(|added| is_usable || !self.shares_imported_version(added, number))
             .find_map(|added| added.open_for_transit(number, ciphertext, fields))
+    }
+
+    /// Decrypts a ciphertext with version `number` of this key itself, ignoring added keys.
+    fn open_with_own_version(
+        &self,
+        number: u32,
+        ciphertext: &[u8],
+        fields: TransitContext<'_>,
+    ) -> Option<SecretBytes> {
+        let key = self.usable_key(number)?;
+        if let Some(format) = key.vault_format() {
+            return format.open(
+                key.bytes(),
+                ciphertext,
+                fields.context,
+                fields.associated_data,
+            );
+        }
+
+        // A ciphertext in our own format also names its version, which must match the prefix.
+        if version_of(ciphertext) != number {
+            return None;
+        }
+
+        // Also try the combined fields. The other APIs, and edge servers of older releases, bind
+        // the field `context` even if this key ignores it.
+        [self.bound_context(fields), fields.combined]
+            .iter()
+            .find_map(|context| key.open(ciphertext, context).ok())
     }
 
     /// Returns whether both keys have imported version `number` from the same key of Vault.
@@ -124,19 +142,25 @@ impl VersionedKey {
     /// [`NoHmacKey`] if that version gives no HMACs.
     pub fn transit_hmac(&self, number: u32) -> Result<&HmacKey, NoHmacKey> {
         let source = self.hmac_source();
-        let key = match number {
-            _ if number > self.transit_hmac_version() => return Err(NoHmacKey::OtherVersion),
-            _ if source.vault_format().is_some() && source.usable_key(number).is_none() => {
-                return Err(NoHmacKey::Disabled);
-            }
-            FIRST_VERSION => source.first.hmac.as_ref(),
-            _ => source
+        if number > self.transit_hmac_version() {
+            return Err(NoHmacKey::OtherVersion);
+        }
+        let is_imported = source.vault_format().is_some();
+        if is_imported && source.usable_key(number).is_none() {
+            return Err(NoHmacKey::Disabled);
+        }
+
+        let key = if number == FIRST_VERSION {
+            source.first.hmac.as_ref()
+        } else {
+            source
                 .version(number)
-                .and_then(|version| version.imported_hmac.as_deref()),
+                .and_then(|version| version.imported_hmac.as_deref())
         };
         key.ok_or(NoHmacKey::Missing)
     }
 
+    /// Returns the secret key of version `number`, or `None` if it is missing or disabled.
     fn usable_key(&self, number: u32) -> Option<&SecretKey> {
         match number {
             FIRST_VERSION if self.first_is_disabled => None,

@@ -9,6 +9,9 @@ use crate::cipher::Cipher;
 use crate::random;
 use crate::test_vectors::{self, Vector};
 
+/// Length of the authentication tag in a ciphertext.
+const TAG_LENGTH: usize = 16;
+
 fn version(cipher: Cipher) -> KeyVersion {
     KeyVersion::generate(cipher, Timestamp::ZERO, "amy").expect("random bytes")
 }
@@ -73,7 +76,11 @@ fn a_key_that_was_never_rotated_encrypts_without_a_version_mark() {
         ciphertext,
         key.first().key.seal(&random, b"data", b"context")
     );
-    assert_eq!(ciphertext.expect("sealed")[20..], random);
+    // The unchanged random bytes follow the encrypted data and its tag.
+    assert_eq!(
+        ciphertext.expect("sealed")[b"data".len() + TAG_LENGTH..],
+        random
+    );
     assert_eq!(key.active_version(), 1);
 }
 
@@ -131,6 +138,8 @@ proptest! {
         context: Vec<u8>,
     ) {
         let final_key = key(&later);
+
+        // Repeat the rotations of `final_key` one by one, and encrypt after each of them.
         let mut key = VersionedKey::from(final_key.first().clone());
         let mut ciphertexts = vec![seal(&key, &plaintext, &context)];
         for (version, is_used) in final_key.later.iter().zip(&later) {
@@ -142,7 +151,7 @@ proptest! {
         }
         prop_assert_eq!(key.active_version(), final_key.active_version());
         for ciphertext in &mut ciphertexts {
-            prop_assert_eq!(ciphertext.len(), plaintext.len() + 44);
+            prop_assert_eq!(ciphertext.len(), plaintext.len() + TAG_LENGTH + RANDOM_BYTES);
             let opened = final_key.open(ciphertext, &context).expect("opened");
             prop_assert_eq!(opened.expose(), plaintext.as_slice());
             // Decryption fails with a different context or version number.

@@ -10,6 +10,14 @@ use crate::tls::pem;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+// DER tags.
+const SEQUENCE_TAG: u8 = 0x30;
+const SET_TAG: u8 = 0x31;
+
+// Object identifiers of extensions, in DER.
+const KEY_USAGE_OID: &[u8] = &[0x55, 0x1d, 0x0f];
+const BASIC_CONSTRAINTS_OID: &[u8] = &[0x55, 0x1d, 0x13];
+
 fn key() -> ApiKey {
     ApiKey::from_seed(Key256::new([7; 32]))
 }
@@ -58,7 +66,9 @@ fn a_client_certificate_has_the_expected_fields() {
     let der = client_certificate();
     let certificate = parse(&der).unwrap();
     assert_eq!(certificate.version(), X509Version::V3);
+    // The serial number has 16 random bytes. DER may add a zero byte to keep it positive.
     assert!(certificate.raw_serial().len() <= 17);
+
     let name = format!("CN={}", key().identity());
     assert_eq!(certificate.subject().to_string(), name);
     assert_eq!(certificate.issuer().to_string(), name);
@@ -67,9 +77,10 @@ fn a_client_certificate_has_the_expected_fields() {
         common_name.attr_value().tag(),
         x509_parser::asn1_rs::Tag::PrintableString
     );
+    let ed25519_oid = "1.3.101.112";
     assert_eq!(
         certificate.signature_algorithm.algorithm.to_id_string(),
-        "1.3.101.112"
+        ed25519_oid
     );
 
     // Only KeyUsage, ExtendedKeyUsage and BasicConstraints.
@@ -79,12 +90,14 @@ fn a_client_certificate_has_the_expected_fields() {
     );
     let usage = certificate.key_usage().unwrap().unwrap();
     assert!(usage.critical);
-    assert_eq!(usage.value.flags, 1);
+    let only_digital_signature = 1;
+    assert_eq!(usage.value.flags, only_digital_signature);
     let extended = certificate.extended_key_usage().unwrap().unwrap().value;
     assert!(extended.client_auth && !extended.server_auth);
     let constraints = certificate.basic_constraints().unwrap().unwrap();
     assert!(constraints.critical && !constraints.value.ca);
 
+    // The certificate is backdated by an hour, for machines whose clock is behind.
     let validity = certificate.validity();
     let now = keswick_base::clock::Timestamp::now().seconds;
     assert!((3600..3660).contains(&(now - validity.not_before.timestamp())));
@@ -225,17 +238,32 @@ fn version_1_certificates_have_an_identity() {
 #[test]
 fn malformed_or_repeated_extensions_are_refused() {
     let der = client_certificate();
-    let constraints = [0x55, 0x1d, 0x13, 0x01, 0x01, 0xff, 0x04, 0x02, 0x30, 0x00];
-    let mut malformed = constraints;
-    malformed[8] = 0x31;
-    let malformed = patched(&der, &constraints, &malformed);
+
+    // Change the value of BasicConstraints from an empty SEQUENCE to an empty SET.
+    let constraints_with_tag = |tag: u8| {
+        let critical_flag: &[u8] = &[0x01, 0x01, 0xff];
+        let octet_string_header: &[u8] = &[0x04, 0x02];
+        let empty_value: &[u8] = &[tag, 0];
+        [
+            BASIC_CONSTRAINTS_OID,
+            critical_flag,
+            octet_string_header,
+            empty_value,
+        ]
+        .concat()
+    };
+    let malformed = patched(
+        &der,
+        &constraints_with_tag(SEQUENCE_TAG),
+        &constraints_with_tag(SET_TAG),
+    );
     assert_eq!(
         is_ca(&malformed),
         Err(CertificateError::InvalidExtension("BasicConstraints"))
     );
 
     // Turn the KeyUsage extension into a second BasicConstraints.
-    let repeated = patched(&der, &[0x55, 0x1d, 0x0f], &[0x55, 0x1d, 0x13]);
+    let repeated = patched(&der, KEY_USAGE_OID, BASIC_CONSTRAINTS_OID);
     assert_eq!(
         is_ca(&repeated),
         Err(CertificateError::InvalidExtension("BasicConstraints"))
@@ -269,8 +297,11 @@ proptest! {
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
     ) {
         read_all(&bytes);
+
+        // Also wrap the bytes in a SEQUENCE, so that the parser gets past the outer header. 0x82
+        // announces a length of two bytes.
         let length = u16::try_from(bytes.len()).unwrap().to_be_bytes();
-        read_all(&[&[0x30, 0x82][..], &length, &bytes].concat());
+        read_all(&[&[SEQUENCE_TAG, 0x82][..], &length, &bytes].concat());
     }
 
     #[test]

@@ -76,11 +76,16 @@ pub enum PemError {
 ///
 /// [`PemError`] if there is no certificate, or the file ends within a block.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    if certificate::identity_of(pem).is_ok() {
+    let is_der_certificate = certificate::identity_of(pem).is_ok();
+    if is_der_certificate {
         return Ok(vec![CertificateDer::from(pem.to_vec())]);
     }
 
     let (blocks, is_cut_off) = block::read(pem);
+    if is_cut_off {
+        return Err(PemError::NoPem);
+    }
+
     let mut certificates = Vec::new();
     let mut other_labels = Vec::new();
     for mut block in blocks {
@@ -91,16 +96,20 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
         }
     }
 
-    match (certificates.is_empty(), other_labels.is_empty()) {
-        _ if is_cut_off => Err(PemError::NoPem),
-        (false, _) => Ok(certificates),
-        (true, false) => Err(PemError::NoCertificate(other_labels)),
-        (true, true) => Err(PemError::NoPem),
+    if !certificates.is_empty() {
+        Ok(certificates)
+    } else if other_labels.is_empty() {
+        Err(PemError::NoPem)
+    } else {
+        Err(PemError::NoCertificate(other_labels))
     }
 }
 
-/// Reads the file `path`, or the files of that directory, for a check. Skips pipes, and files that
-/// can't be read: the code that uses a file reports that. Blocks.
+/// Returns the path and the content of the file `path`, or of each file if `path` is a directory.
+/// Blocks.
+///
+/// Meant for checks that only warn. Pipes and unreadable files are skipped, because the code that
+/// loads a file for use reports such errors.
 pub fn files_at(path: &Path) -> impl Iterator<Item = (PathBuf, Zeroizing<Vec<u8>>)> + use<> {
     let files = match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
@@ -131,8 +140,11 @@ pub fn skipped_parts(pem: &[u8]) -> Option<String> {
     let block_count = count(b"-BEGIN ").max(count(b"-END "));
 
     let is_usable = |block: &&PemBlock| {
+        if block.label == CERTIFICATE {
+            return certificate::spki_of(&block.der).is_ok();
+        }
+        // Other forms of certificates, such as `TRUSTED CERTIFICATE`, are not supported.
         !block.label.ends_with(CERTIFICATE)
-            || block.label == CERTIFICATE && certificate::spki_of(&block.der).is_ok()
     };
     let skipped = block_count.saturating_sub(blocks.iter().filter(is_usable).count());
     if skipped > 0 {

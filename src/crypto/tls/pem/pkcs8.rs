@@ -56,50 +56,77 @@ pub(super) fn decrypt(der: &[u8], password: &[u8]) -> Result<Decrypted, PemError
 
 /// Parses an `EncryptedPrivateKeyInfo`. Returns `None` if it is malformed or uses an unsupported
 /// scheme.
+///
+/// ```text
+/// SEQUENCE {
+///     SEQUENCE {                                    encryption scheme
+///         PBES2,
+///         SEQUENCE {
+///             SEQUENCE {                            key derivation
+///                 PBKDF2,
+///                 SEQUENCE { salt, iterations, key length (optional), HMAC (optional) }
+///             },
+///             SEQUENCE { cipher, IV }
+///         }
+///     },
+///     encrypted content
+/// }
+/// ```
 fn parse(der: &[u8]) -> Option<EncryptedKeyInfo<'_>> {
-    let (scheme, content) = der::take(der::SEQUENCE, der::take_only_element(der::SEQUENCE, der)?)?;
-    let scheme = der::take_only_element(der::SEQUENCE, parameters(PBES2, scheme)?)?;
-    let (derivation, cipher) = der::take(der::SEQUENCE, scheme)?;
+    let fields = der::take_only_element(der::SEQUENCE, der)?;
+    let (scheme, content) = der::take(der::SEQUENCE, fields)?;
+    let pbes2_fields = der::take_only_element(der::SEQUENCE, parameters(PBES2, scheme)?)?;
+    let (derivation, cipher) = der::take(der::SEQUENCE, pbes2_fields)?;
 
-    let derivation = der::take_only_element(der::SEQUENCE, parameters(PBKDF2, derivation)?)?;
-    let (salt, rest) = der::take(der::OCTET_STRING, derivation)?;
+    let pbkdf2_fields = der::take_only_element(der::SEQUENCE, parameters(PBKDF2, derivation)?)?;
+    let (salt, rest) = der::take(der::OCTET_STRING, pbkdf2_fields)?;
     let (iterations, rest) = der::take(der::INTEGER, rest)?;
     // Skip the optional key length, which the cipher already determines.
-    let rest = der::take(der::INTEGER, rest).map_or(rest, |(_, rest)| rest);
-    let hmac = match rest {
-        [] => HMAC_SHA1,
-        rest => {
-            let identifier = der::take_only_element(der::SEQUENCE, rest)?;
-            let (oid, _parameters) = der::take(der::OBJECT_IDENTIFIER, identifier)?;
-            oid
-        }
-    };
+    let hmac = der::take(der::INTEGER, rest).map_or(rest, |(_key_length, rest)| rest);
 
-    let cipher = der::take_only_element(der::SEQUENCE, cipher)?;
-    let (cipher, iv) = der::take(der::OBJECT_IDENTIFIER, cipher)?;
-    let algorithm = match cipher {
+    let (algorithm, iv) = parse_cipher(cipher)?;
+    Some(EncryptedKeyInfo {
+        hmac: parse_hmac(hmac)?,
+        salt,
+        iterations: parse_integer(iterations).filter(|number| number.get() <= ITERATIONS_MAX)?,
+        algorithm,
+        iv,
+        content: der::take_only_element(der::OCTET_STRING, content)?,
+    })
+}
+
+/// Parses the optional `AlgorithmIdentifier` of the HMAC that PBKDF2 uses. If `der` is empty, the
+/// default of RFC 8018 applies.
+fn parse_hmac(der: &[u8]) -> Option<pbkdf2::Algorithm> {
+    if der.is_empty() {
+        return Some(pbkdf2::PBKDF2_HMAC_SHA1);
+    }
+
+    let identifier = der::take_only_element(der::SEQUENCE, der)?;
+    let (oid, _parameters) = der::take(der::OBJECT_IDENTIFIER, identifier)?;
+    match oid {
+        HMAC_SHA1 => Some(pbkdf2::PBKDF2_HMAC_SHA1),
+        HMAC_SHA256 => Some(pbkdf2::PBKDF2_HMAC_SHA256),
+        HMAC_SHA384 => Some(pbkdf2::PBKDF2_HMAC_SHA384),
+        HMAC_SHA512 => Some(pbkdf2::PBKDF2_HMAC_SHA512),
+        _ => None,
+    }
+}
+
+/// Parses the `AlgorithmIdentifier` of the cipher. Returns the cipher and its IV.
+fn parse_cipher(der: &[u8]) -> Option<(Algorithm, &[u8])> {
+    let identifier = der::take_only_element(der::SEQUENCE, der)?;
+    let (oid, iv) = der::take(der::OBJECT_IDENTIFIER, identifier)?;
+    let algorithm = match oid {
         DES_EDE3_CBC => Algorithm::DesEde3,
         AES128_CBC => Algorithm::Aes128,
         AES192_CBC => Algorithm::Aes192,
         AES256_CBC => Algorithm::Aes256,
         _ => return None,
     };
-    let iv = der::take_only_element(der::OCTET_STRING, iv)?;
 
-    Some(EncryptedKeyInfo {
-        hmac: match hmac {
-            HMAC_SHA1 => pbkdf2::PBKDF2_HMAC_SHA1,
-            HMAC_SHA256 => pbkdf2::PBKDF2_HMAC_SHA256,
-            HMAC_SHA384 => pbkdf2::PBKDF2_HMAC_SHA384,
-            HMAC_SHA512 => pbkdf2::PBKDF2_HMAC_SHA512,
-            _ => return None,
-        },
-        salt,
-        iterations: parse_integer(iterations).filter(|number| number.get() <= ITERATIONS_MAX)?,
-        algorithm,
-        iv: (iv.len() == algorithm.block_bytes()).then_some(iv)?,
-        content: der::take_only_element(der::OCTET_STRING, content)?,
-    })
+    let iv = der::take_only_element(der::OCTET_STRING, iv)?;
+    (iv.len() == algorithm.block_bytes()).then_some((algorithm, iv))
 }
 
 /// Returns the parameters of an `AlgorithmIdentifier`, or `None` if its OID is not `algorithm`.

@@ -123,6 +123,7 @@ fn keys_encrypted_by_openssl_are_read() {
         assert_eq!(key(pem, Some("swordfish")).as_ref(), Ok(&expected));
         assert_eq!(key(pem, None), Err(PemError::PasswordRequired));
         assert_eq!(key(pem, Some("")), Err(PemError::PasswordRequired));
+        // Try enough wrong passwords that some of them yield valid padding, as one in 256 does.
         for wrong in 0..600 {
             let error = key(pem, Some(&format!("wrong {wrong}")));
             assert_eq!(error, Err(PemError::IncorrectPassword));
@@ -156,13 +157,9 @@ fn encrypted_keys_in_pkcs8_are_read() {
 
 #[test]
 fn malformed_encryption_is_refused() {
-    let iv = EC_SEC1_AES256
-        .split_once("CBC,")
-        .unwrap()
-        .1
-        .split_once('\n')
-        .unwrap()
-        .0;
+    // The header is `DEK-Info: AES-256-CBC,IV`, with the IV in hex.
+    let (_, after_cipher) = EC_SEC1_AES256.split_once("CBC,").unwrap();
+    let (iv, _) = after_cipher.split_once('\n').unwrap();
 
     for (from, to, error) in [
         ("AES-256-CBC,", "AES-256-CBC", PemError::MalformedDekInfo),
@@ -230,6 +227,7 @@ fn written_pem_matches_openssl() {
     let certificate = &certificates(EMAIL_SAN.as_bytes()).unwrap()[0];
     let text = encode_certificate(certificate);
     assert_eq!(text, EMAIL_SAN);
+    // The buffer has never grown, which would leave a copy of a secret in memory.
     assert_eq!(text.capacity(), text.len());
 }
 
@@ -321,7 +319,8 @@ proptest! {
         let file = include_str!("../../testdata/pem/encrypted-pkcs8.pem");
         let mut der = blocks(file.as_bytes()).remove(0).der;
         // Don't change the iteration count, because a large count would make the test slow.
-        if !(43..47).contains(&index) {
+        let iteration_count_bytes = 43..47;
+        if !iteration_count_bytes.contains(&index) {
             der[index] = byte;
         }
         read_all(block::encode(ENCRYPTED_PRIVATE_KEY, "", &der).as_bytes());
