@@ -1,4 +1,7 @@
 //! Shell files that set the servers and credentials of a client, such as `admin.env`.
+//!
+//! [`EnvironmentFile`] generates such a file. [`with_optional_key`] and [`with_server`] edit an
+//! existing one, which its user may have changed.
 
 use std::path::{Path, PathBuf};
 
@@ -187,6 +190,9 @@ impl<'a> EnvironmentFile<'a> {
             exports += &format!("export {name}={word}\n");
         }
 
+        // The script first sets `kes_directory` to the directory that contains the script. bash
+        // names the script in `BASH_SOURCE`, and zsh in `$0`. In another shell, or if the API key
+        // file is not beside the script, it falls back to the original path of the directory.
         format!(
             r#": "{purpose}"
 kes_directory=${{BASH_SOURCE:-${{ZSH_VERSION:+$0}}}}
@@ -204,6 +210,7 @@ unset {conflicts}
     pub fn for_powershell(&self) -> Vec<String> {
         let path =
             |name| powershell_string(&Path::new(self.directory).join(name).to_string_lossy());
+        // Clear all conflicting variables in one chained assignment: `$env:A = $env:B = $null`.
         let conflicts = self
             .sets
             .iter()
@@ -234,12 +241,14 @@ unset {conflicts}
         let is_generated_variable =
             |name: &str| variables.contains(&name) || conflicts.contains(&name);
 
-        match (Assignment::parse(line), line.strip_prefix("unset ")) {
-            _ if line.contains("kes_directory") || line.contains("Load them with: . ./env") => true,
-            (Some(assignment), _) => variables.contains(&assignment.name),
-            (None, Some(names)) => names.split_whitespace().all(is_generated_variable),
-            (None, None) => false,
+        if line.contains("kes_directory") || line.contains("Load them with: . ./env") {
+            return true;
         }
+        if let Some(assignment) = Assignment::parse(line) {
+            return variables.contains(&assignment.name);
+        }
+        line.strip_prefix("unset ")
+            .is_some_and(|names| names.split_whitespace().all(is_generated_variable))
     }
 
     /// Returns whether the generated commands use the variable `name` only for themselves.
@@ -256,10 +265,12 @@ pub fn with_optional_key(text: &str, key_file: &str) -> String {
     let has_certificates = format!("[ -f \"$kes_directory/{SERVER_CERTIFICATES}\" ]");
     let export = format!("export KES_API_KEY=\"$(cat \"$kes_directory/{key_file}\")\"");
 
+    // Without the key file, let the script recognize its directory by the trusted certificates.
     let text = text.replace(
         &format!("\n{has_key} || kes_directory="),
         &format!("\n{has_key} || {has_certificates} || kes_directory="),
     );
+    // Skip the export if the key file is missing and the shell already has a key.
     text.replace(
         &format!("\n{export}"),
         &format!("\n! {has_key} && [ -n \"${{KES_API_KEY-}}\" ] || {export}"),
@@ -281,10 +292,14 @@ pub(crate) fn with_server(text: &str, url: &str, is_listed: bool) -> Option<Stri
         .split(',')
         .filter(|server| !server.is_empty())
         .collect::<Vec<_>>();
-    match (list.contains(&url), is_listed) {
-        (false, true) => list.push(url),
-        (true, false) => list.retain(|server| *server != url),
-        _ => return Some(text.to_owned()),
+    if list.contains(&url) == is_listed {
+        return Some(text.to_owned());
+    }
+
+    if is_listed {
+        list.push(url);
+    } else {
+        list.retain(|server| *server != url);
     }
     Some(text.replace(
         line,

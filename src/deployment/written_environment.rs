@@ -42,6 +42,7 @@ impl<'a> Assignment<'a> {
 
     /// Returns the value without quotes, and without a comment or command that follows it.
     pub fn value(self) -> &'a str {
+        // A quoted value ends at its closing quote, and any other at a comment or a semicolon.
         let terminators: &[&str] = match self.rest.get(..1) {
             Some("'") => &["' ", "'\t", "';"],
             Some("\"") => &["\" ", "\"\t", "\";"],
@@ -138,6 +139,7 @@ impl WrittenEnvironment {
 
     /// Returns MinIO's default key, or `None` if the file has no plain name for it.
     pub fn default_key(&self) -> Option<&str> {
+        // The value is either the name, or the generated `${VARIABLE:-name}`.
         let word = self.value(DEFAULT_KEY)?.split_whitespace().next()?;
         let name = word.rsplit(":-").next()?.trim_end_matches('}');
         is_valid_key_name(name).then_some(name)

@@ -185,24 +185,31 @@ pub fn is_superseded(
     chain: &[Certificate],
     trusted: &[Certificate],
 ) -> bool {
-    // A new authority is appended to the file. Require both a later position and a start date that
-    // is not earlier, because a wrong clock may have set the date. A date in the future counts as
-    // unknown.
+    let current_issuer = trusted
+        .iter()
+        .find(|der| **der != chain[0] && verifies(std::slice::from_ref(der), chain, None));
+    let Some(current_issuer) = current_issuer else {
+        return false;
+    };
+
+    let uses_operators_ca = !has_keswick_issuer(current_issuer);
+    is_own_authority(authority)
+        && (uses_operators_ca || is_older(authority, current_issuer, trusted))
+}
+
+/// Returns whether `authority` was created before `other`, judged by their start dates and by their
+/// order in the file of `trusted` certificates, to which a new authority is appended. Both must
+/// agree, because a wrong clock may have set a date.
+fn is_older(authority: &Certificate, other: &Certificate, trusted: &[Certificate]) -> bool {
+    // A start date in the future counts as unknown.
     let start = |der: &Certificate| {
         let start = *certificate::validity(der).ok()?.start();
         (start <= Timestamp::now().seconds).then_some(start)
     };
-    let position = |der: &Certificate| trusted.iter().position(|other| other == der);
-    let is_older_than =
-        |other| start(authority) <= start(other) && position(authority) < position(other);
+    let position = |der: &Certificate| trusted.iter().position(|listed| listed == der);
 
-    let current_issuer = trusted
-        .iter()
-        .find(|der| **der != chain[0] && verifies(std::slice::from_ref(der), chain, None));
-    is_own_authority(authority)
-        && current_issuer.is_some_and(|current_issuer| {
-            !has_keswick_issuer(current_issuer) || is_older_than(current_issuer)
-        })
+    // `None` is less than any `Some`, so an unknown date or position counts as the earliest.
+    start(authority) <= start(other) && position(authority) < position(other)
 }
 
 /// Returns whether `authority` has signed `certificate`.

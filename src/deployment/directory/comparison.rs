@@ -1,6 +1,8 @@
-//! Compares a directory of `kes init` with its running cluster. A command refuses to run if it
-//! would spread a difference to the nodes, and `kes diagnose` reports all differences. Anything
-//! that can't be compared counts as equal.
+//! Compares a directory of `kes init` with its running cluster, to detect an outdated copy of the
+//! directory.
+//!
+//! A command refuses to run if it would spread a difference to the nodes, and `kes diagnose`
+//! reports all differences. Anything that can't be compared counts as equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -80,6 +82,10 @@ impl Subject {
     }
 }
 
+/// The subject of a difference, and its description. In messages, the description follows the path
+/// of the directory: "'kes-cluster' lacks root key …".
+type Difference = (Subject, String);
+
 /// The result of a comparison.
 pub struct Comparison {
     directory: PathBuf,
@@ -87,8 +93,8 @@ pub struct Comparison {
     pub cluster: Result<RunningCluster, UnknownCluster>,
     /// The chain that each node presents, or the reason why it is unknown, by the node's name.
     pub presented: BTreeMap<String, Result<Vec<Certificate>, String>>,
-    /// The subject and the description of each difference, with the names of the affected nodes.
-    differences: BTreeMap<(Subject, String), BTreeSet<String>>,
+    /// Each difference, with the names of the affected nodes.
+    differences: BTreeMap<Difference, BTreeSet<String>>,
 }
 
 impl Comparison {
@@ -222,6 +228,8 @@ impl Comparison {
         Some(warning)
     }
 
+    /// Returns one line for each difference, with those of its nodes that `is_selected` accepts.
+    /// Omits a difference without such a node.
     fn describe(&self, is_selected: impl Fn(Subject, &str) -> bool) -> Vec<String> {
         self.differences
             .iter()
@@ -290,9 +298,10 @@ fn fetch_chains(
     results
 }
 
-/// Returns a difference if the directory has the key of the admin of `node`, which the cluster has
-/// just rejected.
-fn check_rejected_admin(directory: &Path, node: &NodeConfig) -> Option<(Subject, String)> {
+/// Looks for the reason why the cluster has rejected the credentials. Returns a difference if the
+/// admin key in `directory` belongs to the `admin.identity` of `node`, because the cluster must
+/// then have another admin.
+fn check_rejected_admin(directory: &Path, node: &NodeConfig) -> Option<Difference> {
     let key = read_api_key(&directory.join(ADMIN_KEY_FILE)).ok()?;
     if node.is_local() || key.identity().as_str() != node.get("admin.identity")? {
         return None;
@@ -303,11 +312,7 @@ fn check_rejected_admin(directory: &Path, node: &NodeConfig) -> Option<(Subject,
 
 /// Compares the `chain` that `node` presents with the authorities and the node's certificate in
 /// `directory`. Returns the first difference, if there is one.
-fn compare_chain(
-    directory: &Path,
-    node: &NodeConfig,
-    chain: &[Certificate],
-) -> Option<(Subject, String)> {
+fn compare_chain(directory: &Path, node: &NodeConfig, chain: &[Certificate]) -> Option<Difference> {
     // The directory doesn't manage certificates of the operator's own CA.
     if !has_keswick_issuer(&chain[0]) {
         return None;
@@ -345,7 +350,7 @@ fn compare_chain(
 }
 
 /// Returns the differences between the files of `node` and the running `cluster`.
-fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, String)> {
+fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference> {
     let status = &cluster.status;
     let name = node.name();
     let own_report = cluster.reports.get(&name);
@@ -362,7 +367,8 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, S
     let host_lacks_id = own_report.is_some_and(|report| {
         report.config.secrets.is_some() && report.config.cluster_id.is_none()
     });
-    if is_member && (!node.has("cluster.id") || host_lacks_id && !node.is_local()) {
+    let remote_host_lacks_id = host_lacks_id && !node.is_local();
+    if is_member && (!node.has("cluster.id") || remote_host_lacks_id) {
         let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would \
                     form an empty cluster";
         differences.push((Subject::MissingId, text.to_owned()));
@@ -412,6 +418,7 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, S
         ));
     }
 
+    // If the node has not reported, compare its files with the member that was queried.
     if let Some(report) = own_report.or(cluster.reports.get(&status.node)) {
         differences.extend(compare_settings(&config, report));
         if !lacks_root_key && let Some(text) = compare_secrets(&config, report) {
@@ -421,10 +428,7 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, S
     differences
 }
 
-fn compare_settings(
-    config: &KeptConfig,
-    report: &NodeReport,
-) -> impl Iterator<Item = (Subject, String)> {
+fn compare_settings(config: &KeptConfig, report: &NodeReport) -> impl Iterator<Item = Difference> {
     config.settings.iter().filter_map(|(setting, stored)| {
         let running = report
             .settings
@@ -446,26 +450,21 @@ fn compare_secrets(config: &KeptConfig, report: &NodeReport) -> Option<String> {
     let running = report.config.secrets.as_ref()?;
     let keys = config.root_keys.as_deref().unwrap_or_default();
 
-    let lists: [(_, Vec<String>, _); 3] = [
-        (
-            "other root keys",
-            keys.iter().map(|key| key.id().to_string()).collect(),
-            &running.root_keys,
-        ),
-        (
-            "another protection",
-            keys.iter().map(ToString::to_string).collect(),
-            &running.protections,
-        ),
-        (
-            "other join secrets",
-            config.join_secrets.clone().unwrap_or_default(),
-            &running.join_secrets,
-        ),
-    ];
-    let (kind, stored, running) = lists.into_iter().find(|(_, stored, running)| {
-        !stored.is_empty() && !running.is_empty() && stored != *running
-    })?;
+    let root_keys: Vec<_> = keys.iter().map(|key| key.id().to_string()).collect();
+    let protections: Vec<_> = keys.iter().map(ToString::to_string).collect();
+    let join_secrets = config.join_secrets.as_deref().unwrap_or_default();
+
+    describe_lists("other root keys", &root_keys, &running.root_keys)
+        .or_else(|| describe_lists("another protection", &protections, &running.protections))
+        .or_else(|| describe_lists("other join secrets", join_secrets, &running.join_secrets))
+}
+
+/// Describes the difference between a `stored` list in the directory and that of a `running` node.
+/// Returns `None` if they are equal, or if one is empty and so can't be compared.
+fn describe_lists(kind: &str, stored: &[String], running: &[String]) -> Option<String> {
+    if stored.is_empty() || running.is_empty() || stored == running {
+        return None;
+    }
     Some(format!(
         "has {kind} ({}) than the cluster ({})",
         stored.join(", "),

@@ -32,18 +32,19 @@ pub fn extra_rights(node: &NodeConfig, members: &[&NodeConfig]) -> Option<String
     let entries = &config.policy_entries;
     let extra_grants = entries
         .iter()
+        .filter(|[_, kind, _]| kind != "deny")
         .filter(|entry| {
-            entry[1] != "deny"
-                && !members
-                    .iter()
-                    .any(|member| member.policy_entries.contains(*entry))
+            !members
+                .iter()
+                .any(|member| member.policy_entries.contains(*entry))
         })
         .map(|[policy, kind, text]| match kind.as_str() {
             "identity" => format!("policy {} has the identity {}", quote(policy), quote(text)),
             _ => format!("policy {} allows {}", quote(policy), quote(text)),
         });
 
-    // A deny rule that all members have, and that the same policy of `node` lacks, is a right too.
+    // `node` also gives an extra right if one of its policies lacks a deny rule that this policy
+    // has on all members.
     let own_policies = entries
         .iter()
         .map(|[policy, ..]| policy)
@@ -51,12 +52,11 @@ pub fn extra_rights(node: &NodeConfig, members: &[&NodeConfig]) -> Option<String
     let missing_denials = first_member
         .policy_entries
         .difference(entries)
+        .filter(|[policy, kind, _]| kind == "deny" && own_policies.contains(policy))
         .filter(|entry| {
-            entry[1] == "deny"
-                && own_policies.contains(&entry[0])
-                && members
-                    .iter()
-                    .all(|member| member.policy_entries.contains(*entry))
+            members
+                .iter()
+                .all(|member| member.policy_entries.contains(*entry))
         })
         .map(|[policy, _, rule]| format!("policy {} does not deny {}", quote(policy), quote(rule)));
 

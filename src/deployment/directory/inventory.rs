@@ -1,4 +1,8 @@
 //! The Ansible inventory of a directory whose nodes run on separate hosts.
+//!
+//! The operator may add variables to a host, so the file is edited instead of written again. The
+//! entry of a removed member stays as comments that start with a [`removal_marker`], and is
+//! restored if the member returns on the same host.
 
 use std::path::Path;
 
@@ -58,6 +62,8 @@ fn write_or_warn(directory: &Path, removed: Option<&str>, added: Option<&str>) -
     ))
 }
 
+/// Updates the inventory at `path`. `removed` names a member whose entry becomes a comment, and
+/// `added` names a member that gets an entry even if it was removed before.
 fn write(
     directory: &Path,
     path: &Path,
@@ -85,9 +91,10 @@ fn write(
 
     for (name, host) in &hosts {
         let was_removed = text.expose().contains(&removal_marker(name));
+        let stays_removed = was_removed && added != Some(name.as_str());
         let result = if removed == Some(name.as_str()) {
             edit::comment_out(text.expose(), &HOSTS, name, &removal_marker(name))
-        } else if was_removed && added != Some(name.as_str()) {
+        } else if stays_removed {
             continue;
         } else {
             with_host(text, name, host)
@@ -112,7 +119,8 @@ fn with_host(text: SecretString, name: &str, host: &str) -> Result<SecretString,
         return Ok(text);
     }
 
-    // A former member on the same host gets the operator's variables back.
+    // Uncomment a former entry of the node. Keep the result if the entry names the same host, so
+    // that the node gets the operator's variables back.
     let restored = SecretString::new(text.expose().replace(&removal_marker(name), ""));
     let variables = edit::settings(restored.expose(), &[HOSTS[0], HOSTS[1], name]);
     if variables.is_ok_and(|variables| variables.iter().any(|(_, value)| value == host)) {

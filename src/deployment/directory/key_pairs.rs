@@ -64,6 +64,7 @@ pub fn renew(
     let (key, chain) = new_key_pair(Some(authority), &names, warnings)?;
 
     let name = node.node()?.name;
+    // Keep the old pair under the next free number.
     let last = former(directory, &name)?.into_iter().max();
     let number = last.map_or(1, |(last, _)| last.saturating_add(1));
     let folder = directory.join(FORMER_PAIRS);
@@ -91,8 +92,9 @@ pub fn renew(
     ))
 }
 
-/// Returns whether `chain` is from an authority that has signed for `node` in this `directory`, and
-/// that clients no longer trust. A member misses that change while it is removed.
+/// Returns whether `chain` is from an authority that once signed for `node` in this `directory`,
+/// and that clients no longer trust. This happens if the authority is replaced while the node is
+/// not a member.
 pub fn is_from_dropped_authority(
     directory: &Path,
     node: &NodeConfig,
@@ -104,6 +106,7 @@ pub fn is_from_dropped_authority(
         return false;
     }
 
+    // Look for the authority, which ends a chain, in the current and former chains of the node.
     let former_pairs = node.node().and_then(|node| former(directory, &node.name));
     former_pairs
         .into_iter()
@@ -122,7 +125,9 @@ pub fn renew_if_rejected(
     names: &[String],
     warnings: &mut Vec<String>,
 ) -> Result<Option<String>, DeploymentError> {
-    if node.node()?.home.is_some() && !node.reads_own_key_pair() {
+    // A local node that is configured with other TLS files would not use a renewed pair.
+    let is_local = node.node()?.home.is_some();
+    if is_local && !node.reads_own_key_pair() {
         return Ok(None);
     }
 

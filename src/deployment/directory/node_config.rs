@@ -153,15 +153,16 @@ impl NodeConfig {
     }
 
     /// Adds the `members` that `cluster.members` lacks. Without them, the node could form a second
-    /// cluster after the loss of its disk.
+    /// cluster after the loss of its disk. A configuration that lists no members is left unchanged.
     pub fn add_missing_members(&mut self, members: &[MemberStatus]) -> Result<(), DeploymentError> {
         let listed_names = edit::keys(self.text.expose(), &["cluster", "members"])
             .map_err(|error| self.refused(&error))?;
+        if listed_names.is_empty() {
+            return Ok(());
+        }
+
         for member in members {
-            if !listed_names.is_empty()
-                && !listed_names.contains(&member.name)
-                && is_valid_name(&member.name)
-            {
+            if !listed_names.contains(&member.name) && is_valid_name(&member.name) {
                 self.set(&format!("cluster.members.{}", member.name), &member.address)?;
             }
         }
@@ -205,7 +206,12 @@ impl NodeConfig {
 
     /// Sets the name and the addresses of `node`.
     pub fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), DeploymentError> {
-        let interface = node.home.as_ref().map_or("", |_| &node.host);
+        // A local node listens only at its host address, and a service on all interfaces.
+        let interface = if node.home.is_some() {
+            node.host.as_str()
+        } else {
+            ""
+        };
         self.set("address", &format!("{interface}:{}", node.port))?;
         self.set("cluster.name", &node.name)?;
         self.set("cluster.address", &format!("{interface}:{}", node.port + 1))?;
@@ -238,10 +244,12 @@ impl NodeConfig {
             .flatten()
             .find(|folder| folder.ends_with(name));
 
+        let (host, _) = host_and_port("cluster.advertise", self.cluster_address())?;
+        let (_, port) = host_and_port("address", self.get("address"))?;
         Ok(PlannedNode {
             name: name.to_string_lossy().into_owned(),
-            host: host_and_port("cluster.advertise", self.cluster_address())?.0,
-            port: host_and_port("address", self.get("address"))?.1,
+            host,
+            port,
             home: home.map(|home| home.to_string_lossy().into_owned()),
         })
     }

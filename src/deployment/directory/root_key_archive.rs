@@ -31,9 +31,10 @@ pub fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> 
 
 /// Returns the path and the content of each readable file in the archive.
 pub fn read(directory: &Path) -> Vec<(PathBuf, RootKeyFile)> {
-    fs::read_dir(directory.join(FOLDER))
-        .into_iter()
-        .flatten()
+    let Ok(entries) = fs::read_dir(directory.join(FOLDER)) else {
+        return Vec::new();
+    };
+    entries
         .flatten()
         .filter_map(|entry| Some((entry.path(), RootKeyFile::read(FOLDER, &entry.path()).ok()?)))
         .collect()

@@ -1,5 +1,9 @@
 //! Compares the files on one host with those of its node in the directory. Also parses the output
 //! of the Ansible role's script `inspect.sh`, and encodes the input of its script `write.sh`.
+//!
+//! Three states of each file are compared: *installed* on the host, *wanted* by the directory, and
+//! *recorded* as a digest when this directory last deployed it. A file that is installed but not
+//! as recorded was changed by hand or from another copy of the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -42,6 +46,7 @@ pub(super) struct Host<'a> {
     /// Name of its node.
     pub(super) name: String,
     pub(super) config: &'a NodeConfig,
+    /// What this directory has deployed to the host.
     pub(super) record: DeployedNode,
     pub(super) has_package: bool,
     pub(super) is_running: bool,
@@ -57,6 +62,9 @@ pub(super) struct Host<'a> {
 
 impl<'a> Host<'a> {
     /// Parses the `report` of the script `inspect.sh`, and reads the node's folder.
+    ///
+    /// The report has a line `file:BASE64 NAME` for each file, the lines `package`, `running` and
+    /// `data` if they apply, and the last line `end`.
     pub(super) fn new(
         config: &'a NodeConfig,
         record: DeployedNode,
@@ -76,16 +84,20 @@ impl<'a> Host<'a> {
             .lines()
             .filter_map(|line| line.strip_prefix("file:"))
             .map(parse_file)
-            .collect::<Option<_>>()
-            // A report without its last line is incomplete.
-            .filter(|_| has_line("end"));
-        Ok(Self {
-            installed: installed.ok_or_else(|| {
-                refused(&format!(
+            .collect::<Option<Files>>();
+        let is_complete = has_line("end");
+        let installed = match installed {
+            Some(installed) if is_complete => installed,
+            _ => {
+                return Err(refused(&format!(
                     "{name} was not inspected; name a failed host in 'kes_dead_hosts', and don't \
                      use '--limit'"
-                ))
-            })?,
+                )));
+            }
+        };
+
+        Ok(Self {
+            installed,
             wanted: read_folder(config)?,
             has_package: has_line("package"),
             is_running: has_line("running"),
@@ -129,13 +141,17 @@ impl<'a> Host<'a> {
     /// Returns the names of the files whose change would destroy content that this directory has
     /// not deployed.
     pub(super) fn conflicts(&self) -> Vec<&str> {
+        if self.is_blank() {
+            return Vec::new();
+        }
+
         let is_known = |file: &str| match self.record.files.get(file) {
             Some(digests) => digests.contains(&digest(&self.installed, file)),
             None => !self.installed.contains_key(file),
         };
 
         let mut files = self.changes();
-        files.retain(|file| !self.is_blank() && !is_known(file));
+        files.retain(|file| !is_known(file));
         files
     }
 
@@ -187,6 +203,7 @@ impl<'a> Host<'a> {
             } else if !is_installed && root_key.as_ref() == Some(&file) {
                 "copy it from another node"
             } else {
+                // The operator may provide any other file on the host.
                 continue;
             };
             return Err(refused(&format!(
@@ -200,15 +217,23 @@ impl<'a> Host<'a> {
     /// Returns whether a new node may be installed on the host: it is unused, or this directory has
     /// set it up.
     pub(super) fn is_free_for_new_node(&self) -> bool {
+        if self.is_unused() || self.changes().is_empty() {
+            return true;
+        }
+
+        let was_deployed_from_here = !self.record.files.is_empty();
+        if !self.record.was_removed {
+            return was_deployed_from_here;
+        }
+
+        // The host of a removed member may have another use by now, so it must still have exactly
+        // the files that were deployed.
         let is_unchanged = self
             .record
             .files
             .iter()
             .all(|(file, digests)| digests.contains(&digest(&self.installed, file)));
-        let belongs_to_node = !self.record.was_removed || (is_unchanged && !self.is_blank());
-        self.is_unused()
-            || self.changes().is_empty()
-            || (belongs_to_node && !self.record.files.is_empty())
+        was_deployed_from_here && is_unchanged && !self.is_blank()
     }
 
     /// Returns whether `file` may change while it is unknown whether the node is a member. The
@@ -216,6 +241,7 @@ impl<'a> Host<'a> {
     pub(super) fn is_repair_file(&self, file: &str) -> bool {
         let content = self.wanted.get(file).or(self.installed.get(file));
         let has_only_certificates = content.is_some_and(|content| {
+            // Count all PEM blocks, because `pem::certificates` skips a private key.
             let pem_starts = content
                 .expose()
                 .windows(PEM_START.len())

@@ -1,5 +1,12 @@
 //! Plans what a playbook changes on each host, and in which order. If a change would be unsafe, the
 //! whole plan is refused before anything is changed.
+//!
+//! The playbook sends what it has found on the hosts. [`run`] adds the state of the cluster, and
+//! [`decide`] runs the checks and builds the [`Plan`].
+//!
+//! A *conflict* is a file on a host that would be overwritten, although this directory has not
+//! deployed it. The operator resolves conflicts with the Ansible variable `kes_keep`: `hosts`
+//! copies the hosts' files into the directory, and `directory` overwrites them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,7 +18,7 @@ use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
 use serde::{Deserialize, Serialize};
 
 use super::connections;
-use super::host::{Host, SecretText, named_files};
+use super::host::{Files, Host, SecretText, named_files};
 use super::nodes::Nodes;
 use super::restart::unhealthy_members;
 use super::root_keys::{self, RotationStage};
@@ -108,23 +115,15 @@ fn decide(
         .map(RunningCluster::former_root_keys)
         .unwrap_or_default();
 
-    // Reject a new node whose host is already in use. Only 'kes_keep=hosts' helps with such a host,
-    // so don't report it as a conflict.
-    if request.keep != "hosts"
-        && let Ok(running) = &cluster
-    {
-        let mut non_members = hosts
-            .iter()
-            .filter(|host| running.status.member(&host.name).is_none());
-        if let Some(host) =
-            non_members.find(|host| host.record.is_new && !host.is_free_for_new_node())
-        {
-            return Err(refused(&used_host_problem(&host.name)));
-        }
+    // Check the hosts of new nodes before the conflicts. A host that is already in use would also
+    // show up as a conflict, whose advice to overwrite its files would not help.
+    let keeps_host_files = request.keep == "hosts";
+    if !keeps_host_files && let Ok(running) = &cluster {
+        check_new_hosts(&hosts, &running.status)?;
     }
 
     let replaced = resolve_conflicts(&mut hosts, &request.keep)?;
-    if request.keep != "hosts" && request.job != Job::Upgrade {
+    if !keeps_host_files && request.job != Job::Upgrade {
         hosts.iter().try_for_each(Host::check_complete)?;
     }
     check_dead_hosts(nodes, &hosts, request.job)?;
@@ -169,15 +168,7 @@ fn decide(
         write_directory(directory, &mut hosts, &replaced)?;
     }
 
-    // Failed members come first, because a restart needs them. New nodes come last, so that a
-    // running node has tried the files.
-    hosts.sort_by_key(|host| {
-        let member = status.and_then(|status| status.member(&host.name));
-        let may_serve = host.is_running && !host.serves_nothing;
-        let is_reachable = member.is_none_or(|member| member.reachable);
-        let is_leader = status.is_some_and(|status| status.leader == host.name);
-        (host.record.is_new, may_serve, is_reachable, is_leader)
-    });
+    sort_in_order_of_change(&mut hosts, status);
 
     let level = status.and_then(|status| status.level?.try_into().ok());
     let required = level.and_then(MinimumRelease::of);
@@ -192,6 +183,31 @@ fn decide(
     })
 }
 
+/// Sorts failed members first, because the restart of another node needs them. Then come the
+/// followers, and then the leader. New nodes come last, so that a running node has tried the files.
+fn sort_in_order_of_change(hosts: &mut [Host<'_>], status: Option<&ClusterStatus>) {
+    hosts.sort_by_key(|host| {
+        let member = status.and_then(|status| status.member(&host.name));
+        let may_serve = host.is_running && !host.serves_nothing;
+        let is_reachable = member.is_none_or(|member| member.reachable);
+        let is_leader = status.is_some_and(|status| status.leader == host.name);
+        // `false` sorts before `true`.
+        (host.record.is_new, may_serve, is_reachable, is_leader)
+    });
+}
+
+/// Checks that no new node that has yet to join would be installed on a host that is in use.
+fn check_new_hosts(hosts: &[Host<'_>], status: &ClusterStatus) -> Result<(), DeploymentError> {
+    for host in hosts {
+        let is_joining = host.record.is_new && status.member(&host.name).is_none();
+        if is_joining {
+            check_free_for_new_node(host)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the hosts that are not dead. Fails if the inventory and the directory have other nodes.
 fn read_hosts<'a>(
     nodes: &'a Nodes<'_>,
     request: &Request,
@@ -233,29 +249,21 @@ fn resolve_conflicts(
     let mut replaced = BTreeMap::new();
     let mut conflicts = Vec::new();
     for host in hosts {
-        let (files, losing_files) = match keep {
+        match keep {
             "" => {
-                conflicts.extend(
-                    host.conflicts()
-                        .iter()
-                        .map(|file| describe_conflict(host, file)),
-                );
-                continue;
+                let files = host.conflicts();
+                conflicts.extend(files.iter().map(|file| describe_conflict(host, file)));
             }
-            "directory" => (host.conflicts(), &host.installed),
-            "hosts" if !host.installed.contains_key(CONFIG_FILE) => continue,
-            "hosts" => (host.changes(), &host.wanted),
+            "directory" => {
+                replaced.extend(copy_files(&host.name, &host.conflicts(), &host.installed));
+            }
+            // A host without a configuration has nothing to take.
+            "hosts" if !host.installed.contains_key(CONFIG_FILE) => {}
+            "hosts" => {
+                replaced.extend(copy_files(&host.name, &host.changes(), &host.wanted));
+                take_installed_files(host)?;
+            }
             _ => return Err(refused("'kes_keep' must be 'hosts' or 'directory'")),
-        };
-        replaced.extend(files.iter().filter_map(|file| {
-            Some((
-                format!("{}.{file}", host.name),
-                losing_files.get(*file)?.clone(),
-            ))
-        }));
-
-        if keep == "hosts" {
-            take_installed_files(host)?;
         }
     }
 
@@ -269,6 +277,14 @@ fn resolve_conflicts(
         )));
     }
     Ok(replaced)
+}
+
+/// Copies the files with these `names` from `contents`, and names each copy `NODE.FILE`.
+fn copy_files(node: &str, names: &[&str], contents: &Files) -> Files {
+    names
+        .iter()
+        .filter_map(|file| Some((format!("{node}.{file}"), contents.get(*file)?.clone())))
+        .collect()
 }
 
 /// Names a conflicting `file` and its first differing line, but not its content.
@@ -338,22 +354,26 @@ fn check_dead_hosts(
     Ok(())
 }
 
-fn used_host_problem(name: &str) -> String {
-    format!(
+fn check_free_for_new_node(host: &Host<'_>) -> Result<(), DeploymentError> {
+    if host.is_free_for_new_node() {
+        return Ok(());
+    }
+
+    let name = &host.name;
+    Err(refused(&format!(
         "the host of the new node {name} is in use: it has files that this directory has not \
          deployed. If it is the right host, stop its node, and move the content of /etc/kes and \
          /var/lib/kes away"
-    )
+    )))
 }
 
-/// Checks that secrets go only to members, and to unused hosts that are being installed.
-fn check_members(
+/// Checks that the directory has an active node for each member of the cluster.
+fn check_no_member_is_missing(
     nodes: &Nodes<'_>,
-    hosts: &mut [Host<'_>],
-    cluster: &Result<ClusterStatus, UnknownCluster>,
+    status: &ClusterStatus,
 ) -> Result<(), DeploymentError> {
     let removed = NodeConfig::read_removed(nodes.directory);
-    for member in cluster.iter().flat_map(|status| &status.members) {
+    for member in &status.members {
         let name = &member.name;
         let is_member = |node: &NodeConfig| node.name() == *name;
         if nodes.configs.iter().any(is_member) {
@@ -373,43 +393,82 @@ fn check_members(
         };
         return Err(refused(&problem));
     }
+    Ok(())
+}
+
+/// Checks that secrets go only to members, and to unused hosts that are being installed. Also
+/// updates which nodes count as new.
+fn check_members(
+    nodes: &Nodes<'_>,
+    hosts: &mut [Host<'_>],
+    cluster: &Result<ClusterStatus, UnknownCluster>,
+) -> Result<(), DeploymentError> {
+    if let Ok(status) = cluster {
+        check_no_member_is_missing(nodes, status)?;
+    }
 
     let has_no_data =
         nodes.dead.is_empty() && hosts.iter().all(|host| !host.has_data && !host.is_running);
     for host in hosts {
-        let name = &host.name;
-        let problem = match cluster {
-            Ok(status) if status.member(name).is_some() => {
-                if host.record.has_joined(status.member(name)) {
-                    host.record.is_new = false;
-                }
-                continue;
-            }
-            Err(UnknownCluster::Other) => "the hosts run another cluster".to_owned(),
+        match cluster {
+            Ok(status) => check_host_of_running_cluster(host, status)?,
+            Err(UnknownCluster::Other) => return Err(refused("the hosts run another cluster")),
+            // No host has data, so this is a new cluster unless it has an ID. With an ID, the nodes
+            // wait for their volumes, and keep their roles.
             Err(_) if has_no_data => {
-                // No host has data, so this is a new cluster unless it has an ID. With an ID, the
-                // nodes wait for their volumes, and keep their roles.
                 if !host.config.has("cluster.id") {
                     host.record.is_new = true;
                 }
-                continue;
             }
-            _ if host.record.is_new && host.is_free_for_new_node() => continue,
-            _ if host.record.is_new => used_host_problem(name),
-            Ok(_) => format!(
-                "{name} is not a member. If it was removed, run 'kes cluster remove --if-exists \
-                 {name}'. To add it, run 'kes cluster add --files-only {name}'"
-            ),
-            Err(_) if host.changes().iter().all(|file| host.is_repair_file(file)) => continue,
-            Err(reason) => format!(
-                "{name} gets no secrets while it is unknown whether it is a member: {reason}. \
-                 Start and unseal the nodes that have their data. Only if that data is lost, see \
-                 'Restore a snapshot' in operate/restore.md"
-            ),
-        };
-        return Err(refused(&problem));
+            Err(reason) => check_host_of_unknown_cluster(host, reason)?,
+        }
     }
     Ok(())
+}
+
+/// Checks that `host` has a member, or is free for a new node. A node that has joined in its
+/// intended role no longer counts as new.
+fn check_host_of_running_cluster(
+    host: &mut Host<'_>,
+    status: &ClusterStatus,
+) -> Result<(), DeploymentError> {
+    let name = &host.name;
+    let member = status.member(name);
+    if member.is_some() {
+        if host.record.has_joined(member) {
+            host.record.is_new = false;
+        }
+        return Ok(());
+    }
+
+    if host.record.is_new {
+        return check_free_for_new_node(host);
+    }
+    Err(refused(&format!(
+        "{name} is not a member. If it was removed, run 'kes cluster remove --if-exists {name}'. \
+         To add it, run 'kes cluster add --files-only {name}'"
+    )))
+}
+
+/// Checks that `host` is free for a new node, or gets only files that a repair may need. `reason`
+/// says why the members of the cluster are unknown.
+fn check_host_of_unknown_cluster(
+    host: &Host<'_>,
+    reason: &UnknownCluster,
+) -> Result<(), DeploymentError> {
+    if host.record.is_new {
+        return check_free_for_new_node(host);
+    }
+    if host.changes().iter().all(|file| host.is_repair_file(file)) {
+        return Ok(());
+    }
+
+    let name = &host.name;
+    Err(refused(&format!(
+        "{name} gets no secrets while it is unknown whether it is a member: {reason}. Start and \
+         unseal the nodes that have their data. Only if that data is lost, see 'Restore a \
+         snapshot' in operate/restore.md"
+    )))
 }
 
 /// Checks that the request names a package if one is needed, and that an upgrade has nothing else

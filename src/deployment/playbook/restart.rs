@@ -1,8 +1,11 @@
 //! Decides whether a running node may be restarted.
+//!
+//! A restart is harmless if the other members are healthy, or if the node serves nothing anyway.
+//! Otherwise it needs the operator's consent. It is always refused if it would cost the quorum.
 
 use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;
-use keswick_wire::cluster::ClusterStatus;
+use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use keswick_wire::diagnosis::NodeReport;
 
 /// The phases in which a node serves no key, not even from its cache.
@@ -59,8 +62,10 @@ impl Candidate<'_> {
             Err(reason) => Some(reason),
         };
 
+        if self.serves_nothing {
+            return Ok(Restart::Repair);
+        }
         match problem {
-            _ if self.serves_nothing => Ok(Restart::Repair),
             None => Ok(Restart::Rolling),
             Some(_) if self.may_interrupt => Ok(Restart::Repair),
             Some(problem) => Err(format!(
@@ -83,10 +88,14 @@ fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
         .filter(|voter| voter.reachable && !voter.rejects_leader && !voter.disk_full)
         .collect::<Vec<_>>();
 
-    status.has_quorum()
-        && working.iter().any(|voter| voter.name == name)
-        && working.len() < voters.len()
-        && working.len() - 1 <= voters.len() / 2
+    let is_working_voter = working.iter().any(|voter| voter.name == name);
+    if !status.has_quorum() || !is_working_voter {
+        return false;
+    }
+
+    let has_failed_voter = working.len() < voters.len();
+    let others_are_majority = working.len() - 1 > voters.len() / 2;
+    has_failed_voter && !others_are_majority
 }
 
 /// Returns whether a node's own `report` shows that it serves no key, and holds no entered key
@@ -104,26 +113,35 @@ pub fn unhealthy_members(status: &ClusterStatus, except: &[String]) -> Option<St
         .filter(|member| !except.contains(&member.name));
     let problems = others
         .filter_map(|member| {
-            let problem = match &*member.phase {
-                _ if member.absence_cause() == AbsenceCause::OtherDataDirectory => {
-                    "it lacks its data; mount its volume, or run 'kes cluster replace'"
-                }
-                _ if !member.reachable => &member.error,
-                _ if member.disk_full => "its disk is full",
-                _ if member.rejects_leader => "it rejects the leader",
-                _ if !status.has_quorum() => "there is no quorum",
-                phase if phase.is_empty() || phase == Phase::Ready.as_str() => return None,
-                phase => phase,
-            };
+            let problem = health_problem(status, member)?;
             Some(format!("{} is not healthy: {problem}", member.name))
         })
         .collect::<Vec<_>>();
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
+/// Returns why `member` can't serve requests, or `None` if it can.
+fn health_problem<'a>(status: &ClusterStatus, member: &'a MemberStatus) -> Option<&'a str> {
+    if member.absence_cause() == AbsenceCause::OtherDataDirectory {
+        Some("it lacks its data; mount its volume, or run 'kes cluster replace'")
+    } else if !member.reachable {
+        Some(member.error.as_str())
+    } else if member.disk_full {
+        Some("its disk is full")
+    } else if member.rejects_leader {
+        Some("it rejects the leader")
+    } else if !status.has_quorum() {
+        Some("there is no quorum")
+    } else if member.phase.is_empty() || member.phase == Phase::Ready.as_str() {
+        None
+    } else {
+        Some(member.phase.as_str())
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use keswick_wire::cluster::{ClusterHealth, MemberStatus};
+    use keswick_wire::cluster::ClusterHealth;
 
     use super::*;
 
@@ -151,8 +169,12 @@ mod tests {
 
     #[test]
     fn a_restart_never_costs_the_quorum_and_interrupts_clients_only_on_request() {
-        // `d` is a voter that the operator has named as dead. Without voters, the status is
-        // unknown. `idle` means that the node serves nothing, and `allowed` that it may interrupt.
+        // `voters` has one character for each voter: `+` is reachable, `-` is unreachable, and `d`
+        // is unreachable and named as dead by the operator. The first voter is to be restarted.
+        // Without voters, the status of the cluster is unknown.
+        //
+        // In `facts`, `idle` means that this node serves nothing, and `allowed` that the operator
+        // allows it to interrupt clients. `expected` is a part of the decision or of the refusal.
         for (voters, facts, expected) in [
             ("+", "", "Rolling"),
             ("+++", "", "Rolling"),

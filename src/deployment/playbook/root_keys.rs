@@ -1,4 +1,8 @@
 //! Checks changes of the hosts' root key files, and derives the files of a rotation.
+//!
+//! A root key file has one key per line, either plain or *protected* by an unseal service or by key
+//! shares. The *active* key is the one that encrypts the cluster's data. A rotation adds the new
+//! key, moves it to the first line, and then drops the former key: see [`RotationStage`].
 
 use std::path::Path;
 
@@ -39,8 +43,10 @@ fn parse(host: &Host<'_>, files: &Files) -> Result<Option<RootKeyFile>, Deployme
 fn installed_files(host: &Host<'_>) -> Vec<RootKeyFile> {
     let current_name = host.root_key_file();
     let files = host.installed.iter().filter(|(file, _)| {
-        Some(*file) == current_name.as_ref()
-            || host.record.files.contains_key(*file) && !host.wanted.contains_key(*file)
+        let is_current = Some(*file) == current_name.as_ref();
+        // A deployed file that is no longer wanted may be the root key file under a former name.
+        let is_obsolete = host.record.files.contains_key(*file) && !host.wanted.contains_key(*file);
+        is_current || is_obsolete
     });
     files
         .flat_map(|(file, content)| RootKeyFile::parse(file, content.expose()))
@@ -73,42 +79,52 @@ pub(super) fn check_changes(
 ) -> Result<(), DeploymentError> {
     let mut installed = hosts.iter().map(installed_keys).collect::<Vec<_>>();
     installed.retain(|keys| !keys.is_empty());
-    let is_protected = installed.iter().any(|keys| !keys.iter().any(is_plain));
 
     for host in hosts {
         let has_changed = host
             .root_key_file()
             .is_some_and(|file| host.changes().contains(&&*file));
-        let keys = match parse(host, &host.wanted)? {
-            Some(file) if has_changed => file.protections(),
-            _ => continue,
-        };
-
-        let first = keys[0].id();
-        let some_host_lacks_first = installed
-            .iter()
-            .any(|keys| keys.iter().all(|key| key.id() != first));
-        let problem = match status.map(|status| &status.root_key.key_id) {
-            _ if is_protected && keys.iter().any(is_plain) => {
-                "a plain root key, but the hosts have protected ones".to_owned()
-            }
-            Some(active) if keys.iter().all(|key| key.id().to_string() != *active) => {
-                format!(
-                    "a file without the active root key {active}; to replace that key, use \
-                     rotate-root-key.yml"
-                )
-            }
-            Some(_) if some_host_lacks_first => {
-                format!(
-                    "root key {first} as its first one, before all hosts have that key; deploy it \
-                     as the second line first"
-                )
-            }
-            _ => continue,
-        };
-        return Err(refused(&format!("{} would get {problem}", host.name)));
+        if let Some(file) = parse(host, &host.wanted)?
+            && has_changed
+            && let Some(problem) = problem_of_new_file(&file.protections(), &installed, status)
+        {
+            return Err(refused(&format!("{} would get {problem}", host.name)));
+        }
     }
     Ok(())
+}
+
+/// Describes why no host may get a root key file with `keys`, or returns `None` if that is safe.
+/// `installed` has the current keys of each host. `status` is `None` if no cluster responds.
+fn problem_of_new_file(
+    keys: &[KeyProtection],
+    installed: &[Vec<KeyProtection>],
+    status: Option<&ClusterStatus>,
+) -> Option<String> {
+    let some_host_protects_all = installed.iter().any(|keys| !keys.iter().any(is_plain));
+    if some_host_protects_all && keys.iter().any(is_plain) {
+        return Some("a plain root key, but the hosts have protected ones".to_owned());
+    }
+
+    // The remaining checks only apply to a running cluster.
+    let active = &status?.root_key.key_id;
+    if keys.iter().all(|key| key.id().to_string() != *active) {
+        return Some(format!(
+            "a file without the active root key {active}; to replace that key, use \
+             rotate-root-key.yml"
+        ));
+    }
+
+    let first = keys[0].id();
+    let some_host_lacks_first = installed
+        .iter()
+        .any(|keys| keys.iter().all(|key| key.id() != first));
+    some_host_lacks_first.then(|| {
+        format!(
+            "root key {first} as its first one, before all hosts have that key; deploy it as the \
+             second line first"
+        )
+    })
 }
 
 /// Stores every root key that one of the `hosts` has or gets in the archive of `directory`.
@@ -235,17 +251,20 @@ pub(super) fn advance(
 
         let keys = file.protections();
         check_rotation(&keys, new, status)?;
-        if stage_of(&keys, new.id()) > Some(stage) {
+        let is_further = stage_of(&keys, new.id()).is_some_and(|reached| reached > stage);
+        if is_further {
             continue;
         }
 
+        // Start with the lines of all keys except the new one.
         let mut lines = file
             .keys()
             .filter(|(key, _)| key.id() != new.id())
             .map(|(_, line)| line)
             .collect::<Vec<_>>();
         match stage {
-            // Drop the key of an earlier attempt, which a node may have rejected.
+            // Keep only the first of them. Any other is the key of an earlier attempt, which a node
+            // may have rejected.
             RotationStage::AddKey => lines = vec![lines[0], new_line],
             RotationStage::PreferKey => lines.insert(0, new_line),
             RotationStage::DropFormer if lines.is_empty() => continue,
@@ -256,6 +275,8 @@ pub(super) fn advance(
             }
             RotationStage::DropFormer => lines = vec![new_line],
         }
+
+        // End the file with a line break.
         lines.push("");
         host.wanted
             .insert(name, SecretBytes::new(lines.join("\n").into_bytes()));
@@ -290,6 +311,7 @@ fn check_rotation(
         ));
     }
 
+    // A rotation to another key must be finished before this one begins.
     let first = keys[0].id();
     let root = &status.root_key;
     let is_settled = first.to_string() == root.key_id

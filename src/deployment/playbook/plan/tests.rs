@@ -1,5 +1,8 @@
-//! Table tests of the plan. In the tables, a word stands for a root key file, and a letter for a
-//! key: `a` is a plain key, `A` is that key wrapped by a service, and `S` has key shares.
+//! Fixture for the tests of the plan: a directory with three simulated hosts.
+//!
+//! The tests write a root key file as a word with one letter for each line. `a` is a plain key, `A`
+//! is the same key wrapped by an unseal service, and `S` is the key `s` with key shares. So
+//! `"ab a a"` gives the first host the keys `a` and `b`, and the other two hosts only `a`.
 
 mod failures;
 mod files;
@@ -26,6 +29,15 @@ const NAMES: [&str; 3] = ["node1", "node2", "node3"];
 /// Change that a row of a table makes to a [`Deployment`].
 type Change = fn(&mut Deployment);
 
+/// A row of a table test.
+struct Case {
+    name: &'static str,
+    change: Change,
+    /// Text that [`Deployment::describe_plan`] must contain after the change.
+    expected: &'static str,
+}
+
+/// Returns the root key for which `letter` stands, in either case.
 fn key(letter: char) -> RootKey {
     let bytes = [u8::try_from(letter.to_ascii_lowercase()).unwrap(); 32];
     RootKey::from_bytes(Key256::from_slice(&bytes).unwrap())
@@ -99,6 +111,11 @@ struct Deployment {
 }
 
 impl Deployment {
+    /// Returns a healthy cluster with the leader `node1`, whose nodes share one plain root key.
+    fn healthy() -> Self {
+        Self::new("a a a")
+    }
+
     /// Returns a healthy cluster with the leader `node1`, the active root key `a`, and the three
     /// `root_key_files`.
     fn new(root_key_files: &str) -> Self {
@@ -143,6 +160,7 @@ impl Deployment {
         deployment
     }
 
+    /// Makes the cluster report the key `letter` as its active root key.
     fn activate(&mut self, letter: char) {
         self.status.root_key.key_id = key(letter).id().to_string();
     }
@@ -225,7 +243,8 @@ impl Deployment {
         plan.map_err(|failure| failure.to_string())
     }
 
-    /// Returns the refusal, or the changes in their order followed by the notes.
+    /// Returns the refusal, or the changes in their order followed by the notes. The changes of a
+    /// host look like `node1 [write config.yml; start]`.
     fn describe_plan(&mut self) -> String {
         let describe = |plan: Plan| {
             plan.order
@@ -250,14 +269,23 @@ fn contents(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     }
 }
 
-/// For each row, applies its change to a healthy cluster, and checks that the description of the
-/// plan contains the row's text.
+/// Applies the change of each case to a healthy cluster, and checks the description of the plan.
 #[track_caller]
-fn check_table(rows: &[(Change, &str)]) {
-    for (change, expected) in rows {
-        let mut deployment = Deployment::new("a a a");
-        change(&mut deployment);
+fn check_table(cases: &[Case]) {
+    check_table_from(Deployment::healthy, cases);
+}
+
+/// Works like [`check_table`], but starts each case with the result of `set_up`.
+#[track_caller]
+fn check_table_from(set_up: fn() -> Deployment, cases: &[Case]) {
+    for case in cases {
+        let mut deployment = set_up();
+        (case.change)(&mut deployment);
         let description = deployment.describe_plan();
-        assert!(description.contains(expected), "{expected}: {description}");
+        assert!(
+            description.contains(case.expected),
+            "{}: {description}",
+            case.name
+        );
     }
 }

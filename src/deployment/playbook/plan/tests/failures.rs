@@ -1,4 +1,10 @@
 //! Tests the plans for dead and returning hosts, for a cluster that is down, and for lost files.
+//!
+//! A plan is described as the hosts in their order, each with its changes in brackets, such as
+//! `node2 [write config.yml] node1 []`. The index of `node1` in `hosts` and `members` is 0.
+//!
+//! A root key file is written as one letter for each key. The cluster starts with the plain key
+//! `a`, and `S` is the key `s` with key shares.
 
 use super::*;
 use crate::directory::certificates::{encode_certificates, new_authority};
@@ -6,44 +12,57 @@ use crate::playbook::root_keys::unfinished_erasure;
 
 #[test]
 fn a_dead_host_is_left_out_unless_all_hosts_are_needed() {
-    let rows: &[(Change, &str)] = &[
-        (|_| (), "node2 [] node1 [] WARNING: node3 is left out"),
-        (
-            |cluster| cluster.configure("node1", "# new"),
-            "node1 [write config.yml",
-        ),
-        (
-            |cluster| cluster.dead.push("10.0.0.3".to_owned()),
-            "not the name of a host",
-        ),
-        (
-            |cluster| cluster.request.job = Job::Upgrade,
-            "needs all hosts",
-        ),
-        (
-            |cluster| cluster.write("node1/root.key", &key_file("ab")),
-            "needs all hosts",
-        ),
-        (
-            |cluster| cluster.configure("node1", "  join_secret:\n    file: /run/secret\n"),
-            "needs all hosts",
-        ),
-        (
-            |cluster| {
-                cluster.make_unreachable();
-                cluster.hosts = Default::default();
-            },
-            "node1 gets no secrets",
-        ),
-    ];
-
-    for (change, expected) in rows {
-        let mut cluster = Deployment::new("a a a");
+    let with_dead_host = || {
+        let mut cluster = Deployment::healthy();
         cluster.dead.push("node3".to_owned());
-        change(&mut cluster);
-        let description = cluster.describe_plan();
-        assert!(description.contains(expected), "{expected}: {description}");
-    }
+        cluster
+    };
+
+    check_table_from(
+        with_dead_host,
+        &[
+            Case {
+                name: "nothing changes",
+                change: |_| (),
+                expected: "node2 [] node1 [] WARNING: node3 is left out",
+            },
+            Case {
+                name: "a configuration changes",
+                change: |cluster| cluster.configure("node1", "# new"),
+                expected: "node1 [write config.yml",
+            },
+            Case {
+                name: "an address is named as dead",
+                change: |cluster| cluster.dead.push("10.0.0.3".to_owned()),
+                expected: "not the name of a host",
+            },
+            Case {
+                name: "an upgrade",
+                change: |cluster| cluster.request.job = Job::Upgrade,
+                expected: "needs all hosts",
+            },
+            Case {
+                name: "a second root key is added",
+                change: |cluster| cluster.write("node1/root.key", &key_file("ab")),
+                expected: "needs all hosts",
+            },
+            Case {
+                name: "a join secret is added",
+                change: |cluster| {
+                    cluster.configure("node1", "  join_secret:\n    file: /run/secret\n");
+                },
+                expected: "needs all hosts",
+            },
+            Case {
+                name: "the cluster is down, and the other hosts are empty",
+                change: |cluster| {
+                    cluster.make_unreachable();
+                    cluster.hosts = Default::default();
+                },
+                expected: "node1 gets no secrets",
+            },
+        ],
+    );
 }
 
 /// Removes `node3`, and adds it again with a changed configuration.
@@ -59,10 +78,14 @@ fn add_third_again(cluster: &mut Deployment) {
 
 #[test]
 fn the_digests_of_a_removed_host_count_only_if_its_files_match() {
-    check_table(&[(add_third_again, "node3 [write config.yml; reload")]);
+    check_table(&[Case {
+        name: "the host is as it was left",
+        change: add_third_again,
+        expected: "node3 [write config.yml; reload",
+    }]);
 
     for keep in ["", "directory"] {
-        let mut cluster = Deployment::new("a a a");
+        let mut cluster = Deployment::healthy();
         add_third_again(&mut cluster);
         cluster.request.keep = keep.to_owned();
         cluster.hosts[2]
@@ -80,7 +103,7 @@ fn a_node_of_unknown_membership_gets_ca_certificates_but_no_private_key() {
         (&*certificate, "write ca.crt"),
         (authority.to_pem().expose(), "gets no secrets"),
     ] {
-        let mut cluster = Deployment::new("a a a");
+        let mut cluster = Deployment::healthy();
         cluster.make_unreachable();
         cluster.configure("node1", "audit:\n  syslog:\n    ca: /etc/kes/ca.crt\n");
         cluster.write("node1/ca.crt", content);
@@ -91,23 +114,25 @@ fn a_node_of_unknown_membership_gets_ca_certificates_but_no_private_key() {
 #[test]
 fn lost_and_encrypted_files_reach_no_host() {
     check_table(&[
-        (
-            |cluster| cluster.write("node2/server.key", "$ANSIBLE_VAULT;1.1;AES256\n00"),
-            "ansible-vault decrypt",
-        ),
-        (
-            |cluster| {
+        Case {
+            name: "a file in the directory is encrypted",
+            change: |cluster| cluster.write("node2/server.key", "$ANSIBLE_VAULT;1.1;AES256\n00"),
+            expected: "ansible-vault decrypt",
+        },
+        Case {
+            name: "the directory has lost a deployed file",
+            change: |cluster| {
                 cluster.deploy(1, "server.key", "key");
                 fs::remove_file(cluster.directory.path().join("node2/server.key")).unwrap();
             },
-            "has lost node2/server.key",
-        ),
+            expected: "has lost node2/server.key",
+        },
     ]);
 }
 
 #[test]
 fn a_rotation_names_the_copy_that_it_waits_for() {
-    let mut status = Deployment::new("a a a").status;
+    let mut status = Deployment::healthy().status;
     status.root_key.old_records = vec!["node1".to_owned()];
     status.members[0].other_copies = vec!["/data/before-recovery".to_owned()];
     assert!(
@@ -119,10 +144,12 @@ fn a_rotation_names_the_copy_that_it_waits_for() {
 
 #[test]
 fn another_split_of_the_root_key_causes_a_warning() {
+    // All three hosts have the active key with key shares.
     let mut cluster = Deployment::new("S S S");
     cluster.activate('s');
     assert!(!cluster.describe_plan().contains("key shares"));
 
+    // Each call of `key_file` splits the key into new shares.
     cluster.write("node1/root.key", &key_file("S"));
     assert!(
         cluster

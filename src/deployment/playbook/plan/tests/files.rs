@@ -1,4 +1,7 @@
 //! Tests conflicts between the directory and the hosts, and new certificates and join secrets.
+//!
+//! A plan is described as the hosts in their order, each with its changes in brackets, such as
+//! `node2 [write config.yml] node1 []`. The index of `node1` in `hosts` and `members` is 0.
 
 use keswick_crypto::at_rest::JoinSecret;
 use keswick_node::KeptConfig;
@@ -16,34 +19,44 @@ fn edit_on_host(cluster: &mut Deployment) {
 #[test]
 fn only_named_files_are_deployed_and_only_known_ones_replaced() {
     check_table(&[
-        (
-            |cluster| cluster.configure("node2", "# edited"),
-            "node2 [write config.yml; reload",
-        ),
-        (
-            |cluster| cluster.write("node2/root.key.bak", "x"),
-            "node2 []",
-        ),
-        (
-            |cluster| cluster.deploy(1, "unused.key", "x"),
-            "node2 [remove unused.key",
-        ),
-        (edit_on_host, "node2: config.yml differs from line 15 on"),
-        (
-            |cluster| drop(cluster.hosts[1].files.remove("root.key")),
-            "node2: root.key is missing",
-        ),
-        (
-            |cluster| cluster.request.keep = "both".to_owned(),
-            "refused: 'kes_keep' must be",
-        ),
-        (
-            |cluster| {
+        Case {
+            name: "a configuration is edited in the directory",
+            change: |cluster| cluster.configure("node2", "# edited"),
+            expected: "node2 [write config.yml; reload",
+        },
+        Case {
+            name: "the configuration does not name a new file",
+            change: |cluster| cluster.write("node2/root.key.bak", "x"),
+            expected: "node2 []",
+        },
+        Case {
+            name: "a deployed file is no longer named",
+            change: |cluster| cluster.deploy(1, "unused.key", "x"),
+            expected: "node2 [remove unused.key",
+        },
+        Case {
+            name: "a configuration is edited on its host",
+            change: edit_on_host,
+            expected: "node2: config.yml differs from line 15 on",
+        },
+        Case {
+            name: "a host has lost a file",
+            change: |cluster| drop(cluster.hosts[1].files.remove("root.key")),
+            expected: "node2: root.key is missing",
+        },
+        Case {
+            name: "kes_keep is invalid",
+            change: |cluster| cluster.request.keep = "both".to_owned(),
+            expected: "refused: 'kes_keep' must be",
+        },
+        Case {
+            name: "two hosts are swapped in the inventory",
+            change: |cluster| {
                 cluster.request.keep = "hosts".to_owned();
                 cluster.hosts.swap(0, 1);
             },
-            "refused: the host of node1 has the files of node2",
-        ),
+            expected: "refused: the host of node1 has the files of node2",
+        },
     ]);
 }
 
@@ -52,7 +65,7 @@ fn the_side_that_loses_a_conflict_is_archived() {
     for (keep, winning_suffix, losing_suffix) in
         [("hosts", "# by hand", ""), ("directory", "", "# by hand")]
     {
-        let mut cluster = Deployment::new("a a a");
+        let mut cluster = Deployment::healthy();
         edit_on_host(&mut cluster);
         cluster.request.keep = keep.to_owned();
 
@@ -78,7 +91,7 @@ fn the_side_that_loses_a_conflict_is_archived() {
 
 #[test]
 fn an_interrupted_run_is_continued_without_a_conflict() {
-    let mut cluster = Deployment::new("a a a");
+    let mut cluster = Deployment::healthy();
     cluster.configure("node2", "# edited");
     let plan = cluster.plan().unwrap();
     assert!(cluster.describe_plan().contains("node2 [write config.yml"));
@@ -102,7 +115,7 @@ fn clients_must_trust_a_new_certificate() {
         (&next, "will be locked out"),
         (&foreign, "to all clients first. Nothing was changed"),
     ] {
-        let mut cluster = Deployment::new("a a a");
+        let mut cluster = Deployment::healthy();
         cluster.write("servers.crt", &encode_certificates(&trusted));
         cluster.deploy(0, CERTIFICATE_FILE, &issue(&current));
         cluster.write("node1/server.crt", &issue(issuer));
@@ -127,7 +140,7 @@ fn a_join_secret_is_used_only_after_all_nodes_accept_it() {
         (&[old, new], &[new], false),
     ];
     for (row, (loaded, wanted, is_safe)) in rows.into_iter().enumerate() {
-        let mut cluster = Deployment::new("a a a");
+        let mut cluster = Deployment::healthy();
         for (index, name) in NAMES.into_iter().enumerate() {
             let text = config(name) + "  join_secret:\n    file: /etc/kes/join.secret\n";
             cluster.deploy(index, CONFIG_FILE, &text);

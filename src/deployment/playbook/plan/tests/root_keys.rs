@@ -1,4 +1,9 @@
 //! Tests changes of root key files, and the stages of a rotation.
+//!
+//! A root key file is written as a word with one letter for each line. `a` is a plain key, `A` is
+//! the same key wrapped by an unseal service, and `S` is a key with key shares. Three words are the
+//! files of the three hosts: in `"ab a a"`, only the first host has `b` as its second key. The
+//! cluster's active key is `a`, unless a test activates another one.
 
 use RotationStage::{AddKey, DropFormer, PreferKey};
 
@@ -16,16 +21,22 @@ fn rotation(files: &str, stage: RotationStage, new: &str) -> Deployment {
 #[test]
 fn each_stage_advances_only_the_hosts_that_are_behind() {
     for (before, active, stage, new, after) in [
+        // The first stage: from the start, and after an interruption.
         ("a a a", 'a', AddKey, "b", "ab ab ab"),
         ("ab a a", 'a', AddKey, "b", "ab ab ab"),
+        // The key `c` of an earlier attempt is dropped.
         ("ac ac a", 'a', AddKey, "b", "ab ab ab"),
+        // A host that is further than the stage keeps its file.
         ("ba ab ab", 'a', AddKey, "b", "ba ab ab"),
         ("b ba ba", 'b', AddKey, "b", "b ba ba"),
+        // The new key is wrapped.
         ("a a a", 'a', AddKey, "B", "aB aB aB"),
         ("A A A", 'a', AddKey, "B", "AB AB AB"),
+        // The second stage.
         ("ab ab ab", 'a', PreferKey, "b", "ba ba ba"),
         ("ba ab ab", 'a', PreferKey, "b", "ba ba ba"),
         ("b ba ba", 'b', PreferKey, "b", "b ba ba"),
+        // The third stage.
         ("ba ba ba", 'b', DropFormer, "b", "b b b"),
         ("b ba ba", 'b', DropFormer, "b", "b b b"),
         ("b b b", 'b', DropFormer, "b", "b b b"),
@@ -50,6 +61,7 @@ fn each_stage_advances_only_the_hosts_that_are_behind() {
             assert_eq!(host.files["root.key"], key_file(old), "{row}");
         }
 
+        // Every key that a host had before or has now is archived.
         let archive = root_key_archive::read(deployment.directory.path());
         for letter in [before, after].concat().matches(char::is_alphabetic) {
             let is_archived = archive
@@ -79,18 +91,23 @@ fn a_stage_is_refused_if_it_could_lock_a_node_out_or_expose_a_key() {
     let unreachable: Change = Deployment::make_unreachable;
 
     for (files, change, stage, new, expected) in [
+        // The stage comes too early.
         ("ab ab a", unchanged, PreferKey, "b", "before all hosts"),
         ("ba ba ba", unchanged, DropFormer, "b", "without the active"),
         ("ba ba ba", rotating, DropFormer, "b", "needs the former"),
         ("ba ba ba", old_records, DropFormer, "b", "needs the former"),
+        // A rotation to `c` begins before the one to `b` is finished.
         ("ba ab ab", unchanged, AddKey, "c", "is unfinished"),
         ("ba ba ba", rotating, AddKey, "c", "is unfinished"),
         ("ba ba ba", old_records, AddKey, "c", "is unfinished"),
+        // The new key is unsuitable.
         ("a a a", replaced, AddKey, "b", "has replaced root key"),
         ("a a a", unchanged, AddKey, "bc", "exactly one key"),
         ("A A A", unchanged, AddKey, "b", "a plain root key"),
+        // The playbook can't rotate keys with key shares.
         ("a a a", unchanged, AddKey, "S", "has key shares"),
         ("S S S", unchanged, AddKey, "B", "has key shares"),
+        // The cluster is not ready for a rotation.
         ("a a a", member_down, AddKey, "b", "node2 is not healthy"),
         ("a a a", disk_full, AddKey, "b", "its disk is full"),
         ("a a a", edited, AddKey, "b", "run deploy.yml first"),
@@ -105,12 +122,16 @@ fn a_stage_is_refused_if_it_could_lock_a_node_out_or_expose_a_key() {
 
 #[test]
 fn an_edited_root_key_file_is_deployed_only_if_that_is_safe() {
+    // `edited` is the new file of `node1`. `expected` is a part of the plan or of the refusal.
     for (installed, edited, expected) in [
+        // Safe: wrap the key, drop an unused key, or prefer a key that all hosts have.
         ("a a a", "A", "node1 [write root.key"),
         ("ab ab ab", "a", "node1 [write root.key"),
         ("ab ab ab", "ba", "node1 [write root.key"),
+        // Deployed with a note.
         ("a a a", "ab", "the nodes have several root keys"),
         ("A a a", "A", "has the root key in plain text"),
+        // Refused.
         ("a a a", "b", "without the active root key"),
         ("ab ab a", "ba", "before all hosts have that key"),
         ("A A A", "a", "would get a plain root key"),
