@@ -17,6 +17,8 @@ const CURRENT_SECONDS: u64 = 5 * 60;
 const REPEATED_COUNT_MIN: u64 = 3;
 
 pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
+    // Group the reports of all nodes by client and kind of problem. A problem with one key version
+    // is kept apart from a problem with a whole key.
     let mut by_client = BTreeMap::<_, Vec<_>>::new();
     for (node, report) in &observations.nodes {
         for problem in &report.clients {

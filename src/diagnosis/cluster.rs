@@ -80,12 +80,12 @@ fn two_leaders(observations: &Observations<'_>) -> Option<Finding> {
         .filter(|(name, facts)| facts.leader.as_deref() == Some(name) && is_ready(name))
         .collect::<Vec<_>>();
     let pair = leaders.iter().find_map(|(name, own_facts)| {
-        let other = leaders.iter().find(|(other, facts)| {
-            other != name
-                && facts.cluster_id == own_facts.cluster_id
-                && !own_facts.lags.contains_key(*other)
-        });
-        Some([*name, other?.0])
+        // A leader reports a lag for each of its members.
+        let is_own_member = |other: &str| own_facts.lags.contains_key(other);
+        let (rival, _) = leaders.iter().find(|(other, facts)| {
+            other != name && facts.cluster_id == own_facts.cluster_id && !is_own_member(other)
+        })?;
+        Some([*name, *rival])
     })?;
 
     let message =
@@ -178,6 +178,7 @@ fn slow_links(observations: &Observations<'_>) -> Vec<Finding> {
             .map(move |(to, ms)| (BTreeSet::from([from, to.as_str()]), ms))
     });
 
+    // Both ends may report a link, so keep one entry for each pair of members.
     let distinct_links = links.collect::<BTreeMap<_, _>>();
     let action = "check the network and the load of both; see 'Slow networks and disks' in \
                   deploy/cluster.md";
@@ -273,15 +274,18 @@ fn memory_limit(observations: &Observations<'_>) -> Option<Finding> {
 fn unenforced_memory_limit(observations: &Observations<'_>) -> Option<Finding> {
     let short_nodes = observations.nodes.iter().filter_map(|(name, report)| {
         let facts = report.cluster.as_ref()?;
+        // Skip a limit that the cluster enforces, because the rule `memory_limit` covers it.
+        if facts.memory_limits.contains_key(*name) {
+            return None;
+        }
+
         let (needed, limit) = high_usage(&Usage {
             used: facts.needed_memory?,
-            limit: report
-                .memory
-                .limit
-                .filter(|_| !facts.memory_limits.contains_key(*name)),
+            limit: report.memory.limit,
         })?;
         Some((limit, needed, *name))
     });
+    // Report the node with the smallest limit.
     let (limit, needed, name) = short_nodes.min()?;
 
     let message = format!(

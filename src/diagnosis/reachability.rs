@@ -1,4 +1,7 @@
 //! Findings about servers and members that don't respond, and about the quorum.
+//!
+//! The command queries each given server for a *survey*: the server's own report, and the result of
+//! its call to each other member. A member is *silent* if it has reported to no server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +91,8 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
 ///
 /// An unreachable client address can't be matched to a member, because members don't know each
 /// other's client addresses. If at least as many members are silent as addresses are unreachable,
-/// the addresses are only appended to the findings in `members`.
+/// the addresses probably belong to those members. They then get no findings of their own, and are
+/// appended to the messages of the `members` findings instead.
 fn failed_servers(observations: &Observations<'_>, members: &mut [Finding]) -> Vec<Finding> {
     // A node with another data directory does respond at the member's address.
     let mut silent_names = observations.silent_members();
@@ -114,7 +118,7 @@ fn failed_servers(observations: &Observations<'_>, members: &mut [Finding]) -> V
         })
         .collect::<Vec<_>>();
 
-    let is_explained = (1..=silent_members.len()).contains(&unreachable.len());
+    let is_explained = !unreachable.is_empty() && unreachable.len() <= silent_members.len();
     if is_explained {
         for finding in silent_members {
             finding.message += &format!(
@@ -181,55 +185,77 @@ fn failed_server(failure: &SurveyFailure, observations: &Observations<'_>) -> Fi
 
 /// Returns one finding for each member that another member can't reach.
 fn unreachable_members(observations: &Observations<'_>) -> Vec<Finding> {
-    let mut absent = BTreeMap::<&str, (&SurveyedMember, BTreeSet<&str>)>::new();
+    let mut absent = BTreeMap::<&str, AbsentMember<'_>>::new();
     for survey in current_surveys(observations) {
         for member in survey
             .members
             .iter()
             .filter(|member| member.report.is_none())
         {
-            let (_, callers) = absent
-                .entry(&member.name)
-                .or_insert((member, BTreeSet::new()));
-            callers.insert(&survey.server.name);
+            let entry = absent.entry(&member.name).or_insert(AbsentMember {
+                member,
+                callers: BTreeSet::new(),
+            });
+            entry.callers.insert(&survey.server.name);
         }
     }
 
-    let findings = absent.into_iter().filter_map(|(name, (member, callers))| {
-        let action = match (observations.nodes.get(name), member.absence_cause()) {
-            // The node's startup is blocked, and its own finding has the reason.
-            (Some(report), _) if report.cluster.is_none() => return None,
-            (_, AbsenceCause::Clock) => {
-                "compare the clocks of both nodes, and synchronize them (NTP)"
-            }
-            (_, AbsenceCause::Sealed) => {
-                "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md"
-            }
-            (_, AbsenceCause::OtherDataDirectory) => {
-                "mount its volume; if that is lost, run 'kes cluster replace NAME'"
-            }
-            (_, AbsenceCause::Lookup) => CHECK_NAME_SERVERS,
-            (_, AbsenceCause::HungDisk) => REPAIR_DISK,
-            (Some(_), _) => {
-                "the node runs: check its load and the network; see 'Size and ports' in \
-                 deploy/cluster.md"
-            }
-            (None, AbsenceCause::Stopped) => return Some(stopped_member(member)),
-            (None, AbsenceCause::Other) => {
-                "check the machine and the network; if the node runs, include its address in \
-                 --server"
-            }
-        };
+    absent
+        .into_values()
+        .filter_map(|absent| unreachable_member(observations, absent))
+        .collect()
+}
 
-        let callers = Vec::from_iter(callers).join(", ");
-        let address = &member.address;
-        let message = format!(
-            "cannot be reached at {address} from {callers}: {}",
-            member.error
-        );
-        Some(Finding::new(Warning, "member_unreachable", message, action).on([name]))
-    });
-    findings.collect()
+/// A member that some servers can't reach.
+struct AbsentMember<'a> {
+    /// Result of the first failed call.
+    member: &'a SurveyedMember,
+    /// Names of the servers whose calls have failed.
+    callers: BTreeSet<&'a str>,
+}
+
+/// Returns the finding about an `absent` member, or `None` if another finding has the reason.
+fn unreachable_member(
+    observations: &Observations<'_>,
+    absent: AbsentMember<'_>,
+) -> Option<Finding> {
+    let AbsentMember { member, callers } = absent;
+    let name = member.name.as_str();
+
+    // The member may have reported to another server, or directly to this command.
+    let report = observations.nodes.get(name);
+    let is_startup_blocked = report.is_some_and(|report| report.cluster.is_none());
+    if is_startup_blocked {
+        return None;
+    }
+
+    let action = match member.absence_cause() {
+        AbsenceCause::Clock => "compare the clocks of both nodes, and synchronize them (NTP)",
+        AbsenceCause::Sealed => {
+            "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md"
+        }
+        AbsenceCause::OtherDataDirectory => {
+            "mount its volume; if that is lost, run 'kes cluster replace NAME'"
+        }
+        AbsenceCause::Lookup => CHECK_NAME_SERVERS,
+        AbsenceCause::HungDisk => REPAIR_DISK,
+        AbsenceCause::Stopped | AbsenceCause::Other if report.is_some() => {
+            "the node runs: check its load and the network; see 'Size and ports' in \
+             deploy/cluster.md"
+        }
+        AbsenceCause::Stopped => return Some(stopped_member(member)),
+        AbsenceCause::Other => {
+            "check the machine and the network; if the node runs, include its address in --server"
+        }
+    };
+
+    let callers = Vec::from_iter(callers).join(", ");
+    let address = &member.address;
+    let message = format!(
+        "cannot be reached at {address} from {callers}: {}",
+        member.error
+    );
+    Some(Finding::new(Warning, "member_unreachable", message, action).on([name]))
 }
 
 /// Returns one finding for each queried server to which other members can't connect, although it
@@ -323,6 +349,7 @@ fn paused_members(observations: &Observations<'_>) -> Vec<Finding> {
                 && member.absence_cause() != AbsenceCause::Stopped
         });
 
+    // Several servers may report the same member, so keep one finding for each name.
     silent_members
         .filter_map(|member| {
             let finding = super::node::pauses(member.paused_seconds)?;
@@ -345,7 +372,8 @@ fn quorum(observations: &Observations<'_>) -> Option<Finding> {
 
     let count = format!("{available} of {total} voters can accept changes");
 
-    let Some(spare_voters) = available.checked_sub(total / 2 + 1) else {
+    let majority = total / 2 + 1;
+    let Some(spare_voters) = available.checked_sub(majority) else {
         let action = no_quorum_action(observations);
         let message = format!("no quorum: only {count}");
         return Some(Finding::new(Critical, "no_quorum", message, action).on(missing));

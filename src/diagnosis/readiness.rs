@@ -1,9 +1,13 @@
 //! Findings about why a running server can't serve requests.
+//!
+//! A server reports each reason as a *phase*, with optional details. [`advice`] has the standard
+//! text for each phase, [`not_ready`] adapts it to the server's own report, and [`with_root_cause`]
+//! adapts it to the reports of the other nodes.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::phase::Phase;
 use keswick_base::text::duration::display_seconds;
-use keswick_wire::diagnosis::NodeReport;
+use keswick_wire::diagnosis::{MemberFacts, NodeReport};
 
 use crate::finding::{Finding, Severity};
 use crate::observations::Observations;
@@ -25,22 +29,40 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
                 continue;
             };
             let finding = finding.on([*name]);
-
-            let disks = disks_to_free(observations, report);
             findings.push(match Phase::parse(phase) {
-                Some(
-                    phase @ (Phase::NoQuorum | Phase::Stale | Phase::Starting | Phase::DecryptOnly),
-                ) if !disks.is_empty() && details.is_empty() => {
-                    with_full_disks(finding, phase, &disks)
-                }
-                Some(Phase::NoQuorum) if !waits_for_disk(report) => {
-                    with_silent_leader(observations, name, finding)
-                }
-                _ => finding,
+                Some(phase) => with_root_cause(observations, name, phase, details, finding),
+                None => finding,
             });
         }
     }
     findings
+}
+
+/// Rewrites the `finding` about the node `name`, if other nodes show why it is in `phase`.
+fn with_root_cause(
+    observations: &Observations<'_>,
+    name: &str,
+    phase: Phase,
+    details: &str,
+    finding: Finding,
+) -> Finding {
+    let report = observations.nodes[name];
+
+    // A node that can't catch up with its leader ends up in one of these phases. If it gives no
+    // details, full disks may be the cause.
+    let is_behind = matches!(
+        phase,
+        Phase::NoQuorum | Phase::Stale | Phase::Starting | Phase::DecryptOnly
+    );
+    let disks = disks_to_free(observations, report);
+    if is_behind && details.is_empty() && !disks.is_empty() {
+        return with_full_disks(finding, phase, &disks);
+    }
+
+    if phase == Phase::NoQuorum && !waits_for_disk(report) {
+        return with_silent_leader(observations, name, finding);
+    }
+    finding
 }
 
 /// Returns the nodes whose full disks keep the node of `report` from catching up with its leader.
@@ -58,10 +80,13 @@ fn disks_to_free<'a>(observations: &Observations<'a>, report: &NodeReport) -> Ve
         .values()
         .filter(|report| is_voter(report))
         .partition(|voter| has_full_disk(voter));
+    // A commit needs a majority of voters with space.
     let blocks_commits = full_voters.len() >= voters_with_space.len();
 
     let nodes_to_free = observations.nodes.iter().filter(|(_, other)| {
-        has_full_disk(other) && (other.name == report.name || blocks_commits && is_voter(other))
+        let is_own_disk = other.name == report.name;
+        let is_blocking_voter = blocks_commits && is_voter(other);
+        has_full_disk(other) && (is_own_disk || is_blocking_voter)
     });
     nodes_to_free.map(|(name, _)| *name).collect()
 }
@@ -117,6 +142,7 @@ fn with_silent_leader(observations: &Observations<'_>, name: &str, finding: Find
             .leader
             .as_deref()
     };
+    // Find a contact of `name` such that neither of the two is the leader.
     let witness = observations.contacts_of(name).find_map(|other| {
         let leader = leader_of(other).or(leader_of(name))?;
         (leader != name && leader != other).then_some((other, leader))
@@ -164,6 +190,8 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
             "read the node's log; see repair/messages.md",
         )),
     };
+
+    // A more specific cause overrides the standard action of the phase.
     let action = match phase {
         _ if must_rejoin(report) => REJOIN,
         Some(Phase::NoQuorum) if waits_for_disk(report) => CHECK_DISK,
@@ -177,26 +205,33 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
     };
 
     let mut parts = vec![if details.is_empty() { message } else { details }.to_owned()];
-    if phase == Some(Phase::DiskFull)
-        && let Some(facts) = facts
-        && facts.needed_bytes > 0
-    {
+    if let Some(facts) = facts {
+        parts.extend(further_facts(facts, phase));
+    }
+
+    let severity = Severity::critical_if(phase != Some(Phase::Draining));
+    Some(Finding::new(severity, code, parts.join("; "), action))
+}
+
+/// Describes what else the operator should know about a cluster node in `phase`.
+fn further_facts(facts: &MemberFacts, phase: Option<Phase>) -> Vec<String> {
+    let mut parts = Vec::new();
+    if phase == Some(Phase::DiskFull) && facts.needed_bytes > 0 {
         parts.push(super::node::free_space(facts));
     }
-    if phase == Some(Phase::DiskHung)
-        && let Some(facts) = facts
-    {
+    if phase == Some(Phase::DiskHung) {
         parts.push(format!("a write to {} does not end", facts.directory));
     }
 
-    if let Some(seconds_left) = facts.and_then(|facts| facts.reads_left)
+    let still_serves_keys = matches!(
+        phase,
+        Some(Phase::NoQuorum | Phase::DiskFull | Phase::DiskHung)
+    );
+    if still_serves_keys
+        && let Some(seconds_left) = facts.reads_left
         && seconds_left > 0
-        && matches!(
-            phase,
-            Some(Phase::NoQuorum | Phase::DiskFull | Phase::DiskHung)
-        )
     {
-        let effect = if facts.is_some_and(|facts| facts.decrypts_without_quorum) {
+        let effect = if facts.decrypts_without_quorum {
             "will only decrypt"
         } else {
             "stops serving keys"
@@ -204,13 +239,11 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
         parts.push(format!("{effect} in {}", display_seconds(seconds_left)));
     }
 
-    if let Some(time) = facts.and_then(|facts| facts.complete_as_of) {
+    if let Some(time) = facts.complete_as_of {
         let time = Timestamp::from_seconds(time).to_rfc3339();
         parts.push(format!("its data is complete as of {time}"));
     }
-
-    let severity = Severity::critical_if(phase != Some(Phase::Draining));
-    Some(Finding::new(severity, code, parts.join("; "), action))
+    parts
 }
 
 /// Returns the code, message and action for a node in `phase`, or `None` if the name of the phase

@@ -1,4 +1,9 @@
 //! Names the next step of an unfinished rotation of the root key or the join secret.
+//!
+//! Each member loads a list of root keys and a list of join secrets. A rotation has these steps,
+//! each on all members: add the new secret as the second one, put it first, and remove the *former*
+//! one. Before that removal, a rotation of the root key also makes the new key *active*, which
+//! encrypts the data with it. The lists that the members report show which step is next.
 
 use keswick_wire::diagnosis::{
     ConfiguredSecrets, LoadedSecrets, ROOT_KEY_AS_JOIN_SECRET, SecretFacts,
@@ -36,6 +41,7 @@ impl<'a> SecretLists<'a> {
             .find(|other| *other != id)
     }
 
+    /// Returns whether a member knows that a rotation has replaced the secret `id`.
     fn is_former(&self, id: &String) -> bool {
         self.0.iter().any(|(_, list)| list.former.contains(id))
     }
@@ -49,6 +55,7 @@ impl<'a> SecretLists<'a> {
             .collect()
     }
 
+    /// Returns whether all members have loaded the secret `id`.
     fn is_everywhere(&self, id: &String) -> bool {
         self.0.iter().all(|(_, list)| list.loaded.contains(id))
     }
@@ -68,6 +75,7 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     let is_complete =
         members.len() == observations.nodes.len() && observations.silent_members().is_empty();
 
+    // For each kind of secret, report only the first problem that applies.
     let root_key = not_loaded(&members, ROOT_KEY, "root_key", |files, facts| {
         files.root_keys != facts.root_keys.loaded
     })
@@ -108,6 +116,7 @@ fn not_loaded(
     (!finding.nodes.is_empty()).then_some(finding)
 }
 
+/// Reports that the data is being encrypted with a new root key, or that this was interrupted.
 fn unfinished_encryption(members: &[Member<'_>]) -> Option<Finding> {
     if let Some(member) = members.iter().find(|member| member.facts.runs_rotation) {
         return Some(
@@ -243,6 +252,7 @@ fn join_secret_files(members: &[Member<'_>], is_complete: bool) -> Option<Findin
             .map(|member| (member.name, &member.facts.join_secrets))
             .collect(),
     );
+    // Choose the secret that all members should have first: preferably one that is not former.
     let first = lists
         .first_secrets()
         .find(|first| !lists.is_former(first))

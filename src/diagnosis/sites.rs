@@ -1,4 +1,7 @@
 //! Findings about a cluster with two sites.
+//!
+//! One site has all voters, and the other one follows it. In a *takeover*, the second site
+//! continues alone, and excludes the nodes of the first one, which must later *rejoin*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +23,9 @@ pub(crate) const REJOIN: &str =
 pub(crate) fn must_rejoin(report: &NodeReport) -> bool {
     let is_excluded = report.not_ready.contains_key(Phase::Excluded.as_str());
     report.cluster.as_ref().is_some_and(|facts| {
-        !facts.site.is_empty() && (is_excluded || facts.rejects_leader && !facts.voter)
+        let has_site = !facts.site.is_empty();
+        let is_diverged_learner = facts.rejects_leader && !facts.voter;
+        has_site && (is_excluded || is_diverged_learner)
     })
 }
 

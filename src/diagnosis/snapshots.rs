@@ -41,10 +41,12 @@ impl KeyBackup {
                 .nodes
                 .values()
                 .any(|report| report.cluster.is_none());
-        let uncertainty = match members().find_map(|facts| uncertainty_of(facts, verified)) {
-            _ if verified >= keys => None,
-            None if is_any_unknown => Some("a member does not report its snapshots"),
-            reason => reason,
+        let uncertainty = if verified >= keys {
+            None
+        } else {
+            members()
+                .find_map(|facts| uncertainty_of(facts, verified))
+                .or(is_any_unknown.then_some("a member does not report its snapshots"))
         };
 
         Self {
@@ -68,7 +70,10 @@ fn verified_keys(facts: &MemberFacts) -> Option<u64> {
     // Older releases count downloaded snapshots as backups, and report no separate number.
     let includes_download =
         facts.keys_only_downloaded.is_none() && facts.snapshot_downloaded.is_some();
-    facts.keys_with_backup.filter(|_| !includes_download)
+    if includes_download {
+        return None;
+    }
+    facts.keys_with_backup
 }
 
 /// Returns why a member may have a backup of more than `verified` keys, or `None` if it has none.
@@ -231,33 +236,39 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
     let download = youngest_age(|facts| facts.snapshot_downloaded)
         .map(|age| format!("; a snapshot was downloaded {age} ago, and its storage is unknown"));
 
-    let overdue_per_member = members.filter_map(|(now, facts)| {
-        let scheduled = facts.snapshots.as_ref()?;
-        Some(scheduled.age(now).saturating_sub(GRACE_SECONDS) / 2 > scheduled.interval)
-    });
-    // `None` means that no member has a schedule.
-    let are_all_overdue = overdue_per_member.reduce(|all, is_overdue| all && is_overdue);
-    let (severity, action) = match are_all_overdue {
-        Some(true) => (
+    // One entry for each member that has a schedule.
+    let are_overdue = members
+        .filter_map(|(now, facts)| Some(is_overdue(facts.snapshots.as_ref()?, now)))
+        .collect::<Vec<_>>();
+    let (severity, action) = if are_overdue.is_empty() {
+        (
+            Note,
+            "set `cluster.snapshots`, unless a job saves snapshots; see operate/backup.md",
+        )
+    } else if are_overdue.iter().all(|overdue| *overdue) {
+        (
             Warning,
             "scheduled snapshots are overdue; see 'KesSnapshotTooOld' in repair/alerts.md",
-        ),
-        Some(false) if backup.without_verified_backup > 0 => (
+        )
+    } else if backup.without_verified_backup > 0 {
+        (
             Note,
             "wait for the next scheduled snapshot, or run 'kes cluster snapshot save FILE' and \
              check its exit code",
-        ),
-        Some(false) => (
+        )
+    } else {
+        (
             Note,
             "keep copies of the snapshots and of the root key in other places; 'kes cluster \
              snapshot ls' lists the files",
-        ),
-        None => (
-            Note,
-            "set `cluster.snapshots`, unless a job saves snapshots; see operate/backup.md",
-        ),
+        )
     };
 
     let message = format!("{backup}; {age}{}", download.unwrap_or_default());
     Some(Finding::new(severity, "snapshot_age", message, action))
+}
+
+/// Returns whether a member's latest snapshot is older than two intervals plus [`GRACE_SECONDS`].
+fn is_overdue(scheduled: &ScheduledSnapshots, now: i64) -> bool {
+    scheduled.age(now).saturating_sub(GRACE_SECONDS) / 2 > scheduled.interval
 }

@@ -1,4 +1,7 @@
 //! Tests the rules on constructed reports.
+//!
+//! The cluster has the members `a`, `b` and `c`. Most tests start from [`healthy`] reports, and
+//! move one fact across the threshold of its rule.
 
 use keswick_wire::diagnosis::{
     AuditFacts, ClientProblemKind, ClientProblemSummary, FolderFacts, LoadedSecrets, MemberFacts,
@@ -11,6 +14,8 @@ use crate::Severity::{Critical, Note, Warning};
 const NOW: i64 = 1_800_000_000;
 const DAY: i64 = 86_400;
 
+/// Returns a report without findings. Its memory, open files, disk space and certificate are just
+/// short of a warning.
 fn healthy(name: &str) -> NodeReport {
     let usage = Usage {
         used: 79,
@@ -37,6 +42,8 @@ fn healthy(name: &str) -> NodeReport {
     }
 }
 
+/// Returns the survey of `server`. `others` has the name of each other voter, and its report if it
+/// responds.
 fn survey(server: NodeReport, others: [(&str, Option<NodeReport>); 2]) -> Survey {
     let member = |(name, report): (&str, _)| SurveyedMember {
         name: name.to_owned(),
@@ -103,6 +110,7 @@ fn assert_findings(expected: &[(Severity, &str)], change: impl FnOnce(&mut NodeR
             include_str!("../docs/repair/diagnosis.md").contains(&format!("`{code}`")),
             "{code}"
         );
+        // If the action ends with "'HEADING' in PAGE", that page must have the heading.
         if let Some((before, page)) = action.rsplit_once("' in ") {
             let heading = before.rsplit('\'').next().expect("a heading");
             let text =
@@ -375,10 +383,9 @@ fn a_silent_member_is_reported_as_paused_or_as_stopped() {
     let findings = |error: &str| {
         let mut first_survey = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
         facts(&mut first_survey.server).required_release = Some("0.2.0".to_owned());
-        (
-            first_survey.members[0].error,
-            first_survey.members[0].paused_seconds,
-        ) = (error.to_owned(), 60);
+        let silent_member = &mut first_survey.members[0];
+        silent_member.error = error.to_owned();
+        silent_member.paused_seconds = 60;
         findings_of([first_survey.clone(), first_survey])
     };
     let paused = findings("no response within 1s");
@@ -426,8 +433,10 @@ fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them
 
 #[test]
 fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
-    // The keys with a backup and the downloaded keys that one member reports, whether all members
-    // respond, and the result.
+    // The cluster has three keys, and `a` has one of them in a scheduled snapshot. `b` reports the
+    // number of keys that it has `saved` in a scheduled snapshot, and of those that were only
+    // `downloaded`. `c` responds if `all_respond` is set. `expected` is the number of keys without
+    // a backup, or `None` if it is unknown.
     for (saved, downloaded, all_respond, expected) in [
         (Some(0), Some(1), true, Some(2)),
         (Some(2), Some(0), true, Some(1)),
@@ -514,7 +523,8 @@ fn an_interrupted_rotation_is_a_warning() {
 
 #[test]
 fn the_next_step_follows_from_the_root_keys_of_all_members() {
-    // Each letter is a root key: the active one, a new one, or a former one.
+    // `files` has the root keys of each member in their order, one letter for each key: `a` is the
+    // active key, `n` a new one, and `f` a former one. `step` is a part of the expected action.
     for (files, step) in [
         (["an", "a", "a"], "step 2"),
         (["an", "an", "an"], "step 3"),
@@ -524,7 +534,7 @@ fn the_next_step_follows_from_the_root_keys_of_all_members() {
         (["fa", "fa", "fa"], "a rotation has replaced the first key"),
     ] {
         let [a, b, c] = [0, 1, 2].map(|index| {
-            let mut node = healthy(&"abc"[index..=index]);
+            let mut node = healthy(["a", "b", "c"][index]);
             let root_keys = LoadedSecrets {
                 loaded: files[index].chars().map(String::from).collect(),
                 former: vec!["f".to_owned()],
@@ -633,6 +643,8 @@ fn a_voter_without_a_quorum_because_of_its_slow_disk_counts_as_failed() {
 
 #[test]
 fn stopped_reads_name_the_disks_to_free() {
+    // Returns the message about each node, if all have stopped reads and the disks of `full` are
+    // full. Two full disks also cost the quorum.
     let messages = |full: &[&str]| {
         let [a, b, c] = ["a", "b", "c"].map(|name| {
             let mut report = healthy(name);
