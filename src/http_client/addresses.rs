@@ -1,4 +1,7 @@
 //! Tracks which of the addresses of a service requests try first.
+//!
+//! Callers count up from the preferred index as they try further addresses, so an index wraps
+//! around at the end of the list. A *change* is any request that is not a read.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};

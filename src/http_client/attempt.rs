@@ -44,6 +44,7 @@ impl HttpClient {
         let began = Instant::now();
         let attempt_deadline = deadline.min(began + limit);
 
+        // Track a change, so that the caller can tell later whether it may have taken effect.
         let write = (!request.is_read()).then(Write::begin);
         let client = self.connections.client(is_fresh);
         let result = timeout_at(attempt_deadline, self.exchange(request, address, &client))
@@ -53,7 +54,8 @@ impl HttpClient {
                 Err(RemoteError::TimedOut { origin, limit })
             });
 
-        // With 501 and 507, a service refuses a change before it begins.
+        // Settle the write if its effect is known. Otherwise it stays recorded as unknown. 501 and
+        // 507 are server errors, but a service sends them before it begins a change.
         let status = result.as_ref().map(|response| response.status);
         let is_effect_known =
             matches!(status, Ok(501 | 507)) || !retry::may_have_been_done(&result);
@@ -65,12 +67,15 @@ impl HttpClient {
             self.connections.discard_pool(&client, &self.settings);
         }
 
+        // An address is silent if it has kept the request waiting, and then sent no response.
         let is_silent = result.as_ref().is_err_and(RemoteError::is_transport_error)
             && began.elapsed() > self.hedging.delay();
         self.addresses.set_silent(address, is_silent);
         result
     }
 
+    /// Sends `request` and reads the response. Sends it again after an expired connection or a
+    /// redirect.
     async fn exchange(
         &self,
         request: &Request,
@@ -142,6 +147,7 @@ impl HttpClient {
         Resolver::system().prefetch(&hosts).await;
     }
 
+    /// Returns the host that a request for `url` connects to, which may be a proxy.
     fn dialed_host(&self, url: &Url) -> String {
         if self.settings.uses_proxy {
             http_proxy::dialed_host(url)
@@ -230,6 +236,8 @@ async fn read(mut response: Response, request: &Request) -> Result<RemoteRespons
     ));
 
     let is_acceptable = match request.partial_read {
+        // A partial read keeps whatever has arrived, so neither its timeout nor the size limit is
+        // an error.
         Some(time) => {
             if let Ok(result) = timeout(time, read_body(&mut response, &mut body, limit)).await {
                 result?;

@@ -1,5 +1,10 @@
 //! HTTP client for one remote service, with connection pooling, retries, failover and a circuit
 //! breaker.
+//!
+//! A request passes the circuit breaker, waits for a *slot* (the limit on concurrent requests), and
+//! then tries the service's addresses in turn, starting with the *preferred* one. A *failover*
+//! makes another address the preferred one, and a *fail-back* returns to an earlier one. A slow
+//! read is also sent to the next address, which is called a *hedge*.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -337,6 +342,8 @@ impl HttpClient {
         self.addresses.get(self.addresses.preferred())
     }
 
+    /// Tries the addresses in turn, until a result is final, or the attempts or the time run out.
+    /// `is_probe` is set for the probe of a half-open circuit, which tries each address only once.
     async fn send_with_retries(
         &self,
         request: &Request,
@@ -358,11 +365,15 @@ impl HttpClient {
         } else {
             self.addresses.first_for_change()
         };
+        // Whether an attempt before the current one may have taken effect.
         let mut may_have_been_done = false;
-        // `rejection` is the last response of a server that works, but can't serve this request.
+        // The last response of a server that works, but can't serve this request.
         let mut rejection: Option<RemoteResponse> = None;
         for attempt in 1.. {
+            // Once all addresses have been tried, use new connections.
             let is_fresh = attempt > address_count;
+            // With a rejection to fall back on, don't wait long for an address that gave no
+            // response last time.
             let (responder, result) = if rejection.is_some() && self.addresses.is_silent(index) {
                 Box::pin(self.brief_attempt(request, index, deadline)).await
             } else {
@@ -379,6 +390,7 @@ impl HttpClient {
             let may_retry = retry::is_retry_allowed(request.retry_policy, &result);
             match failure {
                 None if result.is_ok() => {
+                    // Prefer the address that has responded, if it is not the preferred one yet.
                     self.addresses.fail_over(first, index);
                     self.addresses.record_success(request.is_read());
                 }
@@ -389,34 +401,25 @@ impl HttpClient {
                 Some(FailureScope::Request) => self.addresses.record_failed_change(index),
                 Some(FailureScope::Service) => self.addresses.fail_over(index, index + 1),
             }
-            index += usize::from(failure.is_some());
+            if failure.is_some() {
+                index += 1;
+            }
 
-            let pause = match failure {
-                _ if attempt >= attempts_max || !may_retry => None,
-                // No pause is needed, because the next address has not been tried yet.
-                Some(_) if attempt < address_count => Some(Duration::ZERO),
-                _ if retry::is_retryable(&result) => retry::pause(attempt, &result),
-                _ => None,
+            let backoff = if attempt >= attempts_max || !may_retry {
+                None
+            } else if failure.is_some() && attempt < address_count {
+                // No backoff is needed, because the next address has not been tried yet.
+                Some(Duration::ZERO)
+            } else if retry::is_retryable(&result) {
+                retry::pause(attempt, &result)
+            } else {
+                None
             };
-            let Some(retry_at) = pause
-                .map(|pause| Instant::now() + pause)
-                .filter(|time| *time < deadline)
-            else {
-                // The service as a whole is not down if one of its servers has responded.
-                let result = match rejection {
-                    Some(response) if failure == Some(FailureScope::Service) => {
-                        may_have_been_done |= retry::may_have_been_done(&result);
-                        Ok(response)
-                    }
-                    _ => result,
-                };
-                return match result {
-                    Ok(response) => Ok(RemoteResponse {
-                        may_have_been_done,
-                        ..response
-                    }),
-                    Err(error) => Err(error.after_earlier_attempts(may_have_been_done)),
-                };
+            let retry_at = backoff
+                .map(|backoff| Instant::now() + backoff)
+                .filter(|time| *time < deadline);
+            let Some(retry_at) = retry_at else {
+                return final_result(result, failure, rejection, may_have_been_done);
             };
 
             may_have_been_done |= retry::may_have_been_done(&result);
@@ -440,8 +443,8 @@ impl HttpClient {
         }
     }
 
-    /// Waits until the concurrency limit allows another request, and returns the deadline of the
-    /// request. Fails if the queue is full or the wait takes too long.
+    /// Waits until the concurrency limit allows another request, and returns the permits that the
+    /// request must hold, and its deadline. Fails if the queue is full or the wait takes too long.
     async fn acquire_slot(&self) -> Result<([SemaphorePermit<'_>; 2], Instant), RemoteError> {
         let began = Instant::now();
         let timeout = self.settings.request_timeout;
@@ -460,5 +463,35 @@ impl HttpClient {
         // service.
         let after_attempt = Instant::now() + self.settings.attempt_timeout.min(timeout);
         Ok(([place, slot], after_attempt.max(began + timeout)))
+    }
+}
+
+/// Returns the result of a request whose last attempt has ended with `last_result` and `failure`.
+///
+/// `rejection` is an earlier response of a server that works, but couldn't serve the request.
+/// `may_have_been_done` says whether an attempt before the last one may have taken effect.
+fn final_result(
+    last_result: Result<RemoteResponse, RemoteError>,
+    failure: Option<FailureScope>,
+    rejection: Option<RemoteResponse>,
+    may_have_been_done: bool,
+) -> Result<RemoteResponse, RemoteError> {
+    // Prefer the rejection to the failure of a server, because the service as a whole is not down
+    // if one of its servers has responded.
+    if failure == Some(FailureScope::Service)
+        && let Some(response) = rejection
+    {
+        return Ok(RemoteResponse {
+            may_have_been_done: may_have_been_done || retry::may_have_been_done(&last_result),
+            ..response
+        });
+    }
+
+    match last_result {
+        Ok(response) => Ok(RemoteResponse {
+            may_have_been_done,
+            ..response
+        }),
+        Err(error) => Err(error.after_earlier_attempts(may_have_been_done)),
     }
 }

@@ -156,11 +156,13 @@ impl HttpClient {
             return original.await;
         }
 
+        // Each read earns one credit for hedges. No hedge is needed if the response comes in time.
         hedging.change_credit(|credit| (credit < hedging.credit_max).then_some(credit + 1));
         if let Ok(completed) = timeout(hedging.delay(), &mut original).await {
             return completed;
         }
 
+        // Decides whether a response ends the wait for all other attempts.
         let is_final = |index, response: &RemoteResponse| match response.status {
             // The caller retries these at the same address, so a silent hedge must not delay them.
             429 | 500 => index == first,
@@ -169,14 +171,20 @@ impl HttpClient {
             _ => is_good(response),
         };
 
+        // Race the original attempt against hedges to the following addresses, which start one by
+        // one. `Either` only gives the two kinds of futures a common type.
         let mut in_flight = FuturesUnordered::from_iter([Either::Left(original)]);
         let mut next = first + 1;
-        let mut pause = Duration::ZERO;
+        let mut next_hedge_delay = Duration::ZERO;
+        // Result of the original attempt. The error is a placeholder until that attempt completes.
         let mut first_result = Err(RemoteError::Overloaded);
+        // Addresses whose hedges are still in flight.
         let mut hedged_indexes = Vec::new();
         loop {
-            // Once the first address has rejected the request, don't wait for silent ones.
-            if first_result.is_ok()
+            // A response in `first_result` was not final, so the first address has rejected the
+            // request. Return it rather than wait for silent addresses.
+            let is_rejected = first_result.is_ok();
+            if is_rejected
                 && hedged_indexes
                     .iter()
                     .all(|index| self.addresses.is_silent(*index))
@@ -185,20 +193,22 @@ impl HttpClient {
             }
 
             let hedge_permit = async move {
-                sleep(pause).await;
+                sleep(next_hedge_delay).await;
                 hedging.admit().await
             };
             tokio::select! {
                 biased;
                 completed = in_flight.next() => match completed {
+                    // All attempts have failed.
                     None => return (first, first_result),
                     Some((index, Ok(response))) if is_final(index, &response) => {
                         return (index, Ok(response));
                     }
                     Some((index, result)) if index == first => first_result = result,
+                    // A hedge has failed, so start the next one without a delay.
                     Some((index, _)) => {
                         hedged_indexes.retain(|other| *other != index);
-                        pause = Duration::ZERO;
+                        next_hedge_delay = Duration::ZERO;
                     }
                 },
                 slot = hedge_permit, if next < first + self.addresses.count() => {
@@ -208,7 +218,7 @@ impl HttpClient {
                     }));
                     hedged_indexes.push(next);
                     next += 1;
-                    pause = hedging.delay();
+                    next_hedge_delay = hedging.delay();
                 }
             }
         }
@@ -256,22 +266,27 @@ impl HttpClient {
         });
 
         let mut in_flight = FuturesUnordered::new();
-        let mut last = (first, Err(RemoteError::Overloaded));
+        // The error is a placeholder until the first probe completes.
+        let mut last_result = Err(RemoteError::Overloaded);
+        let mut last_index = first;
         loop {
+            // Start the next probe whenever one has failed, or none has completed within the delay.
             in_flight.extend(probes.next());
             let Ok(completed) = timeout(self.hedging.delay(), in_flight.next()).await else {
                 continue;
             };
             let Some((index, result, time)) = completed else {
-                return last;
+                return (last_index, last_result);
             };
 
             if result.as_ref().is_ok_and(is_good) {
                 self.hedging.record_probe(time);
                 return (index, result);
             }
-            if result.is_ok() || last.1.is_err() {
-                last = (index, result);
+            // Never replace a response with an error.
+            if result.is_ok() || last_result.is_err() {
+                last_index = index;
+                last_result = result;
             }
         }
     }

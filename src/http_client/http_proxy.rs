@@ -73,8 +73,10 @@ impl ProxySettings {
         // In a CGI program, the client of the web server controls `HTTP_PROXY`.
         let is_cgi = variable("REQUEST_METHOD").is_some();
         let proxy = |name| {
-            let value = values(name).into_iter().flatten().next();
-            let value = value.filter(|value| !value.is_empty() && !is_cgi)?;
+            let value = values(name).into_iter().flatten().next()?;
+            if value.is_empty() || is_cgi {
+                return None;
+            }
             Some(if value.contains("://") {
                 value
             } else {
@@ -82,7 +84,8 @@ impl ProxySettings {
             })
         };
 
-        // Other programs share this variable, and it often names a SOCKS proxy. Go ignores it.
+        // Use `ALL_PROXY` only if it names an HTTP proxy. It often names a SOCKS proxy for other
+        // programs, which did no harm with MinIO KES, because Go ignores the variable.
         let fallback_proxy =
             proxy("ALL_PROXY").filter(|url| url.to_lowercase().starts_with("http"));
 
@@ -143,11 +146,16 @@ fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
     }
 
     let domain = pattern.trim_start_matches('*').trim_start_matches('.');
-    match host.strip_suffix(domain).filter(|_| !domain.is_empty()) {
-        Some("") => !pattern.starts_with('*'),
-        Some(subdomain) => subdomain.ends_with('.'),
-        None => false,
+    if domain.is_empty() {
+        return false;
     }
+
+    // Every pattern matches the subdomains, but `*.example.com` doesn't match `example.com` itself.
+    if host == domain {
+        return !pattern.starts_with('*');
+    }
+    host.strip_suffix(domain)
+        .is_some_and(|subdomain| subdomain.ends_with('.'))
 }
 
 /// Returns whether the first `bits` bits of two addresses are equal, or `None` if they can't be

@@ -377,18 +377,22 @@ impl<L: Authenticator> SessionInner<L> {
         rejected_token: &Arc<Token<L::Secret>>,
     ) -> Result<Option<Arc<Token<L::Secret>>>, RemoteError> {
         let mut backoff = self.backoff.lock().await;
-        match self.usable_token() {
+        if let Some(current) = self.usable_token() {
             // Another request has logged in again in the meantime.
-            Some(current) if !Arc::ptr_eq(&current, rejected_token) => return Ok(Some(current)),
-            Some(_) if Instant::now() < backoff.no_relogin_before => return Ok(None),
-            Some(_)
-                if Instant::now() >= backoff.not_before
-                    && untracked(self.login.is_token_valid(&rejected_token.secret)).await =>
-            {
+            if !Arc::ptr_eq(&current, rejected_token) {
+                return Ok(Some(current));
+            }
+            if Instant::now() < backoff.no_relogin_before {
+                return Ok(None);
+            }
+
+            // A token that the service confirms as valid lacks a permission, and so would a new
+            // one. Don't query the service during the backoff after a failed login.
+            let may_query = Instant::now() >= backoff.not_before;
+            if may_query && untracked(self.login.is_token_valid(&rejected_token.secret)).await {
                 backoff.record_relogin_result(false);
                 return Ok(None);
             }
-            _ => {}
         }
 
         tracing::info!(
@@ -442,7 +446,8 @@ impl<L: Authenticator> SessionInner<L> {
 
         let now = Instant::now();
         let retry_at = backoff.next_attempt_at(token.may_be_renewed());
-        if token.refresh_at().is_none_or(|at| now < at.max(retry_at)) {
+        let is_due = token.refresh_at().is_some_and(|at| now >= at.max(retry_at));
+        if !is_due {
             return;
         }
 
@@ -474,6 +479,8 @@ impl<L: Authenticator> SessionInner<L> {
         }
     }
 
+    /// Stores the token from a login or renewal, or starts the backoff after its failure. For a
+    /// renewal, `full_lifetime` is the lifetime that the original login has granted.
     fn record_login_result(
         &self,
         backoff: &mut LoginBackoff,
@@ -553,6 +560,8 @@ impl LoginBackoff {
         }
     }
 
+    /// Records whether the service accepts requests after a rejected token was replaced. If not,
+    /// delays the next such login.
     fn record_relogin_result(&mut self, is_accepted: bool) {
         if is_accepted {
             self.failed_relogins = 0;

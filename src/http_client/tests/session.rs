@@ -44,7 +44,7 @@ impl Service {
             lifetime,
             renewable_for: None,
             renewal_failure: refused(403),
-            permits: Semaphore::new(usize::MAX >> 4),
+            permits: Semaphore::new(Semaphore::MAX_PERMITS / 2),
             failing_until: AtomicUsize::new(0),
             failure: unreachable(),
             is_token_valid: false,
