@@ -205,7 +205,7 @@ fn missing_rights_for_a_check_give_a_note_and_no_question() {
 #[ignore = "slow: .ci/run runs it"]
 async fn a_check_that_runs_out_of_time_says_so_and_asks_at_a_terminal() {
     let cluster = NewCluster::init(1);
-    cluster.succeeds(r#"{ echo policy:; printf '  app-%s: {allow: [/v1/status]}\n' {1..150}; } >>"$1/node1/config.yml""#);
+    cluster.succeeds(r#"{ echo policy:; printf '  app-%s: {allow: [/v1/status]}\n' {1..1300}; } >>"$1/node1/config.yml""#);
     let (cluster, _server) = cluster.start_single_node();
     cluster.succeeds(&format!("{GRANT} store --keys 'store*'; kes key create store-default a b; kes key rotate store-default"));
 
