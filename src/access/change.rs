@@ -1,5 +1,11 @@
 //! Runs requests that change state. A change continues if the client disconnects, and always gets
 //! an audit record.
+//!
+//! The change runs in its own task, which takes over the request's audit record:
+//!
+//! - If the change succeeds, the task writes the record.
+//! - If it fails, the task hands the record back to the request, which knows the final status.
+//! - If it fails and the request is gone, the record is dropped, which submits it.
 
 use std::future::Future;
 use std::time::Instant;
@@ -22,12 +28,14 @@ use crate::request::{Failure, Request, is_result_unknown, mark_result_unknown, o
 /// the client has disconnected.
 struct PendingAuditRecord {
     audit_log: AuditLog,
+    /// The record, or `None` once it is written or handed back to the request.
     record: Option<RequestRecord<'static>>,
     /// Whether the client is unknown, meaning that it has no policy and is not the admin. Audit
     /// records for its failed requests are rate-limited. Successful changes, such as submitting a
     /// key share, are always recorded.
     is_unknown_client: bool,
     received: Instant,
+    /// The writes of the change. They show whether a failed change may still have been made.
     effects: Effects,
 }
 
@@ -74,15 +82,19 @@ impl PendingAuditRecord {
 
 impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
-        if let Some(mut record) = self.record.take()
-            && (!self.is_unknown_client
-                || self.audit_log.should_record_unknown_client(record.outcome))
-        {
-            if is_result_unknown(&self.effects, record.status) {
-                mark_result_unknown(&mut record);
-            }
-            self.audit_log.submit(&record);
+        let Some(mut record) = self.record.take() else {
+            return;
+        };
+        let is_rate_limited =
+            self.is_unknown_client && !self.audit_log.should_record_unknown_client(record.outcome);
+        if is_rate_limited {
+            return;
         }
+
+        if is_result_unknown(&self.effects, record.status) {
+            mark_result_unknown(&mut record);
+        }
+        self.audit_log.submit(&record);
     }
 }
 
@@ -104,6 +116,7 @@ impl Request<'_> {
 
     /// Hands the audit record back to the request after a failed change.
     fn reattach_record(&self, mut change: PendingAuditRecord) {
+        // Discard the detached record, so that dropping `change` submits nothing.
         change.record = None;
         self.is_record_pending.set(true);
     }
@@ -212,24 +225,28 @@ impl Guard {
         let mut record = request.detach_record(effects);
         let (sender, receiver) = oneshot::channel();
 
-        // The work counts as a write while it runs, because it outlasts a timeout of the request.
+        // The work continues if the request times out. Count it as an unfinished write until it
+        // ends, so that such a request reports that the change may still be made.
         let write = effects.begin_write();
         let work = effects.track(work);
 
-        // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its
-        // connections close.
         let task = async move {
             let result = work.await;
             write.settle(result.is_ok());
 
             let version = result.as_ref().ok().and_then(version).map(Detail::Text);
-            if let Some((pending, version)) = record.as_mut().zip(version) {
+            if let Some(pending) = &mut record
+                && let Some(version) = version
+            {
                 pending.finish_record(|record| record.details.push(("version", version)));
             }
 
             let event = result.as_ref().ok().and_then(make_event);
-            let response = record_change_result(result, record, !sender.is_closed()).await;
+            let is_client_connected = !sender.is_closed();
+            let response = record_change_result(result, record, is_client_connected).await;
 
+            // Without an event, hold the slot until after the `send` below, which may submit the
+            // audit record. Shutdown must not close the audit log before that.
             let unused_slot = match event {
                 Some(event) => {
                     event_slot.record(event);
@@ -243,6 +260,9 @@ impl Guard {
             let _ = sender.send(response);
             drop(unused_slot);
         };
+
+        // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its
+        // connections close.
         drop(task::spawn_unsupervised_on(
             &self.runtime,
             with_current_request(task.in_current_span()),

@@ -72,6 +72,8 @@ impl KeyPart {
 pub struct ClientProblems {
     with_rights: Mutex<Tables>,
     without_rights: Mutex<Tables>,
+    /// Number of problems since the start, indexed by kind. `ClientProblemKind::Other` has no
+    /// entry.
     totals: [AtomicU64; ClientProblemKind::ALL.len()],
 }
 
@@ -86,14 +88,15 @@ impl ClientProblems {
     /// its limit of lines.
     pub fn record(&self, problem: &ClientProblem<'_>, now: Instant) -> bool {
         let mut tables = self.tables(problem.has_rights);
-        let count = match self.totals.get(problem.kind as usize) {
+        let recent_count = match self.totals.get(problem.kind as usize) {
             Some(total) => {
                 total.fetch_add(1, Ordering::Relaxed);
                 tables.recent.record(problem, now)
             }
+            // The kind `Other` is not the client's fault, so it is only logged, not counted.
             None => 1,
         };
-        let decision = tables.log.decide(problem, count, now);
+        let decision = tables.log.decide(problem, recent_count, now);
         drop(tables);
 
         if let LogDecision::LimitExceeded { client, lines } = &decision {
@@ -136,8 +139,9 @@ impl ClientProblems {
     }
 }
 
-/// Returns the entry of `table` for `key`, with the time of its last use. A missing entry is
-/// created, and replaces the least recently used one if the table is full.
+/// Returns the entry of `table` for `key`: the time of its last use, which the caller must update,
+/// and its value. A missing entry is created, and replaces the least recently used one if the table
+/// is full.
 fn entry_of<K: Clone + Eq + Hash, V: Default>(
     table: &mut HashMap<K, (Instant, V)>,
     key: K,

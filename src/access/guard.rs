@@ -1,5 +1,10 @@
 //! Decides whether a request may proceed.
 //!
+//! [`Guard::check`] makes sure that the audit log is writable, authenticates the client, and
+//! applies its policy. If this node's copy of the cluster's policies may be outdated, the result is
+//! [`Refusal::Undecided`]. The caller then uses [`Guard::check_again`], which first catches up with
+//! the leader (a read barrier).
+//!
 //! Hot path: the policy check in `authz`, plus three reads to check the audit log's health, if
 //! there is an audit log.
 
@@ -162,28 +167,34 @@ impl Guard {
                 request.is_unknown_client = !self.authorizer.is_known_identity(&request.identity);
             }
             Access::Authorized | Access::Admin | Access::ConfiguredAdmin => {
-                let access = match request.info.key_at {
-                    Some(at) if self.is_reserved(&request.info.path[at..]) => {
-                        Access::ConfiguredAdmin
-                    }
-                    _ => access,
-                };
-                self.authorize(request, access != Access::Authorized)?;
-
-                // No policy can grant what is restricted to admins.
-                let is_permitted = match access {
-                    Access::Admin => self.authorizer.policies().is_any_admin(&request.identity),
-                    Access::ConfiguredAdmin => self.is_admin(&request.identity),
-                    _ => true,
-                };
-                if !is_permitted {
-                    request.is_authorized = false;
-                    self.log_rejection(request, &NOT_ADMIN, false);
-                    return Err(Refusal::NotAllowed);
-                }
+                self.check_rights(request, access)?;
             }
         }
 
+        Ok(())
+    }
+
+    /// Checks the client's policy, and that the client is an admin if the route or the key needs
+    /// one.
+    fn check_rights(&self, request: &mut Request<'_>, route_access: Access) -> Result<(), Refusal> {
+        let access = match request.info.key_at {
+            Some(at) if self.is_reserved(&request.info.path[at..]) => Access::ConfiguredAdmin,
+            _ => route_access,
+        };
+        let needs_admin = access != Access::Authorized;
+        self.authorize(request, needs_admin)?;
+
+        // No policy can grant what is restricted to admins.
+        let is_permitted = match access {
+            Access::Admin => self.authorizer.policies().is_any_admin(&request.identity),
+            Access::ConfiguredAdmin => self.is_admin(&request.identity),
+            _ => true,
+        };
+        if !is_permitted {
+            request.is_authorized = false;
+            self.log_rejection(request, &NOT_ADMIN, false);
+            return Err(Refusal::NotAllowed);
+        }
         Ok(())
     }
 
@@ -275,37 +286,7 @@ impl Guard {
             Err(error) => {
                 let refusal = Refusal::NotAuthenticated(*error);
                 request.is_unknown_client = true;
-                let reason = match error {
-                    AuthenticationError::CaCertificate => {
-                        "the client's certificate is that of a CA (CA:TRUE)"
-                    }
-                    AuthenticationError::InvalidToken => {
-                        "the token of the client is not an API key (kes:v1:...)"
-                    }
-                    AuthenticationError::ExpiredToken => "the token of the client has expired",
-                    AuthenticationError::InvalidLoginToken => {
-                        "the login token of the client is not signed with a secret in \
-                         'transit.token_secrets' of this server"
-                    }
-                    AuthenticationError::RoleChanged => {
-                        "the role of the client's login token was removed or changed; the client \
-                         must log in again"
-                    }
-                    AuthenticationError::InvalidSignature => {
-                        "the AWS signature is missing or wrong: check access key, secret and clock \
-                         of the client, and that no proxy changes the Host header"
-                    }
-                    AuthenticationError::OtherHost => {
-                        "the request is signed for a host that 'aws_kms.hosts' does not list"
-                    }
-                    AuthenticationError::UntrustedSecret => {
-                        "the admin cannot sign requests: a client may know the secret, because it \
-                         was not the admin or a server that created the key 'aws_kms.clients_key'; \
-                         replace the key (see connect/aws-kms.md)"
-                    }
-                    AuthenticationError::NoCertificate
-                    | AuthenticationError::SeveralCertificates => "the client has no identity",
-                };
+                let reason = describe_authentication_error(*error);
                 self.log_rejection(request, &reason, true);
                 return Err(refusal);
             }
@@ -317,16 +298,12 @@ impl Guard {
             Err(reason) if matches!(reason.denied, AccessDenied::UnknownIdentity { .. })
         );
 
-        let needs_no_quorum = || {
-            decision.is_ok()
-                && request.info.works_without_quorum
-                && (self.authorizer.allows_without_quorum(&request.identity)
-                    || self.authorizer.serves_backup(&request.info.path)
-                    || request.info.is_status_only && self.authorizer.is_monitor(&request.identity))
-        };
-        if self.is_undecided(request, &decision) && !needs_no_quorum() {
-            request.is_unknown_client = is_unknown_client;
-            return Err(Refusal::Undecided);
+        if self.is_undecided(request, &decision) {
+            let is_allowed_anyway = decision.is_ok() && self.may_allow_without_quorum(request);
+            if !is_allowed_anyway {
+                request.is_unknown_client = is_unknown_client;
+                return Err(Refusal::Undecided);
+            }
         }
 
         let mut denial = match decision {
@@ -338,6 +315,8 @@ impl Guard {
             Err(denial) => denial,
         };
 
+        // The log advises to allow the denied path. That is useless if the path has a random key
+        // name, so advise the rule that the front end has set.
         if let Some(rule) = request.rule_to_suggest
             && let AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. } =
                 &mut denial.denied
@@ -350,6 +329,18 @@ impl Guard {
         self.log_rejection(request, reason, is_unknown_client);
         request.is_unknown_client = is_unknown_client;
         Err(Refusal::NotAllowed)
+    }
+
+    /// Returns whether this node may allow `request` with its own copy of the policies, although
+    /// that copy may be outdated. Only some requests must work while the cluster has no quorum.
+    fn may_allow_without_quorum(&self, request: &Request<'_>) -> bool {
+        if !request.info.works_without_quorum {
+            return false;
+        }
+
+        self.authorizer.allows_without_quorum(&request.identity)
+            || self.authorizer.serves_backup(&request.info.path)
+            || (request.info.is_status_only && self.authorizer.is_monitor(&request.identity))
     }
 
     /// Returns whether this node must fetch the leader's latest policies before it can decide on
@@ -397,6 +388,40 @@ impl Guard {
                 },
                 ignores_case: true,
             }),
+        }
+    }
+}
+
+/// Returns the reason for the log why a client can't be identified.
+fn describe_authentication_error(error: AuthenticationError) -> &'static str {
+    match error {
+        AuthenticationError::CaCertificate => "the client's certificate is that of a CA (CA:TRUE)",
+        AuthenticationError::InvalidToken => {
+            "the token of the client is not an API key (kes:v1:...)"
+        }
+        AuthenticationError::ExpiredToken => "the token of the client has expired",
+        AuthenticationError::InvalidLoginToken => {
+            "the login token of the client is not signed with a secret in \
+             'transit.token_secrets' of this server"
+        }
+        AuthenticationError::RoleChanged => {
+            "the role of the client's login token was removed or changed; the client \
+             must log in again"
+        }
+        AuthenticationError::InvalidSignature => {
+            "the AWS signature is missing or wrong: check access key, secret and clock \
+             of the client, and that no proxy changes the Host header"
+        }
+        AuthenticationError::OtherHost => {
+            "the request is signed for a host that 'aws_kms.hosts' does not list"
+        }
+        AuthenticationError::UntrustedSecret => {
+            "the admin cannot sign requests: a client may know the secret, because it \
+             was not the admin or a server that created the key 'aws_kms.clients_key'; \
+             replace the key (see connect/aws-kms.md)"
+        }
+        AuthenticationError::NoCertificate | AuthenticationError::SeveralCertificates => {
+            "the client has no identity"
         }
     }
 }

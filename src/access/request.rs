@@ -161,6 +161,8 @@ impl<'a> Request<'a> {
         message: &'p str,
         is_unknown_client: bool,
     ) -> ClientProblem<'p> {
+        // Problems of one client with the same topic are logged only once. The topic is the path
+        // for a client with rights, and the reason for a client without an identity.
         let topic = if !is_unknown_client {
             self.rule_to_suggest.unwrap_or(&self.info.path)
         } else if self.identity.is_unknown() {
@@ -305,10 +307,9 @@ impl<'a> Request<'a> {
     /// must wait for it.
     fn submit_success(&self, status: u16) -> Option<PendingWrite> {
         let audit_log = self.take_audit_obligation()?;
-        if self.is_unknown_client
-            && self.login_identity.get().is_none()
-            && !audit_log.should_record_unknown_client(RequestOutcome::Allowed)
-        {
+        // A successful login is always recorded, although its client was unknown at first.
+        let has_rate_limit = self.is_unknown_client && self.login_identity.get().is_none();
+        if has_rate_limit && !audit_log.should_record_unknown_client(RequestOutcome::Allowed) {
             return None;
         }
 
@@ -378,7 +379,9 @@ pub(crate) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
 /// A refusal (4xx) after successful writes is final, because those were preparations, such as a
 /// lock on the key's name.
 pub(crate) fn is_result_unknown(effects: &Effects, status: u16) -> bool {
-    if status < CLIENT_CLOSED_REQUEST {
+    // The statuses from 499 on mean that the client has disconnected, or the server has failed.
+    let is_refusal = status < CLIENT_CLOSED_REQUEST;
+    if is_refusal {
         effects.has_unsettled_write()
     } else {
         effects.may_have_written()

@@ -1,4 +1,7 @@
 //! Tests of request authorization, and that each request gets one audit record.
+//!
+//! The tests compare audit records in the form `PATH KEY IDENTITY OUTCOME STATUS DELIVERY`. A `-`
+//! is an empty field. The delivery is `sent`, or `lost` if the client has disconnected.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -307,7 +310,10 @@ async fn a_rejection_before_authorization_is_recorded() {
     let guard = guard(&recorder);
     let app = peer("app");
     let mut request = receive(&guard, &app, "/v1/status");
+
+    // The request needs no record yet, so this failure leaves none.
     request.failed(&FakeFailure(421));
+
     guard.mark_unidentified(&mut request);
     request.failed(&FakeFailure(403));
     let requests = ["/v1/status - app denied 403 sent"];

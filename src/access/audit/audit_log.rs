@@ -199,6 +199,7 @@ impl DiskOperationTimer {
         }
     }
 
+    /// Converts `now` to milliseconds since `epoch`. Never returns zero, which `since` reserves.
     fn millis(&self, now: Instant) -> u64 {
         let elapsed = now.saturating_duration_since(self.epoch).as_millis();
         u64::try_from(elapsed).unwrap_or(u64::MAX).max(1)

@@ -307,7 +307,9 @@ impl Records {
 /// Marks the audit record at `index` to show that the request succeeded but its response was
 /// withheld. Only successful requests wait for the audit log.
 fn mark_withheld(ends: &mut [(usize, ResponseDelivery)], index: usize) {
-    if let Some((_, answer @ ResponseDelivery::Sent)) = ends.get_mut(index) {
+    if let Some((_, answer)) = ends.get_mut(index)
+        && *answer == ResponseDelivery::Sent
+    {
         *answer = ResponseDelivery::Withheld;
     }
 }

@@ -100,10 +100,13 @@ impl OwnChangeRecorder {
         };
 
         match &mut *self.lock() {
-            Destination::Waiting(records) => records.push(record),
-            Destination::Known(log) => return log.as_ref()?.submit_change(&record),
+            Destination::Waiting(records) => {
+                records.push(record);
+                None
+            }
+            Destination::Known(Some(log)) => log.submit_change(&record),
+            Destination::Known(None) => None,
         }
-        None
     }
 
     fn lock(&self) -> MutexGuard<'_, Destination> {

@@ -14,6 +14,10 @@ const AUDIT_UNKNOWN_CLIENT_BURST: u64 = 1000;
 const AUDIT_UNKNOWN_CLIENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rate limiter that allows a burst and then one record per interval (generic cell rate algorithm).
+///
+/// It works like a token bucket, but stores only the time at which the bucket will be full again.
+/// Each permit postpones that time by one interval. The bucket is empty when that time is a whole
+/// burst of intervals away.
 pub(super) struct RecordRateLimiter {
     epoch: Instant,
     /// Time at which the burst allowance is fully refilled, in milliseconds since `epoch`.
@@ -31,6 +35,7 @@ impl RecordRateLimiter {
     /// Tries to acquire a permit for one audit record. Returns `false` if the rate limit is
     /// exceeded.
     pub(super) fn try_acquire(&self, now: Instant) -> bool {
+        // Saturate at half of the range, so that the sums below can't overflow.
         let millis = |time: u128| u64::try_from(time).unwrap_or(u64::MAX / 2);
         let now = millis(now.saturating_duration_since(self.epoch).as_millis());
         let interval = millis(AUDIT_UNKNOWN_CLIENT_INTERVAL.as_millis());

@@ -181,7 +181,8 @@ struct SyslogSender {
     _exit_sender: Sender<Infallible>,
     queued_bytes: Arc<AtomicUsize>,
     metrics: Arc<AuditMetrics>,
-    /// The syslog header fields that follow the timestamp.
+    /// The syslog header fields that follow the timestamp: host name, application, process ID,
+    /// message ID, and `-` for no structured data.
     source: String,
     target: SyslogTarget,
     timing: SenderTiming,
@@ -196,7 +197,10 @@ struct SyslogSender {
 }
 
 impl SyslogSender {
+    /// Sends the queued batches until the audit log is closed and the queue is empty.
     fn run(mut self) {
+        // Lines only remain unsent if the server fails during shutdown. The later batches are then
+        // counted as lost without another attempt.
         let mut has_given_up = false;
         while let Ok(batch) = self.batches.recv() {
             let unsent = if has_given_up {
@@ -227,7 +231,8 @@ impl SyslogSender {
                 Ok(()) => self.record_success(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.raw_os_error() == Some(system::MESSAGE_SIZE_ERROR) => {
-                    rest = split_line(rest).1;
+                    let (_oversized_line, later_lines) = split_line(rest);
+                    rest = later_lines;
                     self.report_oversized_line();
                 }
                 Err(error) => {
@@ -245,18 +250,19 @@ impl SyslogSender {
     /// Drops the connection if the server has closed it, because data written to it would be lost
     /// without an error.
     fn drop_closed_connection(&mut self) {
-        match self
-            .connection
-            .as_mut()
-            .map(Connection::is_closed_by_server)
-        {
-            None | Some(Ok(false)) => {}
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
+
+        match connection.is_closed_by_server() {
+            Ok(false) => {}
             // Servers routinely close idle connections, so this is not a failure.
-            Some(Ok(true)) => self.connection = None,
-            Some(Err(error)) => self.record_failure(&error),
+            Ok(true) => self.connection = None,
+            Err(error) => self.record_failure(&error),
         }
     }
 
+    /// Connects if necessary, sends at least one line, and advances `lines` past what was sent.
     fn send_some(&mut self, head: &[u8], lines: &mut &[u8]) -> io::Result<()> {
         let connection = match &mut self.connection {
             Some(connection) => connection,

@@ -1,6 +1,11 @@
 //! Verifies audit log files. Reports the first line that was changed, dropped, reordered, spliced
 //! in from another log, or cut off.
 //!
+//! Each line has a sequence number and the hash of the previous line, and all lines except requests
+//! are signed. This module follows that hash chain through the files, and checks the signatures.
+//! `diagnosis` classifies a break in the chain. `truncation` compares the end of the chain with
+//! the head file, a signed file that names the last line.
+//!
 //! Files are streamed, including compressed ones.
 
 mod diagnosis;
@@ -118,9 +123,12 @@ impl Verifier {
             if is_first {
                 self.verify_header(&line, head)?;
                 is_first = false;
-            } else if !self.verify_line(&line)?
-                && let Some(last) = &self.last
-            {
+                continue;
+            }
+
+            let continues_chain = self.verify_line(&line)?;
+            if !continues_chain && let Some(last) = &self.last {
+                // Copy the line, because the diagnosis reads further lines into the same buffer.
                 let at = line.at.clone();
                 let text = line.text.to_vec();
                 let key = self.public_key.unwrap_or_default();
@@ -158,6 +166,7 @@ impl Verifier {
             return Err(changed("the header names no key or no chain"));
         }
 
+        // Unless the caller has given a key, trust the one in the first header.
         let expected = *self.public_key.get_or_insert(key);
         if !header.is_signed_by(&expected) {
             if header.is_signed_by(&key) {
@@ -172,7 +181,10 @@ impl Verifier {
             return Err(changed("the signature of the header is wrong"));
         }
 
-        if let (None, Some(text)) = (&self.head, head) {
+        // The signature of the head file can only be checked now that the key is known.
+        if self.head.is_none()
+            && let Some(text) = head
+        {
             self.head = Head::parse(text, &expected);
         }
 
@@ -210,6 +222,7 @@ impl Verifier {
         }
 
         if header.seq == expected {
+            // Only the hash differs. The header is signed, so the line before it has changed.
             let last = self.last.as_ref().map_or(at, |last| &last.at);
             let detail = "it is not what the next file says it was".to_owned();
             return finding(last, expected.checked_sub(1), Problem::Changed, detail);
@@ -242,44 +255,39 @@ impl Verifier {
         Ok(false)
     }
 
-    /// Checks the signature and type of a line that continues the hash chain, and adds it to the
-    /// report.
-    fn accept(&mut self, line: &Line<'_>, envelope: &ChainedLine<'_>) -> VerifyResult<()> {
+    /// Checks that a line is signed if its type requires that, and that its type may appear at this
+    /// position.
+    fn check_signature_and_type(
+        &self,
+        line: &Line<'_>,
+        envelope: &ChainedLine<'_>,
+    ) -> VerifyResult<()> {
+        let failure = |problem, detail: &str| {
+            finding(line.at, Some(envelope.seq), problem, detail.to_owned())
+        };
+
         let key = self.public_key.unwrap_or_default();
         if envelope.kind.is_signed() && !envelope.is_signed_by(&key) {
-            let detail = "its signature is wrong".to_owned();
-            return Err(finding(
-                line.at,
-                Some(envelope.seq),
-                Problem::Changed,
-                detail,
-            ));
+            return Err(failure(Problem::Changed, "its signature is wrong"));
         }
 
-        if self
-            .last
-            .as_ref()
-            .is_some_and(|last| last.kind == LineType::Close)
-            && envelope.kind != LineType::Header
-        {
-            let detail = "the file was ended before it".to_owned();
-            return Err(finding(
-                line.at,
-                Some(envelope.seq),
-                Problem::Spliced,
-                detail,
-            ));
+        let Some(last) = &self.last else {
+            return Ok(());
+        };
+        let is_header = envelope.kind == LineType::Header;
+        if last.kind == LineType::Close && !is_header {
+            return Err(failure(Problem::Spliced, "the file was ended before it"));
         }
+        if is_header && line.at.line > 1 {
+            return Err(failure(Problem::Spliced, "a header within a file"));
+        }
+        Ok(())
+    }
 
-        if self.last.is_some() && envelope.kind == LineType::Header && line.at.line > 1 {
-            let detail = "a header within a file".to_owned();
-            return Err(finding(
-                line.at,
-                Some(envelope.seq),
-                Problem::Spliced,
-                detail,
-            ));
-        }
+    /// Checks a line that continues the hash chain, adds it to the report, and makes it the last
+    /// valid line.
+    fn accept(&mut self, line: &Line<'_>, envelope: &ChainedLine<'_>) -> VerifyResult<()> {
+        self.check_signature_and_type(line, envelope)?;
 
         let hash = hash(line.text);
         if let Some(head) = &self.head

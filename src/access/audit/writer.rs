@@ -1,6 +1,10 @@
 //! The thread that writes the audit log. Each batch consists of the records that arrived while the
 //! previous batch was written.
 //!
+//! Between batches, the thread appends a signed `seal` line, which covers all lines before it
+//! through the hash chain. A `lost` line reports the requests that got no record. The thread also
+//! preallocates disk space, so that most responses don't have to wait for their records.
+//!
 //! A batch that can't be written stays in memory and is retried. As long as the buffers have space,
 //! no record is lost when the disk recovers.
 
@@ -44,7 +48,8 @@ const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
 /// Opens the audit log, logs the public key that verifies its signatures, and takes `syslog`.
-/// Submitted records are not written until the returned writer runs.
+/// After an error, the caller keeps `syslog` for its next attempt. Submitted records are not
+/// written until the returned writer runs.
 fn open(
     settings: &AuditLogSettings,
     shared: &Arc<AuditLogState>,
@@ -90,7 +95,7 @@ fn open(
     };
 
     if let Some(error) = failure {
-        writer.record_failure(&error.to_string(), false);
+        writer.record_failure(&error.to_string(), FailedStep::Write);
     }
     Ok(writer)
 }
@@ -111,11 +116,19 @@ struct Writer {
     denials_reported_at: Option<Instant>,
 }
 
+/// The step of writing the audit log that has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FailedStep {
+    /// No records can be written.
+    Write,
+    /// No further space can be preallocated. The audit records of in-flight requests can still be
+    /// written.
+    Preallocation,
+}
+
 /// The current failure to write the audit log.
 struct Failure {
-    /// Whether the failure affects only preallocation, so that audit records for in-flight requests
-    /// can still be written.
-    is_reserve_only: bool,
+    step: FailedStep,
     retry_at: Instant,
     logged_at: Instant,
 }
@@ -126,9 +139,10 @@ impl Writer {
             // Read the stop request first, so that the final iteration sees every record submitted
             // before the stop.
             let stop_request = self.shared.take_stop_request();
-            let mut has_written = self.run_once(stop_request.is_some());
-            while has_written && stop_request.is_some() {
-                has_written = self.run_once(true);
+            let is_stopping = stop_request.is_some();
+            let mut has_written = self.run_once(is_stopping);
+            while has_written && is_stopping {
+                has_written = self.run_once(is_stopping);
             }
 
             match stop_request {
@@ -158,7 +172,7 @@ impl Writer {
     fn is_blocked(&self) -> bool {
         self.failure
             .as_ref()
-            .is_some_and(|failure| !failure.is_reserve_only)
+            .is_some_and(|failure| failure.step == FailedStep::Write)
     }
 
     fn has_preallocation_failed(&self) -> bool {
@@ -166,11 +180,16 @@ impl Writer {
     }
 
     /// Writes the next batch, and signs the audit log if a signature is due. Returns whether any
-    /// records were written.
-    fn run_once(&mut self, is_last: bool) -> bool {
+    /// records were written. After a failed write, does nothing until the retry is due, unless the
+    /// writer `is_stopping`.
+    fn run_once(&mut self, is_stopping: bool) -> bool {
         let now = Instant::now();
-        let is_due = |failure: &Failure| failure.retry_at <= now;
-        if self.is_blocked() && !is_last && !self.failure.as_ref().is_some_and(is_due) {
+        let is_backing_off = self.is_blocked()
+            && self
+                .failure
+                .as_ref()
+                .is_some_and(|failure| now < failure.retry_at);
+        if is_backing_off && !is_stopping {
             self.shared.intake.fail_waiters();
             return false;
         }
@@ -178,7 +197,7 @@ impl Writer {
         let shared = Arc::clone(&self.shared);
         let _disk_operation = shared.begin_disk_operation();
         if let Err(error) = self.reopen_if_remounted() {
-            self.record_failure(&error.to_string(), false);
+            self.record_failure(&error.to_string(), FailedStep::Write);
             return false;
         }
 
@@ -196,18 +215,19 @@ impl Writer {
         has_records && !self.is_blocked()
     }
 
-    /// Continues with the log that a new mount has brought to the path. That log gets a gap if it
-    /// lacks any line of this run.
+    /// Switches to another audit log if a mount has put one at the log's path. If that log lacks
+    /// any line that this process has written, a `recovered` line in it reports the gap.
     fn reopen_if_remounted(&mut self) -> Result<(), AuditLogError> {
         if !self.log.is_remounted() {
             return Ok(());
         }
 
+        // Hand the syslog connection over to the new log.
         let mut syslog = None;
         self.log.swap_syslog(&mut syslog);
         self.settings.previous_chain = Some(self.log.chain_end());
         let opened = open(&self.settings, &self.shared, &mut syslog);
-        // After a failure, the former log keeps the connection.
+        // If `open` has failed, it has left the connection in `syslog`. Give it back.
         self.log.swap_syslog(&mut syslog);
 
         let opened = opened?;
@@ -261,12 +281,12 @@ impl Writer {
 
     fn write_batch(&mut self) {
         if let Err(error) = self.try_write_batch() {
-            return self.record_failure(&error.to_string(), false);
+            return self.record_failure(&error.to_string(), FailedStep::Write);
         }
 
         match self.preallocate() {
             Ok(()) => self.record_success(),
-            Err(error) => self.record_failure(&error.to_string(), true),
+            Err(error) => self.record_failure(&error.to_string(), FailedStep::Preallocation),
         }
     }
 
@@ -349,32 +369,35 @@ impl Writer {
         self.sync_due = None;
         self.key_file.rewrite_if_missing();
         if let Err(error) = self.log.sync() {
-            self.record_failure(&error.to_string(), false);
+            self.record_failure(&error.to_string(), FailedStep::Write);
         }
     }
 
-    fn record_failure(&mut self, reason: &str, is_reserve_only: bool) {
+    /// Marks the audit log as unwritable, and schedules a retry. Logs `reason` at most once per
+    /// `ERROR_LOG_INTERVAL`.
+    fn record_failure(&mut self, reason: &str, step: FailedStep) {
         let now = Instant::now();
-        let logged_at = self.failure.as_ref().map(|failure| failure.logged_at);
-        let is_due = logged_at.is_none_or(|time| now.duration_since(time) >= ERROR_LOG_INTERVAL);
-        if is_due {
-            let effect = self.shared.mode.failure_consequence(is_reserve_only);
-            tracing::error!("failed to write the audit log: {reason}; {effect}");
-        }
+        let logged_at = match &self.failure {
+            Some(earlier) if now.duration_since(earlier.logged_at) < ERROR_LOG_INTERVAL => {
+                earlier.logged_at
+            }
+            _ => {
+                let is_reserve_only = step == FailedStep::Preallocation;
+                let effect = self.shared.mode.failure_consequence(is_reserve_only);
+                tracing::error!("failed to write the audit log: {reason}; {effect}");
+                now
+            }
+        };
 
         self.failure = Some(Failure {
-            is_reserve_only,
+            step,
             retry_at: now + AUDIT_RETRY_INTERVAL,
-            logged_at: if is_due {
-                now
-            } else {
-                logged_at.unwrap_or(now)
-            },
+            logged_at,
         });
         self.shared.last_error.publish(reason.to_owned());
         self.shared.set_writable(false);
 
-        if !is_reserve_only {
+        if step == FailedStep::Write {
             self.batch.fail_waiters();
             self.shared.intake.fail_waiters();
         }
@@ -416,6 +439,7 @@ impl Writer {
         }
 
         self.log.close()?;
+        // Publish where the chain ends, unless the log still hides a gap from before this run.
         if !self.log.has_unwritten_finding() {
             self.shared
                 .closed_chain

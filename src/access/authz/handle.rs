@@ -1,5 +1,10 @@
 //! Checks each request against the policies.
 //!
+//! Policies come from the configuration file or from the cluster. A node's copy of the cluster's
+//! policies may be outdated, so some decisions need a read barrier first: the node waits until it
+//! has applied all changes that the leader has committed. A node that has lost the quorum can't do
+//! that. It may then enter the phase `decrypt only`, in which it relies on its own copy.
+//!
 //! Hot path: one load of the published policy set, one or two lookups, and a few prefix
 //! comparisons.
 
@@ -15,10 +20,11 @@ use keswick_wire::routes;
 use tokio::sync::Semaphore;
 
 use super::pattern::Pattern;
-use super::policy_set::{AssignedPolicy, PolicySet};
+use super::policy_set::PolicySet;
 
-/// Maximum number of requests that wait for a read barrier during authorization. This plus
-/// `KEY_LOADS_MAX` must stay below `ROUND_WAITERS_MAX`.
+/// Maximum number of requests that wait for a read barrier during authorization. Key loads wait for
+/// read barriers too, so this plus their limit (`KEY_LOADS_MAX`) must stay below the limit for all
+/// waiters (`ROUND_WAITERS_MAX`).
 const POLICY_BARRIERS_MAX: usize = 4096;
 
 /// Proof that a request was authorized. Only [`Authorizer::authorize`] creates one.
@@ -150,15 +156,16 @@ impl Authorizer {
             return false;
         };
 
-        let is_configured = |assigned: AssignedPolicy<'_>| !assigned.origin.is_replicated;
-        match decision {
-            Ok(_) => source.is_outdated(),
-            Err(_) => !self
-                .policies
-                .load()
-                .assigned_policy(identity)
-                .is_some_and(is_configured),
+        if decision.is_ok() {
+            return source.is_outdated();
         }
+
+        // The request is denied, but the cluster may have granted the right in the meantime.
+        let policies = self.policies.load();
+        let has_configured_policy = policies
+            .assigned_policy(identity)
+            .is_some_and(|assigned| !assigned.origin.is_replicated);
+        !has_configured_policy
     }
 
     /// Waits until this node has applied all policy changes that the cluster committed before the
@@ -187,8 +194,9 @@ impl Authorizer {
         }
     }
 
-    /// Returns whether this node is a member, and its last policies allow `identity` a diagnosis.
-    /// Such a client must see the status during an outage.
+    /// Returns whether `identity` is a monitoring client: this node is a cluster member, and its
+    /// last known policies allow `identity` to call `/v1/diagnose`. Such a client must be able to
+    /// read the status even while the cluster has no quorum.
     pub(crate) fn is_monitor(&self, identity: &Identity) -> bool {
         let source = self.cluster.source.get();
         source.is_some_and(|source| source.is_member())

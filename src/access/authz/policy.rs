@@ -1,5 +1,14 @@
 //! A policy defines what its identities may do. Deny rules take precedence over allow rules, and a
 //! request that no rule allows is denied.
+//!
+//! Wildcard rules such as `/*` don't grant every path, because they may be older than the routes
+//! that they match. Deny rules have no such exceptions.
+//!
+//! - An operation in `EXPLICIT_ONLY_OPERATIONS` needs an allow rule that spells out the operation.
+//! - A route in `EXACT_ONLY_ROUTES` needs an allow rule that is exactly its path.
+//! - An operation on KV (key-value) secrets needs an allow rule that spells out the operation. Such
+//!   rules are inactive until an admin has written the policy on a cluster that supports KV
+//!   secrets.
 
 use keswick_wire::kv::{SECRET_RIGHTS_PATH, SecretRight};
 use keswick_wire::routes;
@@ -49,14 +58,13 @@ impl Policy {
 
     /// Returns the policy that allows every path.
     pub(super) fn unrestricted() -> Self {
+        // `/*` is not enough, so add a rule for everything that a wildcard doesn't grant.
         let text = |path| String::from_utf8_lossy(path).into_owned();
-        let explicit = EXPLICIT_ONLY_OPERATIONS.map(|operation| text(operation) + "*");
-        let secrets = SecretRight::ALL.map(|right| format!("{}*", right.path()));
-        let others = EXACT_ONLY_ROUTES
-            .map(text)
-            .into_iter()
-            .chain(["/*".to_owned()]);
-        Self::new(explicit.into_iter().chain(secrets).chain(others), [])
+        let mut allow = vec!["/*".to_owned()];
+        allow.extend(EXPLICIT_ONLY_OPERATIONS.map(|operation| text(operation) + "*"));
+        allow.extend(EXACT_ONLY_ROUTES.map(text));
+        allow.extend(SecretRight::ALL.map(|right| format!("{}*", right.path())));
+        Self::new(allow, [])
     }
 
     /// Returns whether `path` is allowed: no deny rule matches it, and an allow rule grants it.
@@ -72,14 +80,16 @@ impl Policy {
         is_granted && !any_matches(&self.deny, path)
     }
 
-    /// Returns whether `path` is allowed with any spelling of its key name. A keystore that ignores
-    /// case has one key for all of them.
+    /// Returns whether the policy gives access to the key in `path` on a keystore that ignores
+    /// case. That is so if at least one spelling of the key name is allowed, and no spelling is
+    /// denied.
     pub fn allows_any_spelling(&self, path: &str) -> bool {
         let Some(name_at) = key_name_at(path) else {
             return self.allows(path);
         };
 
-        // Spell the name as each matching rule does.
+        // Allow rules are case-sensitive, so try the spelling of each rule that matches apart from
+        // case. The rule `…/App-*` turns the path `…/app-1` into `…/App-1`.
         let mut spellings = self
             .allow
             .iter()

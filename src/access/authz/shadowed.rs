@@ -75,52 +75,64 @@ impl ShadowedEntries {
 /// Describes each cluster policy whose clients have other rights, or none, because the
 /// configuration overrides the policy or their assignment. Reads all assignments.
 pub fn replaced_rights(set: &PolicySet) -> Vec<String> {
-    let stored_rules = |name: &str| Some(&*set.replicated().policy(name)?.policy);
+    clients_with_replaced_rights(set)
+        .into_iter()
+        .map(|(policy, clients)| describe_replacement(policy, clients))
+        .collect()
+}
 
+/// Returns the clients whose rights in effect differ from those that the cluster stores, by the
+/// name of the cluster's policy.
+fn clients_with_replaced_rights(set: &PolicySet) -> BTreeMap<&str, Vec<String>> {
+    let stored_rules = |name: &str| Some(&*set.replicated().policy(name)?.policy);
     let mut affected = BTreeMap::<&str, Vec<String>>::new();
+
+    // Identities to which the configuration gives other rules. The configured admin loses nothing.
     for (identity, assigned) in set.replicated().assignments() {
-        let rules = set.assigned_policy(identity).map(|current| current.policy);
+        let rules_in_effect = set.assigned_policy(identity).map(|current| current.policy);
         let is_overridden = set.overrides_assignment(identity, assigned) && !set.is_admin(identity);
-        if is_overridden && rules != stored_rules(&assigned.policy) {
-            affected
-                .entry(&assigned.policy)
-                .or_default()
-                .push(identity.to_string());
+        if is_overridden && rules_in_effect != stored_rules(&assigned.policy) {
+            let clients = affected.entry(&assigned.policy).or_default();
+            clients.push(identity.to_string());
         }
     }
+
+    // Named admins of the cluster that are no admins in effect, because they have a policy.
     for (identity, admin) in &set.replicated().admins {
         if !set.is_any_admin(identity) {
-            affected
-                .entry(&admin.policy)
-                .or_default()
-                .push(identity.to_string());
-        }
-    }
-    for (mount, role, policy) in set.login_roles() {
-        let rules = set.policy(policy).map(|current| &*current.policy);
-        if stored_rules(policy).is_some_and(|stored| Some(stored) != rules) {
-            affected
-                .entry(policy)
-                .or_default()
-                .push(Identity::of_login(mount, role, "*").to_string());
+            let clients = affected.entry(&admin.policy).or_default();
+            clients.push(identity.to_string());
         }
     }
 
-    let warnings = affected.into_iter().map(|(policy, mut clients)| {
-        clients.sort_unstable();
-        let more = match clients.len().saturating_sub(NAMED_CLIENTS_MAX) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        clients.truncate(NAMED_CLIENTS_MAX);
-        format!(
-            "the section 'policy' of the configuration takes the rights of the cluster's policy \
-             '{policy}' from {}{more}; if that is not intended, remove that policy name and these \
-             identities from the file, and reload",
-            clients.join(", ")
-        )
-    });
-    warnings.collect()
+    // Login roles whose policy is defined in both places, with different rules.
+    for (mount, role, policy) in set.login_roles() {
+        let rules_in_effect = set.policy(policy).map(|current| &*current.policy);
+        let stored = stored_rules(policy);
+        if stored.is_some() && stored != rules_in_effect {
+            let clients = affected.entry(policy).or_default();
+            clients.push(Identity::of_login(mount, role, "*").to_string());
+        }
+    }
+
+    affected
+}
+
+/// Returns the warning that `clients` don't have the rights of the cluster's `policy`.
+fn describe_replacement(policy: &str, mut clients: Vec<String>) -> String {
+    clients.sort_unstable();
+    let more = match clients.len().saturating_sub(NAMED_CLIENTS_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    clients.truncate(NAMED_CLIENTS_MAX);
+
+    format!(
+        "the section 'policy' of the configuration takes the rights of the cluster's policy \
+         '{policy}' from {}{more}; if that is not intended, remove that policy name and these \
+         identities from the file, and reload",
+        clients.join(", ")
+    )
 }
 
 /// Inserts the value into the set if `is_member` is true, and removes it otherwise. Returns whether

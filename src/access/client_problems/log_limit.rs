@@ -1,5 +1,10 @@
 //! Limits the log lines about each client. A client with rights has its own limit. Clients without
 //! rights share the limits of their address.
+//!
+//! A client has rights if it is an admin or has a policy. Any other client can use a new identity
+//! for each request, and so use up the limit of its address. To keep such a flood from hiding a
+//! real client at the same address, an identity that keeps retrying may use further limits: one for
+//! each of the `RETURNING_THRESHOLDS` that its number of problems has reached.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -89,6 +94,7 @@ pub(super) struct LogLimiter(HashMap<(LimitedClient, ClientProblemKind), (Instan
 
 #[derive(Default)]
 struct LoggedTopics {
+    /// Start of the current period, or `None` in a new entry.
     since: Option<Instant>,
     /// Hash of the identity and topic of each line.
     hashes: Vec<u64>,
@@ -121,14 +127,15 @@ impl LogLimiter {
             return take_line(ClientGroup::WithoutIdentity);
         }
 
-        let reached_thresholds = RETURNING_THRESHOLDS
-            .into_iter()
-            .filter(|threshold| count >= *threshold);
-        std::iter::once(ClientGroup::NewIdentities)
-            .chain(reached_thresholds.map(ClientGroup::ReturningIdentities))
-            .map(take_line)
-            .find(|decision| *decision != LogDecision::BeyondLimit)
-            .unwrap_or(LogDecision::BeyondLimit)
+        // Try the limit for new identities, and then that of each reached threshold, until one is
+        // not yet known to be used up.
+        let mut decision = take_line(ClientGroup::NewIdentities);
+        for threshold in RETURNING_THRESHOLDS {
+            if decision == LogDecision::BeyondLimit && count >= threshold {
+                decision = take_line(ClientGroup::ReturningIdentities(threshold));
+            }
+        }
+        decision
     }
 
     /// Uses one of the `lines` that `client` has in each period, unless `problem` is a repetition.
@@ -143,10 +150,10 @@ impl LogLimiter {
         let (used_at, logged) = entry_of(&mut self.0, (client.clone(), problem.kind), now);
         *used_at = now;
 
-        if logged
+        let is_new_period = logged
             .since
-            .is_none_or(|since| now.duration_since(since) >= PERIOD)
-        {
+            .is_none_or(|since| now.duration_since(since) >= PERIOD);
+        if is_new_period {
             *logged = LoggedTopics {
                 since: Some(now),
                 ..LoggedTopics::default()
@@ -164,11 +171,11 @@ impl LogLimiter {
             return LogDecision::Log;
         }
 
-        if std::mem::replace(&mut logged.is_limit_reported, true) {
-            LogDecision::BeyondLimit
-        } else {
-            LogDecision::LimitExceeded { client, lines }
+        if logged.is_limit_reported {
+            return LogDecision::BeyondLimit;
         }
+        logged.is_limit_reported = true;
+        LogDecision::LimitExceeded { client, lines }
     }
 }
 

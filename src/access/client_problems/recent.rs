@@ -83,8 +83,9 @@ impl RecentProblems {
             .filter(|(_, (latest, _))| age(latest) < RETENTION.as_secs())
             .collect::<Vec<_>>();
 
-        // Compare the age in minutes first, so that a flood that has ended doesn't hide a current
-        // problem.
+        // Within each kind, put the latest problems first, so that a flood that has ended doesn't
+        // hide a current problem. Among those of the same age in minutes, the most frequent one
+        // comes first.
         recent.sort_by_key(|(group, (latest, summary))| {
             (group.kind, age(latest) / 60, Reverse(summary.count))
         });

@@ -57,6 +57,7 @@ fn the_limit_is_reported_and_applies_to_one_client_and_cause() {
 #[test]
 fn a_host_with_ever_new_identities_hides_no_other_client() {
     let (problems, now) = (ClientProblems::default(), Instant::now());
+    // Records a denial of identity `number`, which has its own address in the /64 `network`.
     let record = |network: u128, number: usize| {
         let client = identity(number);
         let ip = Ipv6Addr::from_bits(network << 64 | number as u128);
@@ -69,10 +70,16 @@ fn a_host_with_ever_new_identities_hides_no_other_client() {
             now,
         )
     };
+
+    // A client with rights is denied once. Then a host in network 1 floods the server.
     assert!(problems.record(&denial(&identity(0), "/a"), now));
     let logged = (1..2 * ENTRIES_MAX).filter(|number| record(1, *number));
     assert_eq!(logged.count(), LINES_PER_ADDRESS_MAX);
+
+    // A client in network 2 is still logged, apart from its repetition.
     assert_eq!([record(2, 9999), record(2, 9999)], [true, false]);
+
+    // Both other clients come before the flood in the summaries.
     let (summaries, left_out) = problems.summaries(now);
     assert_eq!(summaries[0].client, identity(0).as_str());
     assert_eq!(summaries[1].client, identity(9999).as_str());
@@ -89,11 +96,14 @@ fn floods_hide_no_client_that_retries_from_the_same_address() {
         };
         problems.record(&problem, now)
     };
+
+    // Use up the limits for clients without an identity, and for new identities.
     for number in 0..2 * LINES_PER_ADDRESS_MAX {
         record(&Identity::unknown(), &number.to_string());
     }
     let logged = (0..2 * LINES_PER_ADDRESS_MAX).filter(|number| record(&identity(*number), ""));
     assert_eq!(logged.count(), LINES_PER_ADDRESS_MAX);
+
     // The third attempt reaches the first threshold for returning identities.
     let logged = [(); 4].map(|()| record(&identity(9999), ""));
     assert_eq!(logged, [false, false, true, false]);

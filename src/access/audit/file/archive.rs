@@ -22,7 +22,7 @@ const COMPRESSION_LEVEL: i32 = 1;
 const FRAME_BYTES: u64 = 128 << 10;
 
 /// Width to which the number in the name of a rotated file is padded with zeros.
-const NUMBER_DIGITS_MIN: usize = 16;
+pub(in crate::audit) const NUMBER_DIGITS_MIN: usize = 16;
 
 /// Compresses and deletes rotated audit files.
 pub(in crate::audit) struct RotatedFileArchiver {

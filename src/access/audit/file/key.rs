@@ -61,13 +61,14 @@ impl KeyFile {
 
     /// Rewrites the key file if it is missing.
     pub(in crate::audit) fn rewrite_if_missing(&mut self) {
-        // If the directory's device or inode has changed, the volume is probably unmounted and the
-        // key file still exists on it.
         let is_missing = matches!(
             self.path.symlink_metadata(),
             Err(error) if error.kind() == ErrorKind::NotFound
         );
-        if !is_missing || directory_inode(&self.path) != self.directory {
+        // If the directory's device or inode has changed, the volume is probably unmounted and the
+        // key file still exists on it.
+        let is_deleted = is_missing && directory_inode(&self.path) == self.directory;
+        if !is_deleted {
             self.is_loss_logged = false;
             return;
         }

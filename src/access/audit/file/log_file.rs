@@ -1,6 +1,9 @@
 //! Appends batches of lines to the current audit log file, and signs them. [`resume`] opens the
 //! file at the start, and [`rotation`] replaces it.
 //!
+//! Each line has the hash of the previous one, so a signed `seal` line covers all lines before it.
+//! After a seal, the head file is updated: it names the last line, so that truncation is detected.
+//!
 //! Batches are all-or-nothing: a partial write is truncated before the next write. All functions in
 //! this module block.
 
@@ -39,9 +42,8 @@ pub(in crate::audit) struct LogFile {
     /// Set if a finished log file still has to be renamed for rotation. Holds the sequence number
     /// of that file's header.
     pending_rotation: Option<u64>,
-    /// Identifies the last log file that was moved away: device, inode and header sequence number.
-    /// The file may reappear, for example if it was only hidden by a mount.
-    moved: Option<(Option<Inode>, u64)>,
+    /// The last log file that another process has moved away.
+    moved: Option<MovedFile>,
     /// Device of the last file that was open.
     device: Option<u64>,
     /// Whether another process has changed, replaced or deleted the file since
@@ -51,6 +53,16 @@ pub(in crate::audit) struct LogFile {
     archive: RotatedFileArchiver,
 }
 
+/// A log file that has disappeared from the log's path. It may reappear, for example if it was only
+/// hidden by a mount.
+#[derive(Clone, Copy)]
+struct MovedFile {
+    inode: Option<Inode>,
+    /// Sequence number of the file's header.
+    first: u64,
+}
+
+/// The file to which lines are appended.
 struct OpenFile {
     file: File,
     /// Length of the valid content. Zero if the file has no header yet.
@@ -141,6 +153,7 @@ impl LogFile {
     /// Syncs the written data to disk.
     pub(in crate::audit) fn sync_data(&mut self) -> io::Result<()> {
         let Some(open) = &self.open else {
+            // A finished file is no longer open, but keeps the log's path until it is rotated.
             return match self.pending_rotation {
                 Some(_) => File::open(&self.settings.path)?.sync_data(),
                 None => Ok(()),
@@ -172,6 +185,7 @@ impl LogFile {
             return Ok(());
         }
         self.prepare()?;
+        // In best-effort mode, the space is only checked, not preallocated.
         self.ensure_space(next, Mode::BestEffort).map(drop)
     }
 
@@ -182,7 +196,7 @@ impl LogFile {
 
         let neighbor = self.settings.neighbor.as_deref();
         open.preallocation
-            .ensure(&open.file, (open.bytes, next), mode, neighbor)
+            .ensure(&open.file, open.bytes, next, mode, neighbor)
     }
 
     /// Ends the file with a `close` line, so that the next start begins a new file.
@@ -191,13 +205,14 @@ impl LogFile {
         self.sync_sealed()
     }
 
+    /// Syncs the audit log if configured to, and updates the head file. Doesn't add a `seal` line.
     fn sync_sealed(&mut self) -> io::Result<()> {
         if !self.is_dirty {
             return Ok(());
         }
 
-        let is_synced = self.settings.sync != SyncPolicy::Never;
-        if is_synced {
+        let must_sync = self.settings.sync != SyncPolicy::Never;
+        if must_sync {
             self.sync_data()?;
         }
 
@@ -205,7 +220,7 @@ impl LogFile {
         let ChainPosition { next, last, .. } = self.chain.position;
         let seq = next.saturating_sub(1);
         let head = self.chain.head(seq, &last, &name.to_string_lossy());
-        head::replace(&self.settings.path, &head, is_synced)?;
+        head::replace(&self.settings.path, &head, must_sync)?;
 
         self.is_dirty = false;
         Ok(())

@@ -28,21 +28,24 @@ pub(in crate::audit) struct Preallocation {
 }
 
 impl Preallocation {
-    /// Ensures that there is disk space for writing `next` bytes at offset `used`, plus a reserve.
-    /// Also keeps to the disk budget of the data directory `neighbor`.
+    /// Ensures that there is disk space for writing `next` bytes at offset `used`, and for further
+    /// records after them. `neighbor` is the cluster's data directory if it is on the same disk.
+    /// The free space that its [`DiskBudget`] needs is then left untouched.
     ///
-    /// Returns whether the space was preallocated. Preallocation needs required mode and file
-    /// system support.
+    /// Returns whether the space is preallocated, which needs required mode and file system
+    /// support. In best-effort mode, this only checks that the space is free.
     pub(in crate::audit) fn ensure(
         &mut self,
         file: &File,
-        (used, next): (u64, u64),
+        used: u64,
+        next: u64,
         mode: Mode,
         neighbor: Option<&Path>,
     ) -> io::Result<bool> {
-        let end = used.saturating_add(next);
-        if end.saturating_add(AUDIT_PREALLOCATED_BYTES_MIN) <= self.end {
-            return Ok(mode == Mode::Required);
+        let is_required = mode == Mode::Required;
+        let end_of_write = used.saturating_add(next);
+        if end_of_write.saturating_add(AUDIT_PREALLOCATED_BYTES_MIN) <= self.end {
+            return Ok(is_required);
         }
 
         // Check the free space first, because a failed `fallocate` can use up what is left.
@@ -50,25 +53,30 @@ impl Preallocation {
         let budget = neighbor.map(DiskBudget::of);
         let reserve_for = |purpose| budget.map_or(0, |budget| budget.reserve_for(purpose));
 
+        // Normally, take a full step, and leave the space that the cluster needs for changes.
         let mut step_bytes = PREALLOCATION_STEP_BYTES.saturating_add(next);
         let mut needed = step_bytes.saturating_add(reserve_for(DiskUse::Change));
-        if free < needed && mode == Mode::Required && budget.is_some() {
-            // Reads depend on this log, so it continues after changes and revocations have stopped.
+
+        // If a required audit log fails, the server rejects even requests that only read. On a
+        // nearly full disk, the log therefore takes a small step, and may use the space that is
+        // reserved for the cluster's changes.
+        if free < needed && is_required && budget.is_some() {
             step_bytes = (AUDIT_PREALLOCATED_BYTES_MIN + SMALL_STEP_BYTES).saturating_add(next);
-            let added = step_bytes.saturating_sub(self.end.saturating_sub(used));
-            needed = added.saturating_add(reserve_for(DiskUse::Reads));
+            let already_allocated = self.end.saturating_sub(used);
+            let additional_bytes = step_bytes.saturating_sub(already_allocated);
+            needed = additional_bytes.saturating_add(reserve_for(DiskUse::Reads));
         }
         if free < needed {
             let message = format!("only {free} bytes free on its disk, {needed} required");
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
 
-        if mode == Mode::Required && !system::preallocate(file, used, step_bytes)? {
+        if is_required && !system::preallocate(file, used, step_bytes)? {
             return Ok(false);
         }
 
         self.end = used.saturating_add(step_bytes);
-        Ok(mode == Mode::Required)
+        Ok(is_required)
     }
 }
 
@@ -86,14 +94,14 @@ mod tests {
         let mut file = tempfile::tempfile().expect("a file");
         let mut preallocation = Preallocation::default();
         let is_preallocated = preallocation
-            .ensure(&file, (0, 0), Mode::Required, None)
+            .ensure(&file, 0, 0, Mode::Required, None)
             .expect("room");
         assert!(
             is_preallocated,
             "the disk of temporary files cannot set room aside"
         );
-        let blocks = || file.metadata().expect("metadata").blocks() * 512;
-        assert!(blocks() >= PREALLOCATION_STEP_BYTES);
+        let allocated_bytes = || file.metadata().expect("metadata").blocks() * 512;
+        assert!(allocated_bytes() >= PREALLOCATION_STEP_BYTES);
         assert_eq!(file.metadata().expect("metadata").len(), 0);
         file.write_all(b"record\n").expect("written");
         file.set_len(7).expect("cut");
@@ -111,7 +119,7 @@ mod tests {
 
         let file = tempfile::tempfile().expect("a file");
         let ensure =
-            |mode| Preallocation::default().ensure(&file, (0, 0), mode, Some(neighbor.path()));
+            |mode| Preallocation::default().ensure(&file, 0, 0, mode, Some(neighbor.path()));
         let error = ensure(Mode::BestEffort).expect_err("no space");
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
 
@@ -124,7 +132,7 @@ mod tests {
     fn the_next_write_counts_against_the_free_space() {
         let file = tempfile::tempfile().expect("a file");
         let mut preallocation = Preallocation::default();
-        let mut ensure = |next| preallocation.ensure(&file, (0, next), Mode::BestEffort, None);
+        let mut ensure = |next| preallocation.ensure(&file, 0, next, Mode::BestEffort, None);
         ensure(0).expect("room");
         // Larger than any disk.
         let error = ensure(1 << 43).expect_err("no room");

@@ -69,7 +69,7 @@ pub(in crate::audit) fn inspect_log(
     public_key: &[u8; 32],
 ) -> Result<ExistingLog, AuditLogError> {
     let head_file = head_path(path);
-    let (head, mut head_state) = match std::fs::read(&head_file) {
+    let (head, head_state) = match std::fs::read(&head_file) {
         Ok(text) => match Head::parse(&text, public_key) {
             Some(head) => (Some(head), HeadFileState::Agrees),
             None => (None, HeadFileState::Invalid),
@@ -96,35 +96,41 @@ pub(in crate::audit) fn inspect_log(
         existing.position = scan.position;
         existing.file = Some(scan.file);
         if scan.contradicts {
-            head_state = HeadFileState::Contradicts;
+            existing.head = HeadFileState::Contradicts;
         }
     }
 
-    let Some(head) = head else {
-        return Ok(existing);
-    };
-    existing.head = head_state;
-
-    // The chain IDs can differ if an earlier audit log was moved away without its head file.
-    if existing.chain.is_some_and(|chain| chain != head.chain) {
-        existing.head = HeadFileState::Contradicts;
-        return Ok(existing);
+    if let Some(head) = head {
+        existing.reconcile_with(&head);
     }
-
-    // The head file is ahead: either the log has lost lines, or there is no current file and the
-    // chain continues after a rotated one.
-    if head.seq >= existing.position.next {
-        if existing.chain.is_some() {
-            existing.missing = Some((existing.position.next, head.seq));
-            existing.position.next = head.seq + 1;
-        } else {
-            existing.position.next = head.seq + 1;
-            existing.position.last = head.hash;
-        }
-        existing.chain = Some(head.chain);
-    }
-
     Ok(existing)
+}
+
+impl ExistingLog {
+    /// Compares the log with its valid head file. If the head file names a later line than the log
+    /// has, moves the position past that line, so that no sequence number is used twice.
+    fn reconcile_with(&mut self, head: &Head) {
+        // The chain IDs can differ if an earlier audit log was moved away without its head file.
+        if self.chain.is_some_and(|chain| chain != head.chain) {
+            self.head = HeadFileState::Contradicts;
+            return;
+        }
+
+        let is_head_ahead = head.seq >= self.position.next;
+        if !is_head_ahead {
+            return;
+        }
+
+        if self.file.is_some() {
+            // The file has lost its last lines.
+            self.missing = Some((self.position.next, head.seq));
+        } else {
+            // There is no current file, so the chain continues after a rotated one.
+            self.position.last = head.hash;
+        }
+        self.position.next = head.seq + 1;
+        self.chain = Some(head.chain);
+    }
 }
 
 /// Result of following the hash chain of one file.
@@ -203,13 +209,16 @@ fn scan(
             return Ok(Some(scan));
         };
 
-        let next = ChainedLine::parse(text).filter(|next| {
-            let follows = next.seq == scan.position.next && next.previous == scan.position.last;
-            follows && scan.file.end == FileEnding::Open
-        });
-        let Some(next) = next else {
-            scan.file.end = FileEnding::Damaged;
-            return Ok(Some(scan));
+        let is_after_close = scan.file.end == FileEnding::Closed;
+        let continues_chain = |next: &ChainedLine<'_>| {
+            next.seq == scan.position.next && next.previous == scan.position.last
+        };
+        let next = match ChainedLine::parse(text) {
+            Some(next) if !is_after_close && continues_chain(&next) => next,
+            _ => {
+                scan.file.end = FileEnding::Damaged;
+                return Ok(Some(scan));
+            }
         };
 
         scan.position.next += 1;

@@ -1,4 +1,9 @@
 //! Finds the gaps of a log that overlap the period of a search.
+//!
+//! A gap is a time for which records may be missing, so that the result may be incomplete. Gaps
+//! show as skipped sequence numbers, unreadable lines, a clock that was set back, or the `lost` and
+//! `recovered` lines with which the server itself reports a loss. A note is a remark that doesn't
+//! make the result incomplete.
 
 use std::sync::LazyLock;
 
@@ -37,16 +42,22 @@ pub(super) struct Continuity {
     until: String,
     /// Period from the oldest to the newest record.
     pub(super) covered: RecordPeriod,
+    /// Sequence number that the next line should have.
     next_seq: u64,
-    /// Time of the latest line, apart from a header that follows another line.
+    /// Time of the latest line, at which a gap would begin. Empty before the first line. Only the
+    /// first header counts: after a restart, a `recovered` line follows the header, and reports a
+    /// gap that began before that header.
     previous: String,
     clock: ClockSteps,
+    /// Whether the latest line is a `close` line, which ends a file.
     is_closed: bool,
     /// Why something after the latest line can't be read.
     unreadable: Option<String>,
     /// Number of requests in the period that have no record because of the rate limit.
     rate_limited: u64,
+    /// ID of the hash chain in the latest header.
     chain: String,
+    /// Names of the cluster members that were removed or replaced since the start of the period.
     removed_members: Vec<String>,
     gaps: Vec<String>,
     /// Whether the first of `gaps` is the time before the oldest file.
@@ -86,49 +97,15 @@ impl Continuity {
         self.check_sequence(seq, time);
 
         let record = || serde_json::from_slice::<Value>(line).unwrap_or_default();
-        if kind == b"header" {
-            record()["chain"]
-                .as_str()
-                .unwrap_or_default()
-                .clone_into(&mut self.chain);
-        }
-
         match kind {
-            b"request" if MEMBER_REMOVAL.find(start.rest).is_some() && *self.since <= *time => {
-                let record = record();
-                let name = record["path"].as_str().and_then(|path| {
-                    path.strip_prefix(routes::CLUSTER_REMOVE)
-                        .or(path.strip_prefix(routes::CLUSTER_REPLACE))
-                });
-                if let Some(name) = name.filter(|_| record["outcome"] == "allowed") {
-                    push_limited(&mut self.removed_members, name.to_owned());
-                }
-            }
-            b"recovered" if record()["cause"] == UNRECORDED_RUN => {
-                // Nothing shows when the run before a new chain began.
-                if seq == 1 {
-                    self.previous.clear();
-                }
-                self.report_gap_until(time, "the server ran without writing this log");
-            }
-            b"recovered" => self.report_gap_until(
-                time,
-                "the server ended without a shutdown, so its last records may be missing",
-            ),
-            b"lost" => self.add_lost(time, &record()),
-            b"header"
-                if self.is_closed
-                    && seconds(time) - seconds(&self.previous) > LONG_STOP_SECONDS
-                    && self.overlaps(&self.previous, time) =>
+            b"header" => self.add_header(time, &record()),
+            b"request"
+                if MEMBER_REMOVAL.find(start.rest).is_some() && !self.is_before_period(time) =>
             {
-                push_limited(
-                    &mut self.notes,
-                    format!(
-                        "{}Z to {time}Z: the server was stopped, or ran without this log",
-                        self.previous
-                    ),
-                );
+                self.add_member_removal(&record());
             }
+            b"recovered" => self.add_recovered(seq, time, &record()),
+            b"lost" => self.add_lost(time, &record()),
             _ => {}
         }
 
@@ -140,6 +117,53 @@ impl Continuity {
             if kind != b"header" || self.previous.is_empty() {
                 time.clone_into(&mut self.previous);
             }
+        }
+    }
+
+    /// Processes the first line of a file, and adds a note if the server was down for long.
+    fn add_header(&mut self, time: &str, record: &Value) {
+        let chain = record["chain"].as_str().unwrap_or_default();
+        chain.clone_into(&mut self.chain);
+
+        let follows_long_stop =
+            self.is_closed && seconds(time) - seconds(&self.previous) > LONG_STOP_SECONDS;
+        if follows_long_stop && self.overlaps(&self.previous, time) {
+            let note = format!(
+                "{}Z to {time}Z: the server was stopped, or ran without this log",
+                self.previous
+            );
+            push_limited(&mut self.notes, note);
+        }
+    }
+
+    /// Remembers the member that the request in `record` has removed or replaced, if any.
+    fn add_member_removal(&mut self, record: &Value) {
+        let name = record["path"].as_str().and_then(|path| {
+            path.strip_prefix(routes::CLUSTER_REMOVE)
+                .or(path.strip_prefix(routes::CLUSTER_REPLACE))
+        });
+        if let Some(name) = name
+            && record["outcome"] == "allowed"
+        {
+            push_limited(&mut self.removed_members, name.to_owned());
+        }
+    }
+
+    /// Processes a `recovered` line, with which a starting server reports that records of its
+    /// previous run may be missing.
+    fn add_recovered(&mut self, seq: u64, time: &str, record: &Value) {
+        if record["cause"] == UNRECORDED_RUN {
+            // Directly after the first header of a chain, no earlier line shows when the unrecorded
+            // run began. The gap then has no start.
+            if seq == 1 {
+                self.previous.clear();
+            }
+            self.report_gap_until(time, "the server ran without writing this log");
+        } else {
+            self.report_gap_until(
+                time,
+                "the server ended without a shutdown, so its last records may be missing",
+            );
         }
     }
 
@@ -158,7 +182,8 @@ impl Continuity {
         if let Some(problem) = self.unreadable.take() {
             self.report_gap_until(time, &problem);
         } else if seq == self.next_seq {
-            if seq == 0 && !self.since.is_empty() && *self.since < *time {
+            let period_starts_earlier = !self.since.is_empty() && self.since.as_str() < time;
+            if seq == 0 && period_starts_earlier {
                 push_limited(&mut self.notes, format!("the log began only at {time}Z"));
             }
         } else if seq == 0 {
@@ -167,6 +192,7 @@ impl Continuity {
                 "a new log was begun, and the end of the former one may be missing",
             );
         } else if self.previous.is_empty() {
+            // The oldest file doesn't begin the chain, so older files were deleted.
             self.first_gap_is_retention = self.gaps.is_empty() && self.overlaps("", time);
             self.report_gap_until(time, DELETED_FILES);
         } else {
@@ -181,11 +207,15 @@ impl Continuity {
     fn add_lost(&mut self, time: &str, record: &Value) {
         let [lost, refused, denied, within_seconds] = ["lost", "refused", "denied", "within_s"]
             .map(|name| record[name].as_u64().unwrap_or(0));
+        // Begin one second earlier, because `within_s` is rounded down.
         let from = time_text((seconds(time) - 1).saturating_sub_unsigned(within_seconds));
 
         if self.overlaps(&from, time) {
             self.rate_limited = self.rate_limited.saturating_add(denied);
-            if lost > 0 || refused > 0 || denied == 0 {
+
+            // Requests over the rate limit for unknown clients get a note, and are no gap.
+            let is_only_rate_limit = denied > 0 && lost == 0 && refused == 0;
+            if !is_only_rate_limit {
                 let text = format!(
                     "{from}Z to {time}Z: the records of {lost} requests were lost, and {refused} \
                      were rejected without a record"
@@ -195,6 +225,7 @@ impl Continuity {
         }
     }
 
+    /// Reports a gap from the previous line to `time`, if it overlaps the period of the search.
     fn report_gap_until(&mut self, time: &str, problem: &str) {
         if self.overlaps(&self.previous, time) {
             push_limited(
@@ -215,8 +246,12 @@ impl Continuity {
             None => self.notes.extend(self.note_on_end(head).map(str::to_owned)),
         }
 
+        // If the clock was set back and has not reached the searched period yet, the records of
+        // that period may have earlier times.
         let is_still_behind = self.is_before_period(&time_text(Timestamp::now().seconds));
-        if let Some(since) = self.clock.behind_since().filter(|_| is_still_behind) {
+        if let Some(since) = self.clock.behind_since()
+            && is_still_behind
+        {
             let gap = format!("after {}Z: {WRONG_CLOCK}", time_text(since));
             self.gaps.push(gap);
         }

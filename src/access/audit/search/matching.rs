@@ -1,4 +1,9 @@
 //! Selects and counts the records that match a query.
+//!
+//! A record describes an [`Activity`]: a client, an operation, a key and an outcome. Parsing JSON
+//! is the costly step, so it is avoided in two ways. A text search first rejects the records that
+//! don't mention a wanted key. And most records repeat an earlier activity, so the result of the
+//! filters is cached by the raw text of the fields that describe it.
 
 use std::collections::HashMap;
 
@@ -19,8 +24,10 @@ const PART_BYTES: usize = 128 << 10;
 /// Fewest characters by which a query can name an identity.
 const IDENTITY_PREFIX_MIN: usize = 8;
 
-/// Returns the name of the operation with the request path `path`.
+/// Returns the name of the operation with the request path `path`, such as `decrypt` for
+/// `/v1/key/decrypt/my-key`, or `policy/write/app` for `/v1/policy/write/app`.
 pub fn operation_of(path: &str) -> &str {
+    // Cut off the name of a KV secret.
     let mut secret_routes = SecretRight::ALL.map(SecretRight::path).into_iter().chain([
         routes::CLUSTER_KV_RESTORE,
         routes::CLUSTER_KV_PURGE,
@@ -49,19 +56,30 @@ pub fn has_operation(operation: &str, wanted: &str) -> bool {
 /// The matches that have not been sent yet.
 pub(super) struct Matcher<'a> {
     query: &'a AuditQuery,
-    /// Prefilters: each record about a wanted key contains one of these texts.
+    /// Prefilters: each record about a wanted key contains one of these texts. They lack the
+    /// opening quote of the field name, so they also find `other_key` and `former_key`.
     keys: Vec<Finder<'static>>,
-    /// Finders for the start and the end of the JSON fields that describe an activity.
-    bounds: [Finder<'static>; 2],
-    /// The matches for each text of these fields, with the number of uses in one record. Most
-    /// records repeat such a text, which is then not parsed again.
-    known: HashMap<Vec<u8>, Vec<(u64, ActivityCount)>>,
+    /// Finds the first of the JSON fields that describe an activity.
+    activity_start: Finder<'static>,
+    /// Finds the end of those fields. The fields after it differ for each request.
+    activity_end: Finder<'static>,
+    /// The matching activities for each raw text of those fields. The list is empty if records with
+    /// that text don't match.
+    known: HashMap<Vec<u8>, Vec<MatchingActivity>>,
+    /// The matching lines, if the query asks for records instead of counts.
     records: Vec<String>,
     /// Approximate size of the collected matches.
     bytes: usize,
     /// Whether a record of an older release, which names no policy, might be one of the wanted
     /// client.
     has_unnamed_clients: bool,
+}
+
+/// An activity that matches the query, and its count so far.
+struct MatchingActivity {
+    /// Number of uses that one record stands for. A batch request has several.
+    uses_per_record: u64,
+    total: ActivityCount,
 }
 
 impl<'a> Matcher<'a> {
@@ -78,7 +96,8 @@ impl<'a> Matcher<'a> {
         Self {
             query,
             keys: keys.map(|text| Finder::new(&text).into_owned()).collect(),
-            bounds: [r#""identity":"#, r#","status":"#].map(Finder::new),
+            activity_start: Finder::new(r#""identity":"#),
+            activity_end: Finder::new(r#","status":"#),
             known: HashMap::new(),
             records: Vec::new(),
             bytes: 0,
@@ -92,45 +111,52 @@ impl<'a> Matcher<'a> {
             return Some(());
         }
 
-        let [start_finder, end_finder] = &self.bounds;
-        let fields_start = start_finder.find(start.rest)?;
-        let fields_end = end_finder.find(start.rest)?;
+        let fields_start = self.activity_start.find(start.rest)?;
+        let fields_end = self.activity_end.find(start.rest)?;
         let fields = start.rest.get(fields_start..fields_end)?;
 
-        let known = match self.known.get_mut(fields) {
-            Some(known) => known,
+        let activities = match self.known.get_mut(fields) {
+            Some(activities) => activities,
             None => {
                 let record: Value = serde_json::from_slice(line).ok()?;
-                let former_key = record["former_key"].as_str().unwrap_or_default();
-                let counts = uses_by_outcome(&record)
-                    .into_iter()
-                    .filter(|(uses, activity)| *uses > 0 && self.matches(activity, former_key))
-                    .map(|(uses, activity)| {
-                        let count = ActivityCount {
-                            activity,
-                            count: 0,
-                            period: RecordPeriod::default(),
-                        };
-                        (uses, count)
-                    })
-                    .collect::<Vec<_>>();
-
+                let activities = self.matching_activities(&record);
                 self.bytes += fields.len();
-                self.known.entry(fields.to_owned()).or_insert(counts)
+                self.known.entry(fields.to_owned()).or_insert(activities)
             }
         };
 
         if !self.query.records {
-            for (uses, total) in known {
-                total.count = total.count.saturating_add(*uses);
+            for MatchingActivity {
+                uses_per_record,
+                total,
+            } in activities
+            {
+                total.count = total.count.saturating_add(*uses_per_record);
                 total.period.include(start.time);
             }
-        } else if !known.is_empty() {
+        } else if !activities.is_empty() {
             self.bytes += line.len();
             self.records.push(str::from_utf8(line).ok()?.to_owned());
         }
 
         Some(())
+    }
+
+    /// Returns the activities in `record` that match the query, each with a count of zero.
+    fn matching_activities(&mut self, record: &Value) -> Vec<MatchingActivity> {
+        let former_key = record["former_key"].as_str().unwrap_or_default();
+        uses_by_outcome(record)
+            .into_iter()
+            .filter(|(uses, activity)| *uses > 0 && self.matches(activity, former_key))
+            .map(|(uses_per_record, activity)| MatchingActivity {
+                uses_per_record,
+                total: ActivityCount {
+                    activity,
+                    count: 0,
+                    period: RecordPeriod::default(),
+                },
+            })
+            .collect()
     }
 
     /// Returns whether `activity` matches. `former_key` is the key from which it moved an alias.
@@ -161,11 +187,14 @@ impl<'a> Matcher<'a> {
     /// Returns whether `wanted` is the client of `activity`, and notes if the record is too old to
     /// show that.
     fn has_client(&mut self, activity: &Activity, wanted: &str) -> bool {
+        // A client can only use a key if it has a policy or is an admin. A record of such a use
+        // without a policy name therefore comes from a release that didn't record the name.
+        let lacks_policy_name =
+            activity.policy.is_empty() && !activity.key.is_empty() && activity.outcome == "allowed";
         let is_identity = wanted.contains(':') || is_start_of_hash(wanted);
-        self.has_unnamed_clients |= !is_identity
-            && activity.policy.is_empty()
-            && !activity.key.is_empty()
-            && activity.outcome == "allowed";
+        if lacks_policy_name && !is_identity {
+            self.has_unnamed_clients = true;
+        }
 
         names_client(activity, wanted)
     }
@@ -179,8 +208,8 @@ impl<'a> Matcher<'a> {
         let counts = self
             .known
             .drain()
-            .flat_map(|(_, known)| known)
-            .map(|(_, total)| total)
+            .flat_map(|(_, activities)| activities)
+            .map(|activity| activity.total)
             .filter(|total| total.count > 0);
         SearchPart {
             counts: counts.collect(),
@@ -201,7 +230,7 @@ impl<'a> Matcher<'a> {
 fn performs(activity: &Activity, wanted: &str) -> bool {
     match (wanted, &*activity.operation) {
         ("remove", "delete") => true,
-        // This is the record of `ReEncrypt` in the AWS KMS API.
+        // `ReEncrypt` of the AWS KMS API is recorded as a decryption with a second key.
         ("encrypt" | "rewrap", "decrypt") => !activity.other_key.is_empty(),
         (_, operation) => {
             // The operations on KV secrets also match the words for the same operations on keys.
@@ -225,20 +254,33 @@ fn is_start_of_hash(text: &str) -> bool {
 
 /// Returns whether `wanted`, a value of [`AuditQuery::client`], is the client of `activity`.
 pub fn names_client(activity: &Activity, wanted: &str) -> bool {
-    let has_identity = activity.identity.strip_prefix(wanted).is_some_and(|rest| {
-        let is_mount_or_role =
-            matches!(wanted.matches(':').count(), 1 | 2) && rest.starts_with(':');
-        rest.is_empty() || is_mount_or_role || wanted.ends_with(':') || is_start_of_hash(wanted)
-    });
-
-    has_identity
-        || activity.policy == wanted
-        || (&*activity.policy, wanted) == (ADMIN_POLICY, "admin")
-        || admin_of_policy(&activity.policy).is_some_and(|name| [name, "admin"].contains(&wanted))
+    names_identity(&activity.identity, wanted) || names_policy(&activity.policy, wanted)
 }
 
-/// Returns the number of uses that have the outcome of `record`, and that of the failed items of
-/// its batch.
+/// Returns whether `wanted` is `identity`, or an accepted abbreviation of it. An identity is a key
+/// hash, or has the form `login:MOUNT:ROLE:SUBJECT`.
+fn names_identity(identity: &str, wanted: &str) -> bool {
+    let Some(rest) = identity.strip_prefix(wanted) else {
+        return false;
+    };
+
+    // `login:MOUNT` and `login:MOUNT:ROLE` select all their logins. A part of the subject does so
+    // only if it ends with a colon.
+    let is_mount_or_role = matches!(wanted.matches(':').count(), 1 | 2) && rest.starts_with(':');
+    rest.is_empty() || is_mount_or_role || wanted.ends_with(':') || is_start_of_hash(wanted)
+}
+
+/// Returns whether `wanted` selects the clients whose records name `policy`. The word `admin`
+/// selects all admins, and a named admin is also selected by its name.
+fn names_policy(policy: &str, wanted: &str) -> bool {
+    let admin_name = admin_of_policy(policy);
+    let is_admin = policy == ADMIN_POLICY || admin_name.is_some();
+    policy == wanted || admin_name == Some(wanted) || (is_admin && wanted == "admin")
+}
+
+/// Splits `record` into two activities, each with its number of uses: the items that have the
+/// record's outcome, and the items of a batch that have failed. A request without a batch is one
+/// item.
 fn uses_by_outcome(record: &Value) -> [(u64, Activity); 2] {
     let number = |name: &str| record[name].as_str()?.parse::<u64>().ok();
     let items = number("items").unwrap_or(1);
@@ -263,13 +305,14 @@ pub fn activity_of(record: &Value) -> Activity {
         (name, effect) => format!("{name}/{effect}"),
     };
 
+    // The server records its own changes, such as scheduled rotations, with this method.
+    let policy = match text("method") {
+        "SERVER" => "(server)",
+        _ => text("policy"),
+    };
+
     Activity {
-        policy: if text("method") == "SERVER" {
-            "(server)"
-        } else {
-            text("policy")
-        }
-        .to_owned(),
+        policy: policy.to_owned(),
         identity: text("identity").to_owned(),
         key: text("key").to_owned(),
         other_key: text("other_key").to_owned(),

@@ -1,5 +1,10 @@
 //! Searches an audit log for requests, and reports what the log lacks. Signatures are not verified.
 //!
+//! A log consists of its current file `NAME`, the rotated files `NAME.NUMBER` or `NAME.NUMBER.zst`,
+//! and the head file `NAME.head`, which names the last line. A search skips the files before the
+//! requested period. It passes each remaining line to `Continuity`, which finds gaps, and each
+//! request in the period to `Matcher`, which applies the filters.
+//!
 //! The memory that a search needs doesn't depend on the number of records, and the log may be
 //! written in the meantime.
 
@@ -23,7 +28,7 @@ use keswick_wire::audit_search::{AuditQuery, SearchPart};
 use self::continuity::Continuity;
 use self::matching::Matcher;
 pub use self::matching::{activity_of, has_operation, names_client, operation_of};
-use super::file::archive::rotated_paths;
+use super::file::archive::{NUMBER_DIGITS_MIN, rotated_paths};
 use super::verify::source::Source;
 
 /// Longest time between two parts of a result. An empty part shows that the search still runs.
@@ -45,16 +50,17 @@ struct LineStart<'a> {
 impl<'a> LineStart<'a> {
     /// Parses the first fields of `line`. Returns `None` if it is not a record.
     fn parse(line: &'a [u8]) -> Option<Self> {
-        let split =
-            |text: &'a [u8], end| Some(text.split_at(text.iter().position(|byte| *byte == end)?));
-
-        let (seq, rest) = split(line.strip_prefix(br#"{"seq":"#)?, b',')?;
+        // Each line begins with `{"seq":7,"prev":"HASH","type":"request","time":"`.
+        let rest = line.strip_prefix(br#"{"seq":"#)?;
+        let (seq, rest) = split_before(rest, b',')?;
         // Skip the 64 hexadecimal digits of the previous hash.
         let rest = rest.strip_prefix(br#","prev":""#)?.get(64..)?;
-        let (kind, rest) = split(rest.strip_prefix(br#"","type":""#)?, b'"')?;
-        let rest = rest
-            .strip_prefix(br#"","time":""#)
-            .filter(|rest| rest.ends_with(b"}"))?;
+        let rest = rest.strip_prefix(br#"","type":""#)?;
+        let (kind, rest) = split_before(rest, b'"')?;
+        let rest = rest.strip_prefix(br#"","time":""#)?;
+        if !rest.ends_with(b"}") {
+            return None;
+        }
 
         Some(Self {
             seq: str::from_utf8(seq).ok()?.parse().ok()?,
@@ -63,6 +69,12 @@ impl<'a> LineStart<'a> {
             rest,
         })
     }
+}
+
+/// Splits `text` before the first `delimiter`. Returns `None` if there is none.
+fn split_before(text: &[u8], delimiter: u8) -> Option<(&[u8], &[u8])> {
+    let at = text.iter().position(|byte| *byte == delimiter)?;
+    Some(text.split_at(at))
 }
 
 /// Returns a value by which the lines of several logs sort by time.
@@ -98,21 +110,24 @@ pub fn logs_at(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
 
 /// Returns the current file of the log to which `file` belongs, or `None` if it belongs to no log.
 fn log_of(file: &Path) -> Option<PathBuf> {
-    let name = file
-        .file_name()?
-        .to_str()
-        .filter(|name| !name.ends_with(".new") && file.is_file())?;
+    let name = file.file_name()?.to_str()?;
+    let is_temporary = name.ends_with(".new");
+    if is_temporary || !file.is_file() {
+        return None;
+    }
 
+    let is_rotation_number =
+        |suffix: &str| suffix.len() >= NUMBER_DIGITS_MIN && suffix.parse::<u64>().is_ok();
     match name.trim_end_matches(".zst").rsplit_once('.') {
         Some((log, "head")) => Some(file.with_file_name(log)),
+        // A key file is the log's signing key only if that log has a head file.
         Some((log, "key")) => {
             let log = file.with_file_name(log);
             with_suffix(&log, ".head").exists().then_some(log)
         }
-        Some((log, number)) if number.len() >= 16 && number.parse::<u64>().is_ok() => {
-            Some(file.with_file_name(log))
-        }
-        _ => first_time(file).map(|_| file.to_owned()),
+        Some((log, suffix)) if is_rotation_number(suffix) => Some(file.with_file_name(log)),
+        // Any other file is a current file if it begins with a record.
+        _ => header_of(file).is_some().then(|| file.to_owned()),
     }
 }
 
@@ -122,18 +137,27 @@ fn open(file: &Path) -> io::Result<Source> {
 }
 
 fn first_time(file: &Path) -> Option<String> {
-    Some(header_of(file)?.0)
+    Some(header_of(file)?.time)
 }
 
-/// Returns the time of the first record of `file`, and whether a rotation has begun the file.
-/// Returns `None` if that record can't be read.
-fn header_of(file: &Path) -> Option<(String, bool)> {
+/// The first record of a file.
+struct Header {
+    time: String,
+    /// Whether a rotation has begun the file, as opposed to a restart, for example.
+    is_rotation: bool,
+}
+
+/// Returns the first record of `file`, or `None` if it can't be read.
+fn header_of(file: &Path) -> Option<Header> {
     let mut source = open(file).ok()?;
     let line = source.next().ok()??.text;
     let time = LineStart::parse(line)?.time.to_owned();
 
     let header = serde_json::from_slice::<serde_json::Value>(line).unwrap_or_default();
-    Some((time, header["reason"] == "rotated"))
+    Some(Header {
+        time,
+        is_rotation: header["reason"] == "rotated",
+    })
 }
 
 /// Returns the latest time of any record in `file`, or `None` if the file can't be read.
@@ -141,7 +165,9 @@ fn latest_time(file: &Path) -> Option<String> {
     let mut source = open(file).ok()?;
     let mut latest = String::new();
     while let Some(line) = source.next().ok()? {
-        if let Some(start) = LineStart::parse(line.text).filter(|start| *start.time > *latest) {
+        if let Some(start) = LineStart::parse(line.text)
+            && start.time > latest.as_str()
+        {
             start.time.clone_into(&mut latest);
         }
     }
@@ -165,14 +191,15 @@ pub fn search(log: &Path, query: &AuditQuery, send: impl FnMut(SearchPart) -> bo
         send,
         sent_at: Instant::now(),
     };
+    // Ignore the result: a break only means that the receiver wants no more parts.
     let _ = search.read_log(log);
 }
 
 struct Search<'a, F> {
     continuity: Continuity,
     matcher: Matcher<'a>,
-    /// Number and time of the first line of each file. A file has two names while it is rotated or
-    /// compressed.
+    /// Sequence number and time of the first line of each file that was read. A file has two names
+    /// while it is rotated or compressed, and must be read only once.
     first_lines: HashSet<(u64, String)>,
     send: F,
     sent_at: Instant,
@@ -200,10 +227,11 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
             self.read_file(file, open(file))?;
         }
 
-        // During a rotation there is no current file. The head shows whether records are missing.
-        if head.is_none()
-            || !matches!(&current, Err(error) if error.kind() == io::ErrorKind::NotFound)
-        {
+        // During a rotation there is no current file. That is no error if there is a head file,
+        // which shows whether records are missing.
+        let is_missing = matches!(&current, Err(error) if error.kind() == io::ErrorKind::NotFound);
+        let may_be_rotating = is_missing && head.is_some();
+        if !may_be_rotating {
             self.read_file(log, current)?;
         }
 
@@ -215,37 +243,44 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
     }
 
     /// Returns how many of the first `rotated` files can't have records of the period.
+    ///
+    /// A file normally ends at the time at which the next file begins, so reading the headers is
+    /// enough.
     fn count_files_before_period(&self, rotated: &[PathBuf]) -> usize {
-        let is_before = |time: &str| self.continuity.is_before_period(time);
-        let Some(mut latest) = rotated.first().and_then(|file| first_time(file)) else {
+        let is_before_period = |time: &str| self.continuity.is_before_period(time);
+        let Some(mut latest_seen) = rotated.first().and_then(|file| first_time(file)) else {
             return 0;
         };
 
         let mut count = 0;
-        for (index, next) in rotated.iter().enumerate().skip(1) {
-            let Some((start, is_rotation)) = header_of(next).filter(|(start, _)| is_before(start))
-            else {
-                break;
+        for (index, file) in rotated.iter().enumerate().skip(1) {
+            let header = match header_of(file) {
+                Some(header) if is_before_period(&header.time) => header,
+                _ => break,
             };
 
-            // After a restart or a step back, the header says nothing about the file before it.
-            if !is_rotation || start < latest {
-                match latest_time(&rotated[index - 1]).filter(|end| is_before(end)) {
-                    Some(end) => latest = latest.max(end),
-                    None => break,
+            // After a restart, or after the clock was set back, the previous file may have later
+            // times than this header. Read that file to find out.
+            let was_clock_set_back = header.time < latest_seen;
+            if !header.is_rotation || was_clock_set_back {
+                match latest_time(&rotated[index - 1]) {
+                    Some(end) if is_before_period(&end) => latest_seen = latest_seen.max(end),
+                    _ => break,
                 }
             }
 
-            // A file that begins with a wrong clock is read with the one before it, which shows the
-            // step back.
-            if start >= latest {
-                latest = start;
+            // Skip all files before this one, unless its header is older than one of their records.
+            // The search must then read the previous file too, to notice that the clock was set
+            // back.
+            if header.time >= latest_seen {
+                latest_seen = header.time;
                 count = index;
             }
         }
         count
     }
 
+    /// Processes the lines of `file`. A read error becomes a gap, and the search continues.
     fn read_file(&mut self, file: &Path, source: io::Result<Source>) -> ControlFlow<()> {
         source
             .and_then(|source| self.read_lines(file, source))
@@ -259,19 +294,12 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
     fn read_lines(&mut self, file: &Path, mut source: Source) -> io::Result<ControlFlow<()>> {
         while let Some(line) = source.next()? {
             let number = line.at.line;
-            let start = LineStart::parse(line.text);
-            let is_readable = match &start {
-                Some(start)
-                    if number == 1
-                        && !self.first_lines.insert((start.seq, start.time.to_owned())) =>
-                {
-                    break;
-                }
+            let is_readable = match LineStart::parse(line.text) {
                 Some(start) => {
-                    self.continuity.add(start, line.text);
-                    start.kind != b"request"
-                        || !self.continuity.overlaps(start.time, start.time)
-                        || self.matcher.add(start, line.text).is_some()
+                    if number == 1 && !self.mark_file_as_read(&start) {
+                        break;
+                    }
+                    self.add_line(&start, line.text)
                 }
                 // The server is writing this line. If it is damaged instead, the next file or the
                 // head shows the gap.
@@ -284,8 +312,8 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
             }
 
             // Read the clock only every 1024 lines.
-            let is_due = self.matcher.is_full()
-                || number % 1024 == 1 && self.sent_at.elapsed() > PART_INTERVAL;
+            let is_overdue = || number % 1024 == 1 && self.sent_at.elapsed() > PART_INTERVAL;
+            let is_due = self.matcher.is_full() || is_overdue();
             if is_due && self.send_part().is_break() {
                 return Ok(ControlFlow::Break(()));
             }
@@ -294,6 +322,26 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
         Ok(ControlFlow::Continue(()))
     }
 
+    /// Remembers a file by its `first_line`. Returns `false` if the file has been read before,
+    /// under another name.
+    fn mark_file_as_read(&mut self, first_line: &LineStart<'_>) -> bool {
+        self.first_lines
+            .insert((first_line.seq, first_line.time.to_owned()))
+    }
+
+    /// Processes one line. Returns `false` if it turns out to be damaged.
+    fn add_line(&mut self, start: &LineStart<'_>, line: &[u8]) -> bool {
+        self.continuity.add(start, line);
+
+        let is_request_in_period =
+            start.kind == b"request" && self.continuity.overlaps(start.time, start.time);
+        if !is_request_in_period {
+            return true;
+        }
+        self.matcher.add(start, line).is_some()
+    }
+
+    /// Sends the matches that were collected so far. Breaks if the receiver wants no more parts.
     fn send_part(&mut self) -> ControlFlow<()> {
         self.sent_at = Instant::now();
         if (self.send)(self.matcher.take()) {

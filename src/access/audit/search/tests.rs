@@ -1,4 +1,11 @@
-//! Tests of filters and gaps. Record N of each log has the time N hours after 1970.
+//! Tests of filters and gaps. Each test starts with the log `a`, which has three files of three
+//! records: a header, a request and a seal. Record N has the time N hours after 1970.
+//!
+//! | file      | records | request                                                |
+//! |-----------|---------|--------------------------------------------------------|
+//! | `OLDEST`  | 0 to 2  | decrypts with `k`; names no policy, as an old release  |
+//! | `MIDDLE`  | 3 to 5  | policy `app` rewraps with `k2`, and the second key `k` |
+//! | `CURRENT` | 6 to 8  | the admin writes a policy                              |
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -21,6 +28,7 @@ fn file(first: i64, kind: &str, fields: &str) -> String {
     line(first, "header", "") + &line(first + 1, kind, fields) + &line(first + 2, "seal", "")
 }
 
+/// Returns a file of three records, of which the second is an allowed request with `fields`.
 fn request(first: i64, fields: &str) -> String {
     file(
         first,
@@ -31,6 +39,7 @@ fn request(first: i64, fields: &str) -> String {
 
 const OLDEST: &str = "a.0000000000000000.zst";
 const MIDDLE: &str = "a.0000000000000003";
+const CURRENT: &str = "a";
 
 /// The number of matches of a search, and its concatenated gaps and notes.
 #[derive(Default, PartialEq, Debug)]
@@ -58,7 +67,7 @@ impl Log {
             ),
         );
         log.write(
-            "a",
+            CURRENT,
             request(6, r#""policy":"(admin)","path":"/v1/policy/write/app""#),
         );
         log.write("a.head", r#"{"seq":8}"#);
@@ -123,11 +132,19 @@ fn each_filter_selects_its_records() {
 #[test]
 fn a_gap_is_reported_only_for_its_period() {
     let (early, late) = (json!({"until": 3600}), json!({"since": 7 * 3600}));
+
+    // Each case has a file, its new content or `None` to delete it, a part of the expected gap, and
+    // a query whose period is outside of that gap.
     for (name, content, expected, unaffected) in [
         (OLDEST, None, "older files", &late),
         (MIDDLE, None, "records are missing", &late),
-        ("a", None, "end of the log", &early),
-        ("a", Some(line(6, "header", "")), "end of the log", &early),
+        (CURRENT, None, "end of the log", &early),
+        (
+            CURRENT,
+            Some(line(6, "header", "")),
+            "end of the log",
+            &early,
+        ),
         (MIDDLE, Some("text\n".to_owned()), "damaged", &early),
         (
             MIDDLE,
@@ -162,7 +179,7 @@ fn a_rate_limit_a_file_with_two_names_and_an_unfinished_line_are_no_gaps() {
     )
     .expect("a copy");
     log.write(
-        "a",
+        CURRENT,
         file(6, "lost", r#","lost":0,"denied":5"#) + r#"{"seq":9"#,
     );
     let SearchResult { count, gaps, notes } = log.search(json!({}));
@@ -175,7 +192,7 @@ fn each_item_of_a_batch_counts_with_its_own_outcome() {
     let log = Log::new();
     for failed in [0, 3, 500] {
         let fields = format!(r#""key":"b","items":"500","failed_items":"{failed}""#);
-        log.write("a", request(6, &fields));
+        log.write(CURRENT, request(6, &fields));
 
         let count = |outcome| log.search(json!({"key": "b", "outcome": outcome})).count;
         assert_eq!([count("allowed"), count("failed")], [500 - failed, failed]);
@@ -204,16 +221,17 @@ fn a_start_with_a_wrong_clock_hides_no_record_and_is_a_gap() {
     // The clock of the second file is far behind, or only slightly.
     for wrong_hour in [0, 11] {
         let log = Log::new();
+        // Each file has its name, its first sequence number, and the times of its three records.
         for (name, first, hours) in [
-            ("a.0000000000000000.zst", 0, [10, 20, 20]),
+            (OLDEST, 0, [10, 20, 20]),
             (MIDDLE, 3, [wrong_hour, wrong_hour, 22]),
-            ("a", 6, [30, 30, 30]),
+            (CURRENT, 6, [30, 30, 30]),
         ] {
             let text = line_at(hours[0], first, "header", r#","reason":"started""#)
                 + &line_at(hours[1], first + 1, "request", request)
                 + &line_at(hours[2], first + 2, "seal", "");
-            match first {
-                0 => log.write(
+            match name {
+                OLDEST => log.write(
                     name,
                     zstd::encode_all(text.as_bytes(), 1).expect("compressed"),
                 ),

@@ -1,5 +1,9 @@
 //! Tests against real sockets: the server receives exactly the lines of the file, and lost lines
 //! are counted.
+//!
+//! Most tests send lines that consist of a number, so that the receiver can check which lines have
+//! arrived. `fixture.send(3..6, 1)` sends the lines 3, 4 and 5, padded to a length of 1. Each test
+//! passes its own numbers to `address`, so that the tests can run at the same time.
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -89,6 +93,7 @@ fn accept_tls(server: &TcpListener, config: &Arc<ServerConfig>) -> impl BufRead 
     BufReader::new(StreamOwned::new(session, accept(server)))
 }
 
+/// Receives one datagram with `receive`.
 fn datagram(receive: impl Fn(&mut [u8]) -> io::Result<usize>) -> Vec<u8> {
     let mut message = vec![0; 1 << 16];
     let length = receive(&mut message).expect("a datagram");
@@ -175,6 +180,7 @@ async fn every_line_arrives_as_it_is_in_the_file_over_each_transport() {
     assert_eq!(frame(&mut stream.expect("a connection")), None, "no more");
 }
 
+/// Returns the number of lines that the metrics count as lost.
 fn lost(metrics: &Metrics) -> u64 {
     let text = metrics
         .snapshot(&NodeStats::default())
@@ -311,6 +317,8 @@ fn assert_queued_during_outage<S>(
     receive: impl Fn(&mut S) -> Vec<u8>,
 ) -> std::ops::Range<usize> {
     let fixture = SyslogFixture::start(target, TIMEOUT);
+
+    // Lines that are sent before the server starts arrive afterwards.
     fixture.send(0..3, 1);
     fixture.wait_until_logged(FAILURE_MESSAGE);
     fixture.send(3..6, 1);
@@ -319,6 +327,8 @@ fn assert_queued_during_outage<S>(
         assert_eq!(number_of(&receive(&mut server)), number);
     }
     fixture.wait_until_logged(RECOVERY_MESSAGE);
+
+    // The server restarts. It may miss the first lines, but gets all lines from `next` on.
     drop(server);
     fixture.send(6..20, 1);
     let mut server = serve();
@@ -328,6 +338,8 @@ fn assert_queued_during_outage<S>(
     }
     fixture.send(20..21, 1);
     assert_eq!(number_of(&receive(&mut server)), 20);
+
+    // The second outage is not logged, because it is within a minute of the first.
     assert_eq!(
         (
             fixture.count_logged(FAILURE_MESSAGE),
@@ -335,7 +347,10 @@ fn assert_queued_during_outage<S>(
         ),
         (1, 1)
     );
-    assert_eq!(lost(&fixture.metrics), u64::from(next > 6));
+
+    // UDP reports one refusal, however many datagrams the server has missed.
+    let has_missed_lines = next > 6;
+    assert_eq!(lost(&fixture.metrics), u64::from(has_missed_lines));
     6..next
 }
 
@@ -373,10 +388,11 @@ fn a_stalled_server_loses_lines_but_does_not_block_the_writer() {
     const BATCH: usize = 8;
     let server = tcp_server(&address(6));
     let fixture = SyslogFixture::start(SyslogTarget::Tcp(address(6)), Duration::from_millis(50));
-    let mut stream = BufReader::new({
-        fixture.send(0..1, LINE);
-        accept(&server)
-    });
+    // The first line makes the sender connect.
+    fixture.send(0..1, LINE);
+    let mut stream = BufReader::new(accept(&server));
+
+    // Send three times as much as the queue holds, while the server reads nothing.
     fixture.send(1..BATCH, LINE);
     let batches = 3 * AUDIT_SYSLOG_BYTES / LINE / BATCH;
     for batch in 1..batches {
@@ -389,10 +405,13 @@ fn a_stalled_server_loses_lines_but_does_not_block_the_writer() {
     assert!(lost_lines > 0);
 
     // The server resumes reading and receives, in order, all lines that were not counted as lost.
-    let mut last = None;
+    let mut last: Option<usize> = None;
     for _ in lost_lines..batches * BATCH {
         let number = number_of(&frame(&mut stream).expect("a message"));
-        assert!(last < Some(number), "{number} after {last:?}");
+        assert!(
+            last.is_none_or(|last| last < number),
+            "{number} after {last:?}"
+        );
         last = Some(number);
     }
     let next = batches * BATCH;

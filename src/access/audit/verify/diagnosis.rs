@@ -9,11 +9,11 @@ use crate::audit::format::line::Hash;
 
 /// Evidence about a break in the hash chain, gathered from the lines after the break.
 struct BreakEvidence {
-    /// Whether the line after the break contains the hash of the offending line. `None` if there is
-    /// no further line.
+    /// Whether the next line has the hash of the line that breaks the chain, which shows that the
+    /// latter is unmodified. `None` if no readable line follows it.
     is_confirmed: Option<bool>,
-    /// Whether the first signature at or after the break is valid. `None` if there is no such
-    /// signature.
+    /// Whether the first signature is valid in the chain that begins with the breaking line. `None`
+    /// if that chain has no signed line.
     is_signed: Option<bool>,
     /// Location of the audit record that was expected at the break, if it appears later in the
     /// file.
@@ -21,7 +21,8 @@ struct BreakEvidence {
 }
 
 /// Builds the verification failure for a line whose sequence number or previous hash doesn't match
-/// the last valid line.
+/// the `last` valid line. That breaking line is `text`, at the position `at`. `source` yields the
+/// lines after it.
 pub(super) fn broken_link(
     last: &ValidLine,
     at: &Position,
@@ -36,6 +37,7 @@ pub(super) fn broken_link(
     };
 
     let seq = envelope.seq;
+    // The hash is right, so only the sequence number was changed.
     if envelope.previous == last.hash {
         let detail = format!("its number is {seq}, and should be {expected}");
         return finding(at, Some(expected), Problem::Changed, detail);
@@ -50,13 +52,14 @@ pub(super) fn broken_link(
         return finding(at, Some(seq), Problem::Spliced, detail);
     }
 
+    // The sequence number is right, so either this line or the last valid one was modified. If the
+    // next line has another hash for this line, it is this one.
     if seq == expected {
-        if evidence.is_confirmed == Some(false) {
-            let detail = "it is not what the next record says it was".to_owned();
-            return finding(at, Some(seq), Problem::Changed, detail);
-        }
         let detail = "it is not what the next record says it was".to_owned();
-        return finding(&last.at, Some(last.seq), Problem::Changed, detail);
+        return match evidence.is_confirmed {
+            Some(false) => finding(at, Some(seq), Problem::Changed, detail),
+            Some(true) | None => finding(&last.at, Some(last.seq), Problem::Changed, detail),
+        };
     }
 
     if seq < expected {
@@ -64,6 +67,7 @@ pub(super) fn broken_link(
         return finding(at, Some(seq), Problem::Reordered, detail);
     }
 
+    // Sequence numbers were skipped. The expected record either comes later, or is missing.
     if let Some(position) = evidence.expected_at {
         let detail = format!(
             "it should come before record {seq}, which is at line {}",
@@ -96,13 +100,18 @@ fn collect_evidence(
         expected_at: None,
     };
 
-    // The latest line of the chain that continues from `first`, or `None` once that chain breaks
-    // too.
+    let is_expected_line_missing = first.seq != expected;
+
+    // Sequence number and hash of the latest line of the chain that continues from `first`, or
+    // `None` once that chain breaks too.
     let mut last: Option<(u64, Hash)> = Some((first.seq, first.hash()));
     while let Some(line) = source.next()? {
-        let Some(next) = ChainedLine::parse(line.text).filter(|_| line.is_ended) else {
-            last = None;
-            continue;
+        let next = match ChainedLine::parse(line.text) {
+            Some(next) if line.is_ended => next,
+            _ => {
+                last = None;
+                continue;
+            }
         };
 
         if let Some((seq, hash)) = last {
@@ -114,12 +123,13 @@ fn collect_evidence(
             }
         }
 
-        if next.seq == expected && first.seq != expected {
+        if is_expected_line_missing && next.seq == expected {
             evidence.expected_at = Some(line.at.clone());
         }
 
         let is_signature_settled = evidence.is_signed.is_some() || last.is_none();
-        if is_signature_settled && (first.seq == expected || evidence.expected_at.is_some()) {
+        let is_still_searching = is_expected_line_missing && evidence.expected_at.is_none();
+        if is_signature_settled && !is_still_searching {
             break;
         }
     }

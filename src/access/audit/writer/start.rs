@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_telemetry::audit::AuditMetrics;
 
-use super::{AUDIT_RETRY_INTERVAL, ERROR_LOG_INTERVAL, Failure, Writer, open};
+use super::{AUDIT_RETRY_INTERVAL, ERROR_LOG_INTERVAL, FailedStep, Failure, Writer, open};
 use crate::audit::audit_log::{AuditLog, AuditLogState, StopRequest};
 use crate::audit::error::AuditLogError;
 use crate::audit::file::location::LogLocation;
@@ -60,7 +60,8 @@ pub fn start(
         shared: Arc::clone(&shared),
         syslog,
     };
-    // Without a buffer, the thread learns whether its result has arrived in time.
+    // The channel has no buffer, so the thread's `send` only succeeds if this function still waits.
+    // The thread thus learns whether the server has started without its result.
     let (reply, first_result) = sync_channel(0);
     let thread = std::thread::Builder::new().name("audit-writer".to_owned());
     thread
@@ -107,9 +108,12 @@ impl Opener {
             Err(error) => {
                 let is_fatal = !self.is_outage(&error);
                 let result = if is_fatal { Err(error) } else { Ok(()) };
-                if reply.send(result).is_ok() && is_fatal {
+                let is_start_waiting = reply.send(result).is_ok();
+                if is_fatal && is_start_waiting {
                     return exit_guard.disarm();
                 }
+
+                // The server runs, so keep trying even after an error that would have stopped it.
                 self.retry()
             }
         };
@@ -131,6 +135,7 @@ impl Opener {
         }
     }
 
+    /// Locks the audit log, unless an earlier attempt has, and opens it.
     fn try_open(&mut self) -> Result<Writer, AuditLogError> {
         let location = match self.shared.location.get() {
             Some(_) => None,
@@ -138,11 +143,14 @@ impl Opener {
         };
         let opened = open(&self.settings, &self.shared, &mut self.syslog);
 
-        // A missing folder can't be locked, so repeat that step when it is back.
-        if let Some(location) = location
-            && (opened.is_ok() || location.conflict().is_some() || location.path.exists())
-        {
-            self.shared.location.get_or_init(|| location);
+        // Keep the location only if something shows that its folder exists. In a missing folder,
+        // no lock was taken, so the next attempt must call `locate` again.
+        if let Some(location) = location {
+            let has_folder =
+                opened.is_ok() || location.conflict().is_some() || location.path.exists();
+            if has_folder {
+                self.shared.location.get_or_init(|| location);
+            }
         }
         opened.inspect_err(|error| self.shared.last_error.publish(error.to_string()))
     }
@@ -150,11 +158,13 @@ impl Opener {
     /// Returns whether `error` is a failure of the disk or mount, as opposed to a wrong setting.
     fn is_outage(&self, error: &AuditLogError) -> bool {
         let settings = &self.settings;
-        let has_failed = error.is_transient() && settings.key.try_exists().unwrap_or(true);
+        // Without a key file, the disk has never been writable, which suggests a wrong setting.
+        let has_disk_failed = error.is_transient() && settings.key.try_exists().unwrap_or(true);
+        // An earlier run has written a log at this path, and that log has disappeared.
         let is_unmounted = settings.has_worked
             && matches!(error, AuditLogError::Io { .. })
             && !settings.file.path.exists();
-        has_failed || is_unmounted
+        has_disk_failed || is_unmounted
     }
 
     /// Tries to open the audit log until that succeeds. Returns the request to stop if one arrives
@@ -178,10 +188,10 @@ impl Opener {
 
             match self.try_open() {
                 Ok(mut writer) => {
-                    // Continue as after any failure: write what is buffered, and then accept
-                    // requests again.
+                    // Start the writer as if a write had failed and its retry were due. It then
+                    // writes the buffered records before the server accepts requests again.
                     writer.failure.get_or_insert(Failure {
-                        is_reserve_only: false,
+                        step: FailedStep::Write,
                         retry_at,
                         logged_at,
                     });

@@ -50,6 +50,8 @@ impl LogFile {
         log.resume_existing(&existing)
             .map_err(|source| AuditLogError::io("open", &log.settings.path, source))?;
 
+        // After a failed write of the previous run, the page cache may have lines that the disk
+        // lacks. Write them again before the chain builds on them.
         if existing.file.is_some()
             && log.settings.sync != SyncPolicy::Never
             && let Err(error) = unwritten::rewrite_lost_pages(&log.settings.path)
@@ -76,15 +78,7 @@ impl LogFile {
     /// Reports a gap in the next batch, unless this log reaches `closed_chain`, which is the
     /// [`Self::chain_end`] of the server's previous run.
     pub(in crate::audit) fn check_previous_run(&mut self, closed_chain: &str) {
-        // A log from a backup has the same chain, but fewer lines.
-        let has_run = closed_chain.split_once(' ').is_some_and(|(id, lines)| {
-            id == hex::encode(self.chain_id)
-                && lines
-                    .parse::<u64>()
-                    .is_ok_and(|lines| lines <= self.chain.position.next)
-        });
-
-        if !has_run {
+        if !self.reaches(closed_chain) {
             self.finding.get_or_insert(RecoveryFinding {
                 lacks_run: true,
                 cut_bytes: 0,
@@ -92,6 +86,19 @@ impl LogFile {
                 head: HeadFileState::Agrees,
             });
         }
+    }
+
+    /// Returns whether this log has all lines up to `chain_end`, a result of [`Self::chain_end`].
+    fn reaches(&self, chain_end: &str) -> bool {
+        let Some((id, lines)) = chain_end.split_once(' ') else {
+            return false;
+        };
+        let Ok(lines) = lines.parse::<u64>() else {
+            return false;
+        };
+
+        // The ID is not enough: a log from a backup has the same chain, but fewer lines.
+        id == hex::encode(self.chain_id) && lines <= self.chain.position.next
     }
 
     /// Returns whether a gap that was found at the start is not in the file yet.
@@ -102,7 +109,10 @@ impl LogFile {
     /// Decides whether to append to the existing file or to rotate it, and notes any damage.
     fn resume_existing(&mut self, existing: &ExistingLog) -> io::Result<()> {
         let Some(file) = existing.file else {
-            if existing.head != HeadFileState::Missing && existing.head != HeadFileState::Agrees {
+            if matches!(
+                existing.head,
+                HeadFileState::Invalid | HeadFileState::Contradicts
+            ) {
                 self.finding = Some(RecoveryFinding {
                     lacks_run: false,
                     cut_bytes: 0,
@@ -113,16 +123,20 @@ impl LogFile {
             return Ok(());
         };
 
-        // If the node crashed after creating the log file but before writing the head file, the log
-        // contains only a header.
-        let is_new =
-            existing.head == HeadFileState::Missing && existing.position.next == file.first + 1;
-        let is_intact =
-            existing.missing.is_none() && (existing.head == HeadFileState::Agrees || is_new);
+        // A missing head file is no damage if the log contains only a header: the node has crashed
+        // after creating the log file, but before writing the head file.
+        let has_only_header = existing.position.next == file.first + 1;
+        let head = match existing.head {
+            HeadFileState::Missing if has_only_header => HeadFileState::Agrees,
+            head => head,
+        };
 
-        // The head file may lag behind the log.
+        // The head file may lag behind the log, so have the next sync rewrite it.
         self.is_dirty = true;
-        if file.end == FileEnding::Closed && is_intact {
+
+        let is_intact = existing.missing.is_none() && head == HeadFileState::Agrees;
+        let was_closed_cleanly = file.end == FileEnding::Closed && is_intact;
+        if was_closed_cleanly {
             self.pending_rotation = Some(file.first);
             return Ok(());
         }
@@ -135,27 +149,27 @@ impl LogFile {
             lacks_run: false,
             cut_bytes,
             missing: existing.missing,
-            head: if is_new {
-                HeadFileState::Agrees
-            } else {
-                existing.head
-            },
+            head,
         });
 
-        if matches!(file.end, FileEnding::Closed | FileEnding::Damaged) {
-            self.reason = match file.end {
-                FileEnding::Damaged => "damaged",
-                _ => "started",
-            };
-            self.pending_rotation = Some(file.first);
-            return Ok(());
+        match file.end {
+            FileEnding::Closed => {
+                self.reason = "started";
+                self.pending_rotation = Some(file.first);
+            }
+            FileEnding::Damaged => {
+                self.reason = "damaged";
+                self.pending_rotation = Some(file.first);
+            }
+            // Continue in the same file. The next write first cuts off an incomplete last line.
+            FileEnding::Open | FileEnding::Torn(_) => {
+                let mut open = self.open_file()?;
+                open.bytes = file.good_bytes;
+                open.is_torn = true;
+                open.first = file.first;
+                self.open = Some(open);
+            }
         }
-
-        let mut open = self.open_file()?;
-        open.bytes = file.good_bytes;
-        open.is_torn = true;
-        open.first = file.first;
-        self.open = Some(open);
         Ok(())
     }
 }

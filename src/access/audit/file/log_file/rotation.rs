@@ -1,5 +1,9 @@
 //! Starts a new audit log file when the current one is too large or too old, or when another
 //! process has moved, deleted or modified it.
+//!
+//! This takes three steps: stop appending to the current file, rename it to `NAME.NUMBER` if it is
+//! still at the log's path, and create the next file. Each step can fail, so `pending_rotation`
+//! remembers an outstanding rename, and the next write continues there.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -9,7 +13,7 @@ use std::time::Instant;
 use keswick_base::os::atomic_file::{parent_of, sync_directory};
 use keswick_base::os::system::{self, inode};
 
-use super::{LogFile, OpenFile};
+use super::{LogFile, MovedFile, OpenFile};
 use crate::audit::file::archive::highest_rotated_number;
 use crate::audit::file::preallocation::Preallocation;
 use crate::audit::settings::SyncPolicy;
@@ -24,8 +28,8 @@ impl LogFile {
         std::mem::take(&mut self.has_foreign_change)
     }
 
-    /// Returns whether the path leads to a log on another mount than before, which must be opened
-    /// as at a start. Further writes would overwrite the head file of that log.
+    /// Returns whether a mount has put another, non-empty log at the log's path. The caller must
+    /// then open that log as at startup, because further writes would overwrite its head file.
     pub(in crate::audit) fn is_remounted(&self) -> bool {
         let Ok(metadata) = std::fs::metadata(&self.settings.path) else {
             return false;
@@ -33,7 +37,7 @@ impl LogFile {
 
         let has_reappeared = self
             .moved
-            .is_some_and(|(moved, _)| moved == inode(&metadata));
+            .is_some_and(|moved| moved.inode == inode(&metadata));
         let is_other_device = self.device.is_some() && self.device != system::device(&metadata);
         is_other_device && metadata.len() > 0 && !has_reappeared
     }
@@ -41,67 +45,15 @@ impl LogFile {
     /// Ensures that a usable log file is open. Starts a new file if the current one is too large or
     /// too old, or if another process has moved, deleted or modified it.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
-        if let Some(open) = &self.open {
-            let is_due = open.bytes >= self.settings.rotate_bytes
-                || open.since.elapsed() >= self.settings.rotate_age;
-            match self.check_path()? {
-                PathState::Own if is_due && open.bytes > 0 && !open.is_torn => {
-                    let first = open.first;
-                    self.end_file("rotated")?;
-
-                    // The `close` line has been written, so nothing may be appended even if the
-                    // head file update fails.
-                    let synced = self.sync_sealed();
-                    if self.open.is_some() {
-                        self.abandon_file("rotated");
-                    }
-                    self.pending_rotation = Some(first);
-                    synced?;
-                }
-                PathState::Own => {}
-                PathState::Moved => {
-                    tracing::warn!(
-                        file = %self.settings.path.display(),
-                        "audit log renamed by another process; starting a new file"
-                    );
-                    self.moved = Some((open.inode, open.first));
-                    // The moved file is intact, so try to close it cleanly. Ignore the error: the
-                    // next file's header also records why the file was replaced.
-                    let _ = self
-                        .end_file("moved away")
-                        .and_then(|()| self.sync_sealed());
-                    self.abandon_file("moved away");
-                }
-                PathState::Removed => {
-                    tracing::error!(
-                        file = %self.settings.path.display(),
-                        "audit log deleted by another process; its records are lost, starting a \
-                         new file"
-                    );
-                    self.abandon_file("removed");
-                    self.has_foreign_change = true;
-                }
-                PathState::Changed => {
-                    tracing::error!(
-                        file = %self.settings.path.display(),
-                        "audit log modified by another process; renaming the file and starting a \
-                         new one"
-                    );
-                    let first = open.first;
-                    self.abandon_file("changed");
-                    self.has_foreign_change = true;
-                    self.pending_rotation = Some(first);
-                }
-            }
-        }
+        self.retire_file_if_needed()?;
 
         // Rotate a file that was moved away and has reappeared.
         if self.open.is_none()
-            && let Some((moved, first)) = self.moved
+            && let Some(moved) = self.moved
             && let Ok(metadata) = std::fs::metadata(&self.settings.path)
-            && inode(&metadata) == moved
+            && inode(&metadata) == moved.inode
         {
-            self.pending_rotation = Some(first);
+            self.pending_rotation = Some(moved.first);
         }
 
         if let Some(first) = self.pending_rotation {
@@ -127,6 +79,74 @@ impl LogFile {
         Ok(())
     }
 
+    /// Stops appending to the open file if its rotation is due, or another process has touched it.
+    fn retire_file_if_needed(&mut self) -> io::Result<()> {
+        let Some(open) = &self.open else {
+            return Ok(());
+        };
+        let first = open.first;
+        let is_due = open.bytes >= self.settings.rotate_bytes
+            || open.since.elapsed() >= self.settings.rotate_age;
+        let can_be_closed = open.bytes > 0 && !open.is_torn;
+
+        match self.check_path()? {
+            PathState::Own if is_due && can_be_closed => self.close_for_rotation(first)?,
+            PathState::Own => {}
+            PathState::Moved => {
+                tracing::warn!(
+                    file = %self.settings.path.display(),
+                    "audit log renamed by another process; starting a new file"
+                );
+                self.moved = Some(MovedFile {
+                    inode: open.inode,
+                    first,
+                });
+                // The moved file is intact, so try to close it cleanly. Ignore the error: the next
+                // file's header also records why the file was replaced.
+                let _ = self
+                    .end_file("moved away")
+                    .and_then(|()| self.sync_sealed());
+                self.abandon_file("moved away");
+            }
+            PathState::Removed => {
+                tracing::error!(
+                    file = %self.settings.path.display(),
+                    "audit log deleted by another process; its records are lost, starting a new \
+                     file"
+                );
+                self.abandon_file("removed");
+                self.has_foreign_change = true;
+            }
+            PathState::Changed => {
+                tracing::error!(
+                    file = %self.settings.path.display(),
+                    "audit log modified by another process; renaming the file and starting a new \
+                     one"
+                );
+                self.abandon_file("changed");
+                self.has_foreign_change = true;
+                self.pending_rotation = Some(first);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the open file with a `close` line, and schedules its rename. `first` is the sequence
+    /// number of its header.
+    fn close_for_rotation(&mut self, first: u64) -> io::Result<()> {
+        self.end_file("rotated")?;
+
+        // Nothing may follow the `close` line, so abandon the file before returning any error. A
+        // failed sync has already abandoned it, with its own reason.
+        let synced = self.sync_sealed();
+        if self.open.is_some() {
+            self.abandon_file("rotated");
+        }
+        self.pending_rotation = Some(first);
+        synced
+    }
+
+    /// Stops appending to the open file. The header of the next file records `reason`.
     pub(super) fn abandon_file(&mut self, reason: &'static str) {
         self.open = None;
         self.reason = reason;
@@ -148,6 +168,7 @@ impl LogFile {
         if let Some(metadata) = &metadata
             && inode(metadata) == open.inode
         {
+            // After a failed write of this process, extra bytes are expected.
             let is_changed =
                 metadata.len() < open.bytes || (metadata.len() > open.bytes && !open.is_torn);
             return Ok(if is_changed {
@@ -192,6 +213,7 @@ impl LogFile {
 
         Ok(OpenFile {
             inode: inode(&metadata),
+            // Existing content counts as invalid until the caller sets `bytes`.
             is_torn: metadata.len() > 0,
             file,
             bytes: 0,
