@@ -23,7 +23,20 @@ pub struct ClientCertificates(Mutex<HashMap<Identity, Entry>>);
 /// is still connected.
 pub(crate) type ConnectionToken = Arc<()>;
 
-type Entry = (Presented, ConnectionToken);
+/// What is remembered about one client.
+struct Entry {
+    certificate: Presented,
+    token: ConnectionToken,
+}
+
+impl Entry {
+    /// Returns whether the client is connected, or has connected recently, at the Unix time `now`.
+    fn is_active(&self, now: i64) -> bool {
+        // This entry holds one reference, and each open connection holds another.
+        let is_connected = Arc::strong_count(&self.token) > 1;
+        is_connected || now - self.certificate.seen_at < RETENTION_SECONDS
+    }
+}
 
 /// A certificate that a client has presented.
 pub(crate) struct Presented {
@@ -57,27 +70,25 @@ impl ClientCertificates {
         has_rights: impl Fn(&Identity) -> bool,
     ) -> Vec<CertificateFacts> {
         let mut table = self.table();
-        table.retain(|identity, (certificate, token)| {
-            let is_present =
-                Arc::strong_count(token) > 1 || now - certificate.seen_at < RETENTION_SECONDS;
-            is_present && (certificate.is_proxy || has_rights(identity))
+        table.retain(|identity, entry| {
+            entry.is_active(now) && (entry.certificate.is_proxy || has_rights(identity))
         });
 
         let mut due = table
             .iter()
-            .filter(|(_, (certificate, _))| {
-                certificate.expiry.is_due(now) || certificate.expiry.is_announced(now)
-            })
-            .map(|(identity, (certificate, _))| {
+            .map(|(identity, entry)| (identity, &entry.certificate.expiry))
+            .filter(|(_, expiry)| expiry.is_due(now) || expiry.is_announced(now))
+            .map(|(identity, expiry)| {
                 certificate_facts(
                     CertificateFacts::CLIENT,
                     identity.as_str(),
-                    certificate.expiry.clone(),
+                    expiry.clone(),
                     now,
                 )
             })
             .collect::<Vec<_>>();
 
+        // Put due renewals before mere announcements, and each group in the order of expiry.
         due.sort_by_key(|certificate| (!certificate.is_due, certificate.expires));
         due
     }
@@ -94,13 +105,20 @@ fn insert(
     identity: &Identity,
     certificate: Presented,
 ) -> ConnectionToken {
+    // Keep the existing token, which the client's other connections hold.
     let token = table
         .remove(identity)
-        .map(|(_, token)| token)
+        .map(|entry| entry.token)
         .unwrap_or_default();
 
     if table.len() < CLIENTS_MAX {
-        table.insert(identity.clone(), (certificate, Arc::clone(&token)));
+        table.insert(
+            identity.clone(),
+            Entry {
+                certificate,
+                token: Arc::clone(&token),
+            },
+        );
     }
     token
 }
@@ -117,11 +135,9 @@ mod tests {
 
     #[test]
     fn a_client_is_reported_until_it_renews_leaves_or_loses_its_rights() {
-        let (clients, key, start) = (
-            ClientCertificates::default(),
-            ApiKey::generate().expect("a key"),
-            Timestamp::now().seconds,
-        );
+        let clients = ClientCertificates::default();
+        let key = ApiKey::generate().expect("a key");
+        let start = Timestamp::now().seconds;
 
         // Connects on `day` with a certificate that is valid for `lifetime_days` from day 0.
         let connect = |lifetime_days: u64, day: i64| {
@@ -144,15 +160,19 @@ mod tests {
                 },
             )
         };
+        // Counts the certificates that are reported on `day`.
         let due = |day: i64| clients.due(start + day * 86_400, |_| true).len();
 
-        let (open_connection, _) = (connect(100, 0), connect(100, 1));
+        // One connection stays open, and a later one closes. The renewal is due around day 90.
+        let open_connection = connect(100, 0);
+        connect(100, 1);
         assert_eq!([due(89), due(91)], [0, 1]);
 
         // The client disconnects.
         drop(open_connection);
         assert_eq!(due(91), 0);
 
+        // A client that has connected the day before is still reported.
         connect(100, 92);
         assert_eq!(due(93), 1);
 

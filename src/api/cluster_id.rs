@@ -21,11 +21,15 @@ pub(crate) fn check(api: &Api, head: &RequestHead<'_>) -> Result<(), ApiError> {
         return Ok(());
     }
 
-    match own_id(api) {
-        Some(own) if u128::from_str_radix(expected, 16) != Ok(u128::from_be_bytes(own.0)) => {
-            Err(ApiError::OtherCluster)
-        }
-        _ => Ok(()),
+    let Some(own) = own_id(api) else {
+        return Ok(());
+    };
+
+    // The header has the ID in hexadecimal. A malformed one counts as another cluster.
+    if u128::from_str_radix(expected, 16) == Ok(u128::from_be_bytes(own.0)) {
+        Ok(())
+    } else {
+        Err(ApiError::OtherCluster)
     }
 }
 
@@ -58,6 +62,7 @@ pub(crate) fn report_required_root_keys(api: &Api, head: &RequestHead<'_>, reply
     }
 }
 
+/// Returns the ID of this cluster, or `None` unless the cluster itself stores the keys.
 fn own_id(api: &Api) -> Option<ClusterId> {
     api.cluster.as_ref()?.id_as_key_holder()
 }

@@ -27,6 +27,9 @@ pub struct ConfigSummary {
 pub type ConfigHealth = PeriodicCheck<ConfigFacts>;
 
 /// The latest result of a check that a background task repeats, and that a diagnosis can request.
+///
+/// The task waits for its timer or for [`Self::until_check_is_requested`], runs the check, and
+/// publishes the result with [`Self::update`]. A diagnosis calls `refresh`, and then reads `facts`.
 #[derive(Default)]
 pub struct PeriodicCheck<T> {
     facts: watch::Sender<T>,

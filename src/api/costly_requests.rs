@@ -32,7 +32,9 @@ struct QueueId {
     kind: CostlyKind,
 }
 
-/// The queues of all clients. Each request in a queue holds a reference to its semaphore.
+/// The queues of all clients. A queue is a semaphore with `RUNNING_MAX` permits. Each waiting or
+/// running request holds a strong reference to it, and the map only a weak one, so the reference
+/// count is the length of the queue.
 #[derive(Default)]
 pub(crate) struct CostlyRequests(Mutex<HashMap<QueueId, Weak<Semaphore>>>);
 
@@ -56,8 +58,12 @@ impl CostlyRequests {
     }
 
     async fn wait_in_queue(&self, id: QueueId) -> Option<Turn> {
-        let turn = self.enter(id)?.acquire_owned();
-        tokio::time::timeout(WAIT_MAX, turn).await.ok()?.ok()
+        let queue = self.enter(id)?;
+        let acquired = tokio::time::timeout(WAIT_MAX, queue.acquire_owned())
+            .await
+            .ok()?;
+        // Acquiring only fails if the semaphore is closed, which never happens.
+        acquired.ok()
     }
 
     /// Takes a place in the queue `id`. Returns `None` if there is none left.
@@ -65,7 +71,8 @@ impl CostlyRequests {
         // Ignore poisoning: no operation leaves the map half-updated.
         let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(queue) = queues.get(&id).and_then(Weak::upgrade) {
-            return (Arc::strong_count(&queue) <= QUEUED_MAX).then_some(queue);
+            let length_with_this_request = Arc::strong_count(&queue);
+            return (length_with_this_request <= QUEUED_MAX).then_some(queue);
         }
 
         // Drop the empty queues before the map would grow.
@@ -102,6 +109,8 @@ mod tests {
         };
         let listing = || wait(0, CostlyKind::Listing);
 
+        // Fill the queue. `now_or_never` yields `None` for a request that waits, `Some(None)` for
+        // one that is rejected, and `Some(Some(_))` for one that may run.
         let mut running = (0..RUNNING_MAX)
             .flat_map(|_| listing().now_or_never()?)
             .collect::<Vec<_>>();
@@ -126,6 +135,7 @@ mod tests {
             Some(Some(_))
         ));
 
+        // One request ends, and a waiting one takes its turn.
         running.pop();
         running.extend(waiting.remove(0).await);
         assert_eq!(running.len(), RUNNING_MAX, "the oldest request is next");

@@ -23,7 +23,9 @@ pub(super) async fn resolve_for<'a>(
     call: AwsOperation,
     id: &'a str,
 ) -> Result<Cow<'a, str>, KeyError> {
-    if let (AwsOperation::DeleteAlias, Some(alias)) = (call, alias_name(id)) {
+    if call == AwsOperation::DeleteAlias
+        && let Some(alias) = alias_name(id)
+    {
         return Ok(api.keys().confirmed_alias_target(alias).await?.name.into());
     }
 
@@ -39,18 +41,21 @@ pub(super) async fn resolve_for<'a>(
         )
     );
 
-    resolve(api, id, |name| {
+    // This node may not know yet that the alias has moved. Its own copy is good enough if the
+    // request changes nothing, and the client may use the key that the copy names.
+    let accepts_local_result = |name: &str| {
         only_reads
             && api
                 .authorizer
                 .authorize(client, &[call.policy_path(), name].concat())
                 .is_ok()
-    })
-    .await
+    };
+    resolve(api, id, accepts_local_result).await
 }
 
-/// Returns the name of the key that the key ID `id` refers to. For an alias, this node's own copy
-/// suffices if `is_usable` accepts its key name. Otherwise the cluster confirms the alias.
+/// Returns the name of the key that the key ID `id` refers to. An alias is first looked up in this
+/// node's own copy, which may be outdated. If `is_usable` rejects the resulting key name, the alias
+/// is looked up again with the cluster's confirmation.
 pub(super) async fn resolve<'a>(
     api: &Api,
     id: &'a str,
@@ -64,10 +69,15 @@ pub(super) async fn resolve<'a>(
 
 /// Returns whether the key ID `id` may decrypt a ciphertext of `key`.
 pub(super) async fn may_decrypt(api: &Api, id: &str, key: &str) -> Result<bool, KeyError> {
-    // An edge server that can't resolve `alias/NAME` encrypts with the key `NAME`. That data must
-    // stay readable.
-    let is_own_name = api.gateway.central().is_some() && alias_name(id) == Some(key);
-    Ok(is_own_name || resolve(api, id, |name| name == key).await? == key)
+    // An edge server forwards requests to a central server. If it can't resolve `alias/NAME` there,
+    // it encrypts with the key `NAME`. That data must stay readable once the alias can be resolved.
+    let is_edge_server = api.gateway.central().is_some();
+    if is_edge_server && alias_name(id) == Some(key) {
+        return Ok(true);
+    }
+
+    let resolved = resolve(api, id, |name| name == key).await?;
+    Ok(resolved == key)
 }
 
 /// Handles `CreateAlias`, `UpdateAlias` and `DeleteAlias`.
@@ -92,7 +102,8 @@ pub(super) async fn change(
             Err(error) if error.is_not_found() => {
                 return Err(ApiError::AliasNotFound(alias.to_owned()));
             }
-            target => AliasChange::MoveFrom(target?.name),
+            Err(error) => return Err(error.into()),
+            Ok(target) => AliasChange::MoveFrom(target.name),
         },
         _ => AliasChange::Delete,
     };
@@ -112,6 +123,7 @@ pub(super) async fn change(
                 None => Err(ApiError::AliasNotFound(alias.to_owned())),
             }
         }
-        result => Ok(result.map(drop)?),
+        Err(error) => Err(error.into()),
+        Ok(_) => Ok(()),
     }
 }

@@ -32,6 +32,9 @@ mod tests {
         let blob = new("my-key", b"ciphertext");
         assert_eq!(parse(&blob), Some(("my-key", &b"ciphertext"[..])));
         assert_eq!(parse(&new("k", b"")), Some(("k", &b""[..])));
+
+        // `blob[..8]` ends before the length, `blob[..12]` within the name.
+        // The last name is not UTF-8.
         for bad in [
             &b""[..],
             b"x",

@@ -1,7 +1,11 @@
 //! Handlers of the AWS KMS operations that describe or list keys.
 //!
-//! Tools call these before they use a key. A key has no grants, and has the alias `alias/NAME`
-//! besides the stored ones.
+//! Tools call these before they use a key. Keys have no grants here, so that list is always empty.
+//!
+//! There are two kinds of aliases. A stored alias was made with `CreateAlias`. Each key also has
+//! the implicit alias `alias/NAME`, unless a stored alias has that name. Listings have the stored
+//! aliases first. The marker of a page is `alias/NAME` if it begins with a stored alias, and the
+//! key's name if it begins with an implicit one.
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::signing::SigningKeyType;
@@ -61,7 +65,9 @@ pub(super) async fn describe(
                 "KeyRotationEnabled": schedule.is_some(),
                 "RotationPeriodInDays": schedule.map(|every| every / 24),
             });
-            if let Some(hours) = schedule.and(key.rotate_in_hours) {
+            if schedule.is_some()
+                && let Some(hours) = key.rotate_in_hours
+            {
                 status["NextRotationDate"] = date_after(hours).into();
             }
             status
@@ -135,13 +141,15 @@ fn list_rotations(
 
             // A scheduled rotation has no creator. A purged version has neither a creator nor an
             // algorithm.
-            if !version.algorithm.is_empty() {
-                rotation["RotationType"] = if version.created_by.is_empty() {
+            let is_purged = version.algorithm.is_empty();
+            if !is_purged {
+                let is_scheduled = version.created_by.is_empty();
+                let rotation_type = if is_scheduled {
                     "AUTOMATIC"
                 } else {
                     "ON_DEMAND"
-                }
-                .into();
+                };
+                rotation["RotationType"] = rotation_type.into();
             }
             rotation
         })
@@ -163,15 +171,14 @@ async fn list_aliases_of_key(
 ) -> Result<Reply, ApiError> {
     let start = first_stored_alias(body);
 
+    // Pair each alias with the marker of a page that would begin with it.
     let stored = key
         .aliases
         .iter()
         .filter(|name| start.is_some_and(|start| name.as_str() >= start))
         .map(|name| {
-            (
-                format!("{ALIAS_PREFIX}{name}"),
-                alias(name, Some(&key.name), scope),
-            )
+            let marker = format!("{ALIAS_PREFIX}{name}");
+            (marker, alias(name, Some(&key.name), scope))
         });
 
     let implicit = implicit_alias(api, &key.name, scope).await?;
@@ -183,11 +190,8 @@ async fn list_aliases_of_key(
         .take(limit)
         .map(|(_, alias)| alias)
         .collect::<Vec<_>>();
-    Ok(page(
-        "Aliases",
-        items,
-        aliases.next().map(|(marker, _)| marker),
-    ))
+    let next_marker = aliases.next().map(|(marker, _)| marker);
+    Ok(page("Aliases", items, next_marker))
 }
 
 /// Returns the time `hours` from now, in seconds since 1970.
@@ -228,27 +232,25 @@ pub(super) async fn list_aliases(
 
     if let Some(start) = first_stored_alias(body) {
         let limit = page_size(body).min(STORED_ALIASES_PAGE_MAX);
-        for (name, target) in api
+        // Request one alias more than fits, which becomes the marker of the next page.
+        let stored = api
             .keys()
             .list_aliases(&permission, start, limit + 1)
-            .await?
-        {
+            .await?;
+        for (name, target) in stored {
             if items.len() == limit {
-                return Ok(page(
-                    "Aliases",
-                    items,
-                    Some(format!("{ALIAS_PREFIX}{name}")),
-                ));
+                let next_marker = format!("{ALIAS_PREFIX}{name}");
+                return Ok(page("Aliases", items, Some(next_marker)));
             }
 
-            items.push(alias(
-                &name,
-                (!target.is_replaced).then_some(&target.name),
-                scope,
-            ));
+            // If the alias's key is removed and another key has its name, don't name that other
+            // key.
+            let key = (!target.is_replaced).then_some(target.name.as_str());
+            items.push(alias(&name, key, scope));
         }
     }
 
+    // Fill the rest of the page with implicit aliases.
     let (names, next) = key_names(api, permission, page_size(body) - items.len()).await?;
     for name in names {
         items.extend(implicit_alias(api, &name, scope).await?);
@@ -279,6 +281,7 @@ async fn key_names(
     limit: usize,
 ) -> Result<(Vec<String>, Option<String>), ApiError> {
     let listing = api.keys().list_usable(permission, limit).await?;
+    // The listing continues with the pattern `*~NAME`, which means all keys from `NAME` on.
     let next = listing.continue_at.strip_prefix("*~").map(str::to_owned);
     Ok((listing.names, next))
 }

@@ -33,6 +33,7 @@ const DATA_KEY_BYTES_MAX: u64 = 1024;
 /// Default number of days between rotations.
 const ROTATION_DAYS: u32 = 365;
 
+/// Performs the authorized operation `call`. Operations without a result respond with `{}`.
 pub(super) async fn handle_operation(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -49,6 +50,7 @@ pub(super) async fn handle_operation(
     let path = call.policy_path();
     let name = common.info.path.strip_prefix(path).unwrap_or_default();
 
+    // An arm that doesn't return has no result, and gets the empty response at the end.
     match call {
         AwsOperation::Encrypt => return encrypt(api, request, name, body).await,
         AwsOperation::Decrypt => return decrypt(api, request, body).await,
@@ -107,6 +109,7 @@ pub(super) async fn handle_operation(
         }
         AwsOperation::EnableKeyRotation | AwsOperation::DisableKeyRotation => {
             let permission = Permission::<Schedule>::of(common)?;
+            // A period of zero turns the schedule off.
             let days = match call {
                 AwsOperation::DisableKeyRotation => 0,
                 _ => body.rotation_period_in_days.unwrap_or(ROTATION_DAYS),
@@ -196,6 +199,7 @@ fn edit_of(call: AwsOperation, body: &AwsRequest) -> Result<KeyEdit, ApiError> {
         AwsOperation::UpdateKeyDescription => {
             edit.description = Some(description.ok_or(invalid_request("Description is missing"))?);
         }
+        // For `CreateKey`, both fields are optional.
         _ => {
             edit.description = description.filter(|text| !text.is_empty());
             edit.tags = tags.unwrap_or_default();

@@ -4,6 +4,9 @@
 //! The request body names the key, and the signature that identifies the client covers the body.
 //! The body is therefore read before authorization. After that, the request is handled like a KES
 //! request: policies, audit records, metrics and traces see the operation's KES path.
+//!
+//! A client's access key ID is its identity. Its secret is not stored, but derived as an HMAC with
+//! the key `aws_kms.clients_key`. After the secrets are replaced, the old ones work for a while.
 
 mod aliases;
 mod arn;
@@ -113,6 +116,7 @@ pub(crate) async fn respond(
         },
     };
 
+    // Identify the client. A failure is reported later, when the request can get an audit record.
     let authentication = authenticate_client(api, client, &signed).await;
     let signer = match &authentication {
         Ok(result) => result.clone(),
@@ -140,6 +144,7 @@ pub(crate) async fn respond(
     let (path, alias_error) = kes_path(api, &peer, call, &target).await;
     let mut request = RoutedRequest::new(api, head, &peer, index, Cow::Owned(path));
     if call.key_operation().is_none() {
+        // Unlike the route that it shares, this operation needs a policy.
         request.settings.access = Access::Authorized;
     }
 
@@ -154,11 +159,12 @@ pub(crate) async fn respond(
         request.common.add_detail("aws_secret", Detail::text("old"));
     }
     if call == AwsOperation::CreateKey {
+        // The new key has a random name, so only a wildcard rule can allow the request.
         request.common.rule_to_suggest = Some("/v1/key/create/*");
     }
 
-    // A ciphertext of another service names no key, so no policy could allow the request. Report
-    // the real cause.
+    // A ciphertext of another service names no key, so no policy could allow the request. Tell a
+    // known client that the ciphertext is invalid, instead of denying access.
     let decrypts = matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt);
     let is_known = |identity| api.authorizer.is_known_identity(identity);
     let is_foreign_ciphertext =
@@ -168,13 +174,9 @@ pub(crate) async fn respond(
         error => error,
     };
     if let Some(error) = key_error {
+        // Without a key, no policy applies. This check only gives the request an audit record.
         let error = match api.guard().check(&mut request.common, Access::Identified) {
-            Ok(()) => match &target {
-                Target::KeyId(id) if error.is_not_found() => {
-                    ApiError::AliasNotFound(arn::alias_name(id).unwrap_or(id).to_owned())
-                }
-                _ => error.into(),
-            },
+            Ok(()) => unresolved_key_error(&target, error),
             Err(refusal) => refusal.into(),
         };
         log_failure(api, &request.common, &error);
@@ -193,6 +195,16 @@ pub(crate) async fn respond(
     .await
 }
 
+/// Returns the error for a request whose `target` leads to no key because of `error`.
+fn unresolved_key_error(target: &Target, error: KeyError) -> ApiError {
+    match target {
+        Target::KeyId(id) if error.is_not_found() => {
+            ApiError::AliasNotFound(arn::alias_name(id).unwrap_or(id).to_owned())
+        }
+        _ => error.into(),
+    }
+}
+
 /// Returns the KES path of a request. If its alias can't be resolved, the path names the alias, and
 /// the error says why.
 async fn kes_path(
@@ -203,6 +215,7 @@ async fn kes_path(
 ) -> (String, Option<KeyError>) {
     let (name, error) = match (target, &peer.identity) {
         (Target::Name(name), _) => (name.into(), None),
+        // The request of an unauthenticated client is rejected anyway, so resolve no alias.
         (Target::KeyId(id), Err(_)) => (arn::key_name(id).into(), None),
         (Target::KeyId(id), Ok(client)) => {
             match aliases::resolve_for(api, client, call, id).await {
@@ -240,8 +253,10 @@ async fn authenticate_client(
     // The configuration can contain values that are not key hashes, such as `disabled` for the
     // admin. Reject them as access key IDs.
     let client = Identity::from(authorization.client);
-    let clients_key = KeyName::parse(&settings.clients_key).filter(|_| client.is_key_hash());
-    let Some(clients_key) = clients_key else {
+    if !client.is_key_hash() {
+        return invalid;
+    }
+    let Some(clients_key) = KeyName::parse(&settings.clients_key) else {
         return invalid;
     };
 
@@ -261,8 +276,8 @@ async fn authenticate_client(
         }
     }
 
-    // The client may have a newer secret than this server knows. Clients take a wrong signature as
-    // final.
+    // If this server could not look for newer secrets, the client may have signed with one. Return
+    // the keystore's error then, because clients don't retry after a wrong signature.
     secrets.check_confirmed()?;
     invalid
 }

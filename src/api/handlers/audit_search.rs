@@ -1,5 +1,8 @@
 //! Handler of `/v1/log/search`. The search runs in a thread of low priority, and shares no lock
 //! with the log's writer.
+//!
+//! The response is a stream of [`SearchPart`]s, one per line. The first part describes this server.
+//! A part's `gaps` are the reasons why the result may be incomplete.
 
 use std::time::{Duration, Instant};
 
@@ -37,31 +40,28 @@ pub(crate) async fn search_log(
 
     let log = api.audit.audit_log().cloned();
     let mut gaps = Vec::new();
-    if log.as_ref().is_some_and(|log| log.facts().error.is_some())
-        || request.common.succeeded_and_written().await.is_err()
-    {
+
+    // Write this request's own record now, and wait for it. All earlier records are then in the
+    // file too, where the search finds them. Don't wait for a log that is known to fail.
+    let is_failing = log.as_ref().is_some_and(|log| log.facts().error.is_some());
+    let is_log_current = !is_failing && request.common.succeeded_and_written().await.is_ok();
+    if !is_log_current {
         gaps.push("the log is not writable, so the latest records may be missing".to_owned());
     }
-    if query.since > Some(Timestamp::now().seconds) {
+
+    let now = Timestamp::now().seconds;
+    if query.since.is_some_and(|since| since > now) {
         gaps.push("by its clock, the period has not begun; check both clocks".to_owned());
     }
 
-    let mut server = SearchedServer {
-        node: api.config.load().node.clone(),
-        history: api
-            .member_history
-            .as_ref()
-            .map(|history| (**history.load()).clone()),
-        ..SearchedServer::default()
-    };
-    if let Some(cluster) = &api.cluster {
-        (server.node_id, server.members) = node_and_members(&cluster.own_view().1);
-    }
+    let server = describe_server(api);
 
     let (sender, mut parts) = mpsc::channel(2);
     let deadline = Instant::now() + SEARCH_TIMEOUT;
+    // Returns `false` if the search must end, because the client has left or the time is over.
     let send = move |part: SearchPart| {
-        // A blocking send would have no time limit.
+        // Poll for space in the channel. A blocking send has no timeout, so a client that stops
+        // reading would keep the search thread and its permit forever.
         while sender.capacity() == 0 && !sender.is_closed() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -85,6 +85,24 @@ pub(crate) async fn search_log(
         body: ReplyBody::Stream(StreamBody::new(lines)),
         ..Reply::empty()
     })
+}
+
+/// Describes this node and the members that it knows.
+fn describe_server(api: &Api) -> SearchedServer {
+    let mut server = SearchedServer {
+        node: api.config.load().node.clone(),
+        history: api
+            .member_history
+            .as_ref()
+            .map(|history| (**history.load()).clone()),
+        ..SearchedServer::default()
+    };
+
+    if let Some(cluster) = &api.cluster {
+        let (_, view) = cluster.own_view();
+        (server.node_id, server.members) = node_and_members(&view);
+    }
+    server
 }
 
 /// Sends a part with `server` and `gaps`, followed by the result of the search. Blocks.

@@ -1,5 +1,9 @@
 //! Handler of `/v1/identity/aws-secrets`, which replaces the secrets of all AWS KMS clients, and
 //! the derivation of secrets through `/v1/key/hmac/`.
+//!
+//! A client's AWS secret is not stored. It is the HMAC, with the key `aws_kms.clients_key`, of a
+//! message that names the client. A replacement adds a new salt to that message. The old secrets
+//! keep working for a while, so that the clients can be updated.
 
 use keswick_access::audit::Detail;
 use keswick_base::clock::Timestamp;
@@ -30,6 +34,8 @@ pub(crate) async fn change(
 
     let keys = api.keys().clone();
     let clients_key = clients_key(api)?;
+    // The client may name the key that it means, so that it doesn't change other secrets by
+    // mistake.
     let expected = request
         .head
         .query
@@ -71,6 +77,7 @@ pub(crate) async fn change(
     };
     let until = run_audited_with(api, request, message, work).await?;
 
+    // Servers cache the state of the secrets. Wait until they all have read it again.
     tokio::time::sleep(KNOWLEDGE_AGE_MAX).await;
     Ok(Reply::json(to_go_json(&AwsSecretsResponse {
         old_secrets_until: until.to_rfc3339(),
@@ -109,15 +116,18 @@ pub(crate) async fn hmac_input(
     request.common.add_detail("aws_client", detail);
 
     let secrets = api.keys().aws_secrets(clients_key(api)?.borrowed()).await?;
-    let message = secrets.message_for(&client, age);
-    if message.is_none() {
-        // An edge server asks for the old secret after the current one has failed, and then rejects
-        // its client for good.
-        secrets.check_confirmed()?;
+    if let Some(message) = secrets.message_for(&client, age) {
+        return Ok(message);
     }
 
-    Ok(message
-        .or_else(|| secrets.message_for(&client, SecretAge::Current))
+    // There is no valid old secret, as far as this server knows. An edge server, which forwards to
+    // this one, asks for the old secret as its last attempt before it rejects its client's
+    // signature. Clients don't retry after that, so fail instead if this server may have missed a
+    // replacement.
+    secrets.check_confirmed()?;
+
+    Ok(secrets
+        .message_for(&client, SecretAge::Current)
         .unwrap_or_else(|| message_for(client.as_str()).into_bytes()))
 }
 

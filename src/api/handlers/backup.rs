@@ -22,6 +22,7 @@ static DOWNLOADS: Semaphore = Semaphore::const_new(8);
 /// Maximum length of the name of a member or a file.
 const NAME_BYTES_MAX: usize = 255;
 
+/// Lists the scheduled snapshots of all members.
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let newer_than = parameter(request.head.query, "newer_than")
         .map(|text| text.parse().map_err(|_| invalid("newer_than")))
@@ -31,6 +32,7 @@ pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     Ok(Reply::json(to_go_json(&listing)))
 }
 
+/// Streams the snapshot file `name` of `member`, which the query names, one chunk at a time.
 pub(crate) async fn fetch(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let text = |name| {
         parameter(request.head.query, name)
@@ -55,13 +57,19 @@ pub(crate) async fn fetch(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     let work = Box::pin(async move { first_read.await.map_err(ApiError::SnapshotNotRead) });
     let first = run_audited_with(api, request, |_: &Bytes| message, work).await?;
 
-    // An empty chunk marks the end of the file.
+    // The state of the stream is the offset of the next chunk. It also holds the permit, which is
+    // thus released when the download ends.
     let rest = stream::try_unfold((first.len() as u64, permit), move |(offset, permit)| {
         let chunk_read = read(offset);
         async move {
             let chunk = chunk_read.await.map_err(|_| StreamAborted)?;
-            let next = offset + chunk.len() as u64;
-            Ok((next > offset).then_some((chunk, (next, permit))))
+            // An empty chunk marks the end of the file.
+            if chunk.is_empty() {
+                return Ok(None);
+            }
+
+            let next_offset = offset + chunk.len() as u64;
+            Ok(Some((chunk, (next_offset, permit))))
         }
     });
     Ok(Reply {

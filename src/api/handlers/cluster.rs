@@ -83,15 +83,14 @@ pub(crate) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Re
     let cluster = cluster(api)?.clone();
     let action = request.resource().to_owned();
     run_recorded(api, request, async move {
+        let force = action.starts_with("force-");
         let report = match action.as_str() {
             "into-cluster" | "to-keystore" => {
                 cluster.begin_migration(action == "into-cluster").await?;
                 MigrationReport::default()
             }
-            "cut-over" => cluster.cut_over(false).await?,
-            "force-cut-over" => cluster.cut_over(true).await?,
-            "roll-back" => cluster.roll_back(false).await?,
-            "force-roll-back" => cluster.roll_back(true).await?,
+            "cut-over" | "force-cut-over" => cluster.cut_over(force).await?,
+            "roll-back" | "force-roll-back" => cluster.roll_back(force).await?,
             _ => return Err(ApiError::InvalidBody),
         };
 
@@ -289,6 +288,9 @@ fn is_forced(request: &RoutedRequest<'_>, body: &Body) -> bool {
 type Change<'a> = Pin<Box<dyn Future<Output = Result<(), MembershipError>> + Send + 'a>>;
 
 /// Runs a membership change, which continues if the client disconnects.
+///
+/// `action` and `name` form a phrase for the log, such as "add member node2". `change` also gets
+/// `name`, and ignores it if it is only a description, such as "this node".
 async fn run_membership_change(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -449,10 +451,6 @@ fn migration_status(overview: &ClusterStatusView) -> MigrationStatus {
 fn member_status(overview: &ClusterStatusView, member_view: &MemberView) -> MemberStatus {
     let view = &overview.view;
     let is_own = member_view.id == view.node_id;
-    let is_leader = view
-        .leader
-        .as_ref()
-        .is_some_and(|(id, _)| *id == member_view.id);
 
     let report = overview
         .reachable
@@ -486,19 +484,19 @@ fn member_status(overview: &ClusterStatusView, member_view: &MemberView) -> Memb
             .or(member_view.matched)
     };
 
+    let lag = if overview.health == Health::NoQuorum {
+        // Without a quorum, this node doesn't know how far the cluster has advanced.
+        None
+    } else {
+        applied.map(|applied| newest_index(overview).saturating_sub(applied))
+    };
+
     MemberStatus {
         name: member_view.member.name.clone(),
         id: format!("{:016x}", member_view.id),
         address: member_view.member.cluster_address.clone(),
         api: member_view.member.api_address.clone(),
-        role: match view.role {
-            _ if is_leader => MemberRole::Leader,
-            Role::Follower if is_own => MemberRole::Follower,
-            Role::Candidate if is_own => MemberRole::Candidate,
-            _ if !member_view.is_voter => MemberRole::Learner,
-            _ if reachable => MemberRole::Follower,
-            _ => MemberRole::Unknown,
-        },
+        role: member_role(overview, member_view, reachable),
         voter: member_view.is_voter,
         site: overview
             .sites
@@ -507,10 +505,7 @@ fn member_status(overview: &ClusterStatusView, member_view: &MemberView) -> Memb
             .cloned()
             .unwrap_or_default(),
         applied,
-        // Without a quorum, this node doesn't know how far the cluster has advanced.
-        lag: applied
-            .filter(|_| overview.health != Health::NoQuorum)
-            .map(|applied| newest_index(overview).saturating_sub(applied)),
+        lag,
         reachable,
         error: failure.map_or_else(String::new, |(_, reason)| reason.text.clone()),
         cause: failure
@@ -545,6 +540,39 @@ fn member_status(overview: &ClusterStatusView, member_view: &MemberView) -> Memb
                 .map(|member| member.phase.clone())
                 .unwrap_or_default()
         },
+    }
+}
+
+/// Returns the role of a member, as far as this node knows it.
+fn member_role(
+    overview: &ClusterStatusView,
+    member_view: &MemberView,
+    is_reachable: bool,
+) -> MemberRole {
+    let view = &overview.view;
+    let is_leader = view
+        .leader
+        .as_ref()
+        .is_some_and(|(id, _)| *id == member_view.id);
+    if is_leader {
+        return MemberRole::Leader;
+    }
+
+    // `view.role` is the Raft role of this node, and says nothing about other members.
+    if member_view.id == view.node_id {
+        match view.role {
+            Role::Follower => return MemberRole::Follower,
+            Role::Candidate => return MemberRole::Candidate,
+            _ => {}
+        }
+    }
+
+    if !member_view.is_voter {
+        MemberRole::Learner
+    } else if is_reachable {
+        MemberRole::Follower
+    } else {
+        MemberRole::Unknown
     }
 }
 

@@ -11,12 +11,13 @@ use crate::context::Api;
 use crate::request::routed_request::RoutedRequest;
 
 /// Rejects a request whose key name or listing prefix has dots and matches no key. Other invalid
-/// names are left to the handlers.
+/// names are left to the handlers. Call this only if the name in the path has dots.
 pub(crate) async fn check(
     api: &Api,
     request: &RoutedRequest<'_>,
     operation: Operation,
 ) -> Result<(), KeyError> {
+    // With this header, an edge server asks its central server to accept all names with dots.
     if request.head.headers.text(DOTTED_NAMES_HEADER).is_some() {
         return Ok(());
     }

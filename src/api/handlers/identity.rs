@@ -89,6 +89,8 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
 
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let prefix = pattern(request)?.prefix.to_owned();
+
+    // A listing must be complete, so always catch up with the leader first.
     let policies = policies_for_lookup(api, |_| None).await?;
 
     let write = move || {

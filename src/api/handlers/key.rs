@@ -99,6 +99,9 @@ pub(crate) async fn hmac(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
     let mut message = parse_body(body, parse_hmac).await?.message;
+
+    // The HMAC of a certain message with the reserved key `aws_kms.clients_key` is the secret of an
+    // AWS KMS client. Such a message needs the salt of the last replacement of the secrets.
     if let Some(requested) = requested_secret(&message)
         && api.guard().is_reserved(request.resource())
     {
@@ -112,10 +115,13 @@ pub(crate) async fn hmac(
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
 
+    // With these queries, an edge server asks which key an alias refers to. An empty name means
+    // none.
     if let Some(query @ (ALIAS_QUERY | CONFIRMED_ALIAS_QUERY)) = request.head.query {
+        let accepts_local_copy = query == ALIAS_QUERY;
         let resolution = api
             .keys()
-            .resolve_alias(permission.name().as_str(), |_| query == ALIAS_QUERY);
+            .resolve_alias(permission.name().as_str(), |_| accepts_local_copy);
         let key_name = match Box::pin(resolution).await {
             Err(error) if error.is_not_found() => String::new(),
             name => name?.into_owned(),

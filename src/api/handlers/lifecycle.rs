@@ -29,6 +29,7 @@ pub(crate) async fn handle_operation(
 ) -> Result<Reply, ApiError> {
     let keys = api.keys();
     let request = &request.common;
+    // Adds the version to the audit record, and passes it through.
     let record_version = |version: Option<u32>| {
         version.inspect(|number| request.add_detail("version", Detail::Text(number.to_string())))
     };
@@ -90,6 +91,7 @@ pub(crate) async fn handle_operation(
             };
             keys.change(permission, Edit(edit)).await?;
         }
+        // The only other lifecycle operation is `ListDeleted`.
         _ => return list(api, request).await,
     }
 
@@ -161,6 +163,7 @@ fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
         _ => return Err(ApiError::InvalidBody),
     };
 
+    // A single version can only return to its own key.
     match (deleted, &how) {
         (
             Deleted::Version(_) | Deleted::AddedVersion(..),

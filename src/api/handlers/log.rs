@@ -67,40 +67,28 @@ fn stream_reply<T: Clone + Send + 'static>(
 ) -> Reply {
     let chunks = until_drained(events, api.draining.clone(), to_line);
 
-    let guard = api.guard().clone();
-    let path = request.route.path;
-    // A route that `skip_auth` opens needs no right.
-    let client = request
-        .common
-        .is_authorized()
-        .then(|| request.common.identity().clone());
+    // A route that the setting `skip_auth` opens to all clients needs no right.
+    let body = if request.common.is_authorized() {
+        let guard = api.guard().clone();
+        let client = request.common.identity().clone();
+        let path = request.route.path;
 
-    // End an idle stream when the client loses its right.
-    let denial = client
-        .clone()
-        .map(|client| guard.clone().until_denied(client, path));
-    let chunks = chunks.take_until(async move {
-        match denial {
-            Some(denial) => denial.await,
-            None => std::future::pending().await,
-        }
-    });
+        // End an idle stream when the client loses its right.
+        let chunks = chunks.take_until(guard.clone().until_denied(client.clone(), path));
 
-    // Check the right again before each event.
-    let chunks = chunks.take_while(move |_| {
-        let guard = guard.clone();
-        let client = client.clone();
-        async move {
-            match client {
-                Some(client) => guard.still_allows(&client, path).await,
-                None => true,
-            }
-        }
-    });
+        // Also check the right before each event, so that no event is sent after its revocation.
+        StreamBody::new(chunks.take_while(move |_| {
+            let guard = guard.clone();
+            let client = client.clone();
+            async move { guard.still_allows(&client, path).await }
+        }))
+    } else {
+        StreamBody::new(chunks)
+    };
 
     Reply {
         content_type: Some(STREAM_TYPE),
-        body: ReplyBody::Stream(StreamBody::new(chunks)),
+        body: ReplyBody::Stream(body),
         ..Reply::empty()
     }
 }

@@ -204,7 +204,8 @@ pub(crate) async fn policies_for_lookup(
 
     match cluster.catch_up().await {
         Err(_) if found.is_some() && !cluster.is_stale() => Ok(local_policies),
-        result => Ok(result.map(|()| api.authorizer.policies())?),
+        Err(error) => Err(error.into()),
+        Ok(()) => Ok(api.authorizer.policies()),
     }
 }
 
