@@ -28,6 +28,7 @@ impl Keys {
         let name = permission.target;
         match self.change(permission, edit).await {
             Err(KeyError::Store(call, error)) if error.is_unsupported() => {
+                // The keystore has rejected the edit without looking for the key.
                 if !self.exists(name).await? {
                     return Err(KeyError::store(call, StoreError::NotFound));
                 }
@@ -78,6 +79,7 @@ impl ChangeRequest for Edit {
 impl ChangeRequest for Configure {
     fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
         Ok(match (self.every, self.is_protected) {
+            // Only the rotation schedule changes.
             (Some(every), None) => Change::Schedule(every),
             (rotate_every, is_protected) => Change::Edit(KeyEdit {
                 is_protected,
@@ -108,14 +110,12 @@ impl ChangeRequest for ChangeAlias {
 /// Checks the lengths in `edit` against the limits of AWS KMS.
 fn validate_lengths(edit: KeyEdit) -> Result<KeyEdit, KeyError> {
     let length = |text: &String| text.chars().count();
-    let mut names = edit.tags.keys().chain(&edit.removed_tags);
-    let problem = if edit
-        .description
-        .as_ref()
-        .is_some_and(|text| length(text) > 8192)
-    {
+    let description_length = edit.description.as_ref().map_or(0, length);
+    let mut tag_names = edit.tags.keys().chain(&edit.removed_tags);
+
+    let problem = if description_length > 8192 {
         "a description can have at most 8192 characters"
-    } else if !names.all(|name| (1..=128).contains(&length(name))) {
+    } else if !tag_names.all(|name| (1..=128).contains(&length(name))) {
         "the name of a tag must have 1 to 128 characters"
     } else if edit.tags.values().any(|value| length(value) > 256) {
         "the value of a tag can have at most 256 characters"

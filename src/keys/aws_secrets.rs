@@ -1,8 +1,13 @@
 //! Replaces the secrets of all AWS KMS clients, and finds out which secrets are valid.
 //!
-//! Each change adds a [record](keswick_crypto::aws_secret_record) to the keystore, and the record
-//! with the highest number counts. Keystores can't report a new record, so a server searches for
-//! one if its last search is older than [`KNOWLEDGE_AGE_MAX`].
+//! The secret of a client is an HMAC of its identity and a salt, computed with the *clients key*
+//! (`aws_kms.clients_key`). Replacing the salt thus replaces all secrets. The secrets with the
+//! previous salt can stay valid for a while.
+//!
+//! Each change stores the salts in a new, numbered [record](keswick_crypto::aws_secret_record) in
+//! the keystore, and the record with the highest number is in effect. Keystores can't notify a
+//! server of a new record, so the server *searches* for one: it reads the records in order until a
+//! number is unused. Requests share the result of a search for up to [`KNOWLEDGE_AGE_MAX`].
 
 mod history;
 mod protection;
@@ -64,7 +69,9 @@ pub struct AwsSecretsChange {
 
 /// The result of the last search for records, shared by all requests.
 pub(crate) struct KnownAwsSecrets {
+    /// The last search, with the name of the clients key whose records it has read.
     last: Published<Option<(OwnedKeyName, Search)>>,
+    /// Whether a search is running in the background.
     is_refreshing: AtomicBool,
     /// Whether this server has warned that the keystore denies access to the records.
     has_logged_denial: AtomicBool,
@@ -99,8 +106,8 @@ impl KnownAwsSecrets {
         (name.as_str() == clients_key.as_str()).then(|| search.clone())
     }
 
-    /// Stores `search`, unless a search that started later has ended first. Returns the stored
-    /// search.
+    /// Stores `search`, unless a search that started later has already succeeded. Returns the
+    /// stored search.
     fn set(&self, clients_key: KeyName<'_>, search: Search) -> Search {
         if let Some(last_search) = self.get(clients_key)
             && last_search.started_at > search.started_at
@@ -126,6 +133,7 @@ impl AwsSecrets {
     /// longer work.
     pub fn message_for(&self, client: &Identity, age: SecretAge) -> Option<Vec<u8>> {
         let with_salt = |salt| match salt {
+            // The secrets from before the first replacement have no salt.
             0 => message_for(client.as_str()),
             salt => salted_message_for(client.as_str(), salt),
         };
@@ -169,15 +177,20 @@ impl Keys {
         }
 
         let Search { record, error, .. } = self.recent_search(clients_key).await?;
-        match record.salts {
-            None => Err(lost_record_error(clients_key, record)),
-            salts => Ok(AwsSecrets { salts, error }),
-        }
+        let Some(salts) = record.salts else {
+            return Err(lost_record_error(clients_key, record));
+        };
+        Ok(AwsSecrets {
+            salts: Some(salts),
+            error,
+        })
     }
 
+    /// Returns the last search if it is recent enough, and searches again otherwise.
     async fn recent_search(&self, clients_key: KeyName<'_>) -> Result<Search, KeyError> {
         let Some(last_search) = self.aws_secrets.get(clients_key) else {
-            // A node that can't read any key must not conclude that there are no records.
+            // This is the first search. Read the clients key first: a node that can't read any key
+            // must not conclude that there are no records.
             self.load_for_server(clients_key).await?;
             return self.refresh_aws_secrets(clients_key).await;
         };
@@ -188,22 +201,26 @@ impl Keys {
             self.refresh_in_background(clients_key);
         }
 
-        if age < KNOWLEDGE_AGE_MAX || (last_search.error.is_some() && age < FAILED_SEARCH_AGE_MAX) {
+        let is_fresh = age < KNOWLEDGE_AGE_MAX;
+        let has_failed_recently = last_search.error.is_some() && age < FAILED_SEARCH_AGE_MAX;
+        if is_fresh || has_failed_recently {
             return Ok(last_search);
         }
 
         let refresh = self.refresh_aws_secrets(clients_key);
-        tokio::time::timeout(REFRESH_WAIT_MAX, refresh)
-            .await
-            .unwrap_or_else(|_elapsed| {
-                // Later requests don't wait. The search in the background replaces this result.
+        match tokio::time::timeout(REFRESH_WAIT_MAX, refresh).await {
+            Ok(result) => result,
+            Err(_elapsed) => {
+                // Keep the known record, but store the search as failed, so that later requests
+                // don't wait too. The search in the background will replace this result.
                 let search = Search {
                     started_at,
                     error: Some(KeyError::Overloaded),
                     ..last_search
                 };
                 Ok(self.aws_secrets.set(clients_key, search))
-            })
+            }
+        }
     }
 
     fn refresh_in_background(&self, clients_key: KeyName<'_>) {
@@ -221,6 +238,8 @@ impl Keys {
         }));
     }
 
+    /// Searches for records, and stores the result for other requests. If the keystore fails, the
+    /// result has the error and the newest record that this server knows.
     async fn refresh_aws_secrets(&self, clients_key: KeyName<'_>) -> Result<Search, KeyError> {
         let started_at = Instant::now();
         let last_known_number = self.aws_secrets.last_record_number(clients_key);
@@ -231,14 +250,18 @@ impl Keys {
             .err();
 
         let last_read = LastRecord::of(&entries);
-        let record = match (&error, self.aws_secrets.get(clients_key)) {
+        let previous_search = self.aws_secrets.get(clients_key);
+        let record = match (&error, previous_search) {
             (None, _) => last_read.or_lost(last_known_number),
-            (Some(_), Some(last_search)) if last_search.record.number > last_read.number => {
-                last_search.record
+            // The search was interrupted, so the previous one may have found a newer record.
+            (Some(_), Some(previous)) if previous.record.number > last_read.number => {
+                previous.record
             }
             (Some(_), Some(_)) => last_read,
-            // A cluster serves existing keys without a quorum, but can't prove their absence.
+            // A cluster without a quorum serves the records that it has, and fails only at the
+            // first unused number, because it can't prove that a key is absent.
             (Some(KeyError::Store(_, cause)), None) if is_cluster_outage(cause) => last_read,
+            // The first search has failed, so there is no result to fall back on.
             (Some(error), None) => return Err(error.clone()),
         };
 
@@ -286,7 +309,8 @@ impl Keys {
                 Some(next) => next,
                 None => return Ok(salts.old_until),
             },
-            // It is unknown which secrets were valid, so none of them stays valid.
+            // The last record is damaged or lost. It is unknown which secrets were valid, so none
+            // of them stays valid.
             None if change.replaces => Salts {
                 current: random_salt()?,
                 old: random_salt()?,
@@ -295,11 +319,11 @@ impl Keys {
             None => return Err(lost_record_error(clients_key, last)),
         };
 
+        // Write the new record at each unused number. One of them must follow the last record. Any
+        // others are the gaps of lost records, at which a starting server would end its search.
         if entries.last() != Some(&RecordEntry::Absent) {
             entries.push(RecordEntry::Absent);
         }
-        // Also fill the numbers of lost records, because a starting server would end its search at
-        // such a gap.
         for (number, entry) in (1..).zip(entries) {
             if entry == RecordEntry::Absent {
                 self.write_record(clients_key, number, next).await?;
@@ -316,7 +340,12 @@ impl Keys {
         salts: Salts,
     ) -> Result<(), KeyError> {
         let name = name_of(clients_key.as_str(), number);
-        let Some(name) = KeyName::parse(&name).filter(|_| number <= RECORDS_MAX) else {
+        let valid_name = if number <= RECORDS_MAX {
+            KeyName::parse(&name)
+        } else {
+            None
+        };
+        let Some(name) = valid_name else {
             return Err(KeyError::refused(format!(
                 "the key '{name}' cannot record the change, because its name is too long or its \
                  number above {RECORDS_MAX}; set another 'aws_kms.clients_key', which replaces all \
@@ -324,6 +353,7 @@ impl Keys {
             )));
         };
 
+        // A record is an ordinary key whose creator field holds the salts.
         let value = KeyVersion::generate_encoded(&salts.to_creator())
             .map_err(|_| KeyError::CreateFailed)?;
         let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Generated));
@@ -356,22 +386,32 @@ fn seconds_from_now(seconds: u32) -> Timestamp {
 fn next_salts(salts: Salts, change: AwsSecretsChange) -> Result<Option<Salts>, KeyError> {
     let old_until = seconds_from_now(change.keep_old_seconds);
     let keeps_old = change.keep_old_seconds > 0;
-    match (change.replaces, salts.accepts_old_secrets()) {
-        (true, true) if keeps_old => Err(KeyError::refused(format!(
-            "the secrets have been replaced already, and the old ones work until {}. Another \
-             replacement would end them now; to do that, first run 'kes identity aws --keep-old \
-             0s'",
-            salts.old_until.to_rfc3339()
-        ))),
-        (true, _) => Ok(Some(Salts {
+    let has_valid_old = salts.accepts_old_secrets();
+
+    if change.replaces {
+        if has_valid_old && keeps_old {
+            return Err(KeyError::refused(format!(
+                "the secrets have been replaced already, and the old ones work until {}. Another \
+                 replacement would end them now; to do that, first run 'kes identity aws \
+                 --keep-old 0s'",
+                salts.old_until.to_rfc3339()
+            )));
+        }
+        return Ok(Some(Salts {
             current: random_salt()?,
             old: salts.current,
             old_until,
-        })),
-        (false, true) => Ok(Some(Salts { old_until, ..salts })),
-        (false, false) if keeps_old => Err(KeyError::refused(
+        }));
+    }
+
+    // Only the expiry time of the old secrets changes.
+    if has_valid_old {
+        Ok(Some(Salts { old_until, ..salts }))
+    } else if keeps_old {
+        Err(KeyError::refused(
             "there are no old secrets that still work, and secrets that have ended stay invalid",
-        )),
-        (false, false) => Ok(None),
+        ))
+    } else {
+        Ok(None)
     }
 }

@@ -64,6 +64,7 @@ impl Keys {
             add_details(permission.request, &command.change);
         }
 
+        // Protect the keys from which the secrets of AWS KMS clients are derived.
         self.check_records_stay(client, name.as_str(), &command.change)
             .await?;
         if !is_new {
@@ -80,17 +81,11 @@ impl Keys {
 
         if let Change::Alias(_, AliasChange::MoveFrom(former)) = &command.change
             && let Some(former) = KeyName::parse(former)
-            && let (Some(target_is_signing), Some(former_is_signing)) = (
-                self.is_signing_key(name).await?,
-                self.is_signing_key(former).await?,
-            )
-            && target_is_signing != former_is_signing
         {
-            return Err(KeyError::InvalidAttribute(
-                "an alias cannot move between a signing key and an encryption key",
-            ));
+            self.check_alias_move(former, name).await?;
         }
 
+        // The work returns the command with its outcome, because `event_message` needs both.
         let cache = self.cache.clone();
         let work = async move {
             match execute_with_fallback(&cache, &mut command).await {
@@ -103,6 +98,22 @@ impl Keys {
             .run_audited(permission.request, event_message, work)
             .await?;
         Ok(outcome)
+    }
+
+    /// Checks that an alias doesn't move between a signing key and an encryption key. The check
+    /// passes if the type of either key is unknown.
+    async fn check_alias_move(&self, from: KeyName<'_>, to: KeyName<'_>) -> Result<(), KeyError> {
+        let to_is_signing = self.is_signing_key(to).await?;
+        let from_is_signing = self.is_signing_key(from).await?;
+
+        match (from_is_signing, to_is_signing) {
+            (Some(true), Some(false)) | (Some(false), Some(true)) => {
+                Err(KeyError::InvalidAttribute(
+                    "an alias cannot move between a signing key and an encryption key",
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -117,7 +128,7 @@ fn other_names(change: &Change) -> Vec<&str> {
 }
 
 /// Executes `command`. If the keystore can't store the description and the tags of a new key,
-/// creates the key without them.
+/// creates the key without them. A deletion protection or a rotation schedule is never left out.
 async fn execute_with_fallback(
     cache: &KeyCache,
     command: &mut KeyCommand,
@@ -137,6 +148,8 @@ async fn execute_with_fallback(
     }
 }
 
+/// Sends `command` to the keystore and updates the cache. Refuses to create a key whose name
+/// belongs to a key that only the cache still has.
 async fn execute(cache: &KeyCache, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
     let name = command.name();
     if matches!(command.change, Change::Create(..)) && cache.has_last_copy(name).await {

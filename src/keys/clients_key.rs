@@ -56,6 +56,7 @@ impl Keys {
     }
 
     /// Checks that `client` may change the key named `name`. Reads the key if it is not cached.
+    /// A keystore failure is reported as a failure of `call`.
     ///
     /// # Errors
     ///
@@ -72,6 +73,7 @@ impl Keys {
             return Ok(());
         }
 
+        // Return as soon as the creator of the key is known, or the key is known to be absent.
         let read_error = match self.gateway().central() {
             Some(central) => match self.describe_on_central(central, name, false).await {
                 Ok(description) => return self.check_creator(&description.created_by, client),
@@ -86,6 +88,7 @@ impl Keys {
             },
         };
 
+        // The key is unreadable. Reject the change only if a later read may show its creator.
         match read_error {
             KeyError::Store(_, error) if is_transient(&error) => Err(KeyError::Store(call, error)),
             _ => Ok(()),

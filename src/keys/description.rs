@@ -1,4 +1,8 @@
 //! Describes a key and its versions without revealing any secret.
+//!
+//! A description comes from the cache, from the keystore or, on an edge server, from the central
+//! server that holds the keys. The cache and a lagging cluster node can be outdated, so callers
+//! that must not act on an old state use the *latest* description, for which the node catches up.
 
 use std::cmp::Ordering;
 
@@ -16,7 +20,7 @@ use keswick_wire::signing::VersionPublicKey;
 use keswick_wire::transit::VaultOrigin;
 
 use crate::cache::CachedKey;
-use crate::encryption::{USES, use_bit};
+use crate::encryption::{NO_VERSION, USES, use_bit};
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
@@ -44,19 +48,15 @@ impl Keys {
         if let Some(stored) = self.key_without_quorum(permission.request, Operation::Describe, name)
         {
             let result = stored.and_then(|stored| {
-                if with_versions {
-                    describe_all_versions(name, &stored)
-                        .map_err(|error| KeyError::Corrupt(error.to_string()))
+                let description = if with_versions {
+                    describe_all_versions(name, &stored).map_err(corrupt_key_error)?
                 } else {
-                    Ok(describe(&*CachedKey::uncached(&stored)?))
-                }
+                    describe(&*CachedKey::uncached(&stored)?)
+                };
+                self.check_creator(&description.created_by, permission.identity())?;
+                Ok(description)
             });
-
-            let check = |key: KeyDescription| {
-                self.check_creator(&key.created_by, permission.identity())
-                    .map(|()| key)
-            };
-            return result.and_then(check).map_err(to_retryable_error);
+            return result.map_err(to_retryable_error);
         }
 
         let description = if with_versions && gateway.has_versions() {
@@ -64,8 +64,7 @@ impl Keys {
                 .get_from(gateway.current(), name, FIRST_VERSION)
                 .await
                 .map_err(|error| KeyError::store(StoreCall::Get, error))?;
-            describe_all_versions(name, &stored)
-                .map_err(|error| KeyError::Corrupt(error.to_string()))?
+            describe_all_versions(name, &stored).map_err(corrupt_key_error)?
         } else if let Some(description) = self.cache.with_cached(name, |cached| describe(cached)) {
             description
         } else if let Some(central) = gateway.central() {
@@ -121,7 +120,9 @@ impl Keys {
         permission: &Permission<'_, Configure>,
         wanted: Configure,
     ) -> Result<Option<Configure>, KeyError> {
-        if wanted.every != Some(0) && wanted.is_protected != Some(false) {
+        let ends_schedule = wanted.every == Some(0);
+        let ends_protection = wanted.is_protected == Some(false);
+        if !ends_schedule && !ends_protection {
             return Ok(Some(wanted));
         }
 
@@ -129,14 +130,14 @@ impl Keys {
             return Ok(None);
         };
 
-        let has_schedule = key.rotate_every_hours.is_some();
-        let is_protected = key.deletion_protected;
-        Ok(Some(Configure {
-            every: wanted.every.filter(|hours| *hours > 0 || has_schedule),
-            is_protected: wanted
-                .is_protected
-                .filter(|protects| *protects || is_protected),
-        }))
+        let mut needed = wanted;
+        if ends_schedule && key.rotate_every_hours.is_none() {
+            needed.every = None;
+        }
+        if ends_protection && !key.deletion_protected {
+            needed.is_protected = None;
+        }
+        Ok(Some(needed))
     }
 
     /// Describes the latest state of a key whose settings are about to change. Returns `None` if
@@ -166,8 +167,8 @@ impl Keys {
         let name = permission.target;
         match read(self.describe(permission, true).await?) {
             Err(error) if self.gateway().has_versions() => {
-                read(self.describe_latest(name).await?.ok_or(error)?)
-                    .map_err(|error| self.unless_incomplete(error))
+                let latest = self.describe_latest(name).await?.ok_or(error)?;
+                read(latest).map_err(|error| self.unless_incomplete(error))
             }
             result => result,
         }
@@ -182,15 +183,17 @@ impl Keys {
     /// [`KeyError`] if the keystore fails.
     pub async fn is_signing_key(&self, name: KeyName<'_>) -> Result<Option<bool>, KeyError> {
         match self.describe_latest(name).await {
-            Err(error) if error.is_not_found() && self.gateway().has_versions() => Ok(
-                last_removed(self.first_removed_keys(name.as_str()).await?, name)
-                    .map(|key| key.signing_type.is_some()),
-            ),
+            Err(error) if error.is_not_found() && self.gateway().has_versions() => {
+                let removed_keys = self.first_removed_keys(name.as_str()).await?;
+                Ok(last_removed(removed_keys, name).map(|key| key.signing_type.is_some()))
+            }
             Err(error) if error.is_not_found() => Ok(None),
             key => Ok(key?.map(|key| SigningKeyType::parse(&key.algorithm).is_some())),
         }
     }
 
+    /// Describes a key with all its versions, bypassing the cache. Returns `None` if this is an
+    /// edge server that may not describe the key at its central server.
     async fn describe_latest(&self, name: KeyName<'_>) -> Result<Option<KeyDescription>, KeyError> {
         let gateway = self.gateway();
         if let Some(central) = gateway.central() {
@@ -202,11 +205,10 @@ impl Keys {
 
         // Request a version that no key has, so that a lagging node catches up first.
         let key = gateway
-            .get_from(gateway.current(), name, u32::MAX)
+            .get_from(gateway.current(), name, NO_VERSION)
             .await
             .map_err(|error| KeyError::store(StoreCall::Get, error))?;
-        let key = describe_all_versions(name, &key)
-            .map_err(|error| KeyError::Corrupt(error.to_string()))?;
+        let key = describe_all_versions(name, &key).map_err(corrupt_key_error)?;
         Ok(Some(key))
     }
 
@@ -224,6 +226,10 @@ impl Keys {
             .await
             .map_err(|error| KeyError::store(StoreCall::Use, error))
     }
+}
+
+fn corrupt_key_error(error: DecodeError) -> KeyError {
+    KeyError::Corrupt(error.to_string())
 }
 
 fn describe_first_version(name: KeyName<'_>, key: VersionSummary<'_>) -> KeyDescription {
@@ -258,21 +264,6 @@ fn describe_all_versions(
 ) -> Result<KeyDescription, DecodeError> {
     let first = AnyVersion::decode(stored.value.expose())?;
 
-    let later_uses = stored.later.iter().filter_map(|version| version.last_use);
-    let latest_use =
-        stored
-            .first_use
-            .into_iter()
-            .chain(later_uses)
-            .reduce(|left, right| match left.at.cmp(&right.at) {
-                Ordering::Less => right,
-                Ordering::Greater => left,
-                Ordering::Equal => LastUse {
-                    operations: left.operations | right.operations,
-                    ..left
-                },
-            });
-
     let stored_first = StoredVersion {
         number: FIRST_VERSION,
         value: Some(stored.value.clone()),
@@ -280,16 +271,24 @@ fn describe_all_versions(
         created_at: first.summary().created_at,
         last_use: stored.first_use,
     };
-    // A key that has only its enabled first version is described without a list of versions.
-    let is_simple = stored.later.is_empty() && stored.first == VersionState::Enabled;
     let versions = std::iter::once(&stored_first).chain(&stored.later);
 
     let (vault_format, public_keys) = match &first {
         AnyVersion::Encryption(first) => (first.key.vault_format(), Vec::new()),
         AnyVersion::Signing(_) => (None, public_keys(versions.clone())?),
     };
-    let versions = versions.filter(|_| !is_simple).map(describe_version);
 
+    // A key that has only its enabled first version is described without a list of versions.
+    let is_simple = stored.later.is_empty() && stored.first == VersionState::Enabled;
+    let versions = if is_simple {
+        Vec::new()
+    } else {
+        versions
+            .map(describe_version)
+            .collect::<Result<Vec<_>, _>>()?
+    };
+
+    // Also show the aliases of the removed keys that were merged into this key.
     let mut attributes = stored.attributes.clone();
     for (added, _) in &stored.added {
         attributes
@@ -305,13 +304,8 @@ fn describe_all_versions(
         },
         rotate_every_hours: stored.schedule.map(|schedule| schedule.every),
         rotate_in_hours: stored.schedule.map(|schedule| schedule.next),
-        last_use: latest_use.map(describe_last_use),
-        uses_recorded_hours: stored.uses_recorded_since.and_then(|time| {
-            (Timestamp::now().seconds - time.seconds)
-                .div_euclid(3600)
-                .try_into()
-                .ok()
-        }),
+        last_use: latest_use(stored).map(describe_last_use),
+        uses_recorded_hours: stored.uses_recorded_since.and_then(hours_since),
         uses_recorded_since: stored.uses_recorded_since.map(|time| time.to_rfc3339()),
         public_keys,
         imported: vault_format.map(|format| VaultOrigin {
@@ -319,9 +313,31 @@ fn describe_all_versions(
             derived: format.is_derived(),
             last_version: format.last_version,
         }),
-        versions: versions.collect::<Result<_, _>>()?,
+        versions,
         ..with_attributes(describe_first_version(name, first.summary()), attributes)
     })
+}
+
+/// Returns the latest use of any version of `stored`. Uses are recorded by the hour, so the result
+/// has the operations of all versions that were used in that hour.
+fn latest_use(stored: &StoredKey) -> Option<LastUse> {
+    let later_uses = stored.later.iter().filter_map(|version| version.last_use);
+    let uses = stored.first_use.into_iter().chain(later_uses);
+
+    uses.reduce(|left, right| match left.at.cmp(&right.at) {
+        Ordering::Less => right,
+        Ordering::Greater => left,
+        Ordering::Equal => LastUse {
+            operations: left.operations | right.operations,
+            ..left
+        },
+    })
+}
+
+/// Returns the number of full hours since `time`, or `None` if `time` is in the future.
+fn hours_since(time: Timestamp) -> Option<u32> {
+    let seconds = Timestamp::now().seconds - time.seconds;
+    seconds.div_euclid(3600).try_into().ok()
 }
 
 /// Returns the public keys of the enabled `versions` of a signing key.

@@ -2,6 +2,14 @@
 //!
 //! Hot path: with a cached key, these operations involve no actor and never wait. They run as soon
 //! as they are called, so the returned future only needs space for the result.
+//!
+//! Each operation implements [`UseRequest`], and [`Keys::use_key`] finds the key for it:
+//!
+//! * A small request runs directly on the cached key.
+//! * Otherwise the key is loaded. If the request then fails because the key may be outdated, it is
+//!   repeated once with a fresh copy.
+//! * An edge server has no keys, and forwards the request to its central server.
+//! * A cluster node without a quorum may use its own copy (see [`crate::without_quorum`]).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -74,8 +82,8 @@ pub trait UseRequest: Send + Sync + 'static {
         FIRST_VERSION
     }
 
-    /// Returns the version that `key` selects for the request, or `None` if the request names it or
-    /// encrypts.
+    /// Returns the default version of `key` for a request that could name a version but doesn't,
+    /// such as an HMAC of the transit API. Returns `None` for all other requests.
     fn version_chosen_by(&self, _key: &VersionedKey) -> Option<u32> {
         None
     }
@@ -201,6 +209,7 @@ impl Keys {
 
         match self.use_cached_or_load(key_use, request, || None).await {
             Ok(_) => Ok(true),
+            // A client error means that the key is missing, disabled or of another type.
             Err(error) if error.status_and_message().0 < 500 => Ok(false),
             Err(error) => Err(error),
         }
@@ -214,30 +223,9 @@ impl Keys {
         request: R,
         without_quorum: impl FnOnce() -> Option<Result<StoredKey, KeyError>>,
     ) -> KeyUseFuture<'a, R::Output> {
-        // Returns `None` if the cached key may be outdated, and must be loaded again.
-        let run_cached = |cached: &Arc<CachedKey>| {
-            let key = match self.check_use(cached.key(), key_use.client) {
-                Ok(key) if key.has_version(key_use.version) => key,
-                Err(error) if self.is_definitive(&request, &error) => return Some(Err(error)),
-                _ => return None,
-            };
-
-            let result = request.run(key);
-            match &result {
-                Ok(_) => self.record_use(
-                    key_use.operation,
-                    key_use.name,
-                    cached,
-                    key_use.used_version(&request, key),
-                ),
-                Err(error) if !self.is_definitive(&request, error) => return None,
-                Err(_) => {}
-            }
-            Some(result)
-        };
-
+        let run_cached = |cached: &Arc<CachedKey>| self.try_with_cached(cached, key_use, &request);
         if is_small(request.bytes())
-            && let Some(Some(result)) = self.cache.with_cached(key_use.name, run_cached)
+            && let Some(result) = self.cache.with_cached(key_use.name, run_cached).flatten()
         {
             return Either::Left(ready(result));
         }
@@ -249,6 +237,34 @@ impl Keys {
                     .map_err(to_retryable_error),
             ),
         })
+    }
+
+    /// Runs `request` with the key in the cache. Returns `None` if that key may be outdated, so
+    /// that the caller must load it again.
+    fn try_with_cached<R: UseRequest>(
+        &self,
+        cached: &CachedKey,
+        key_use: KeyUse<'_>,
+        request: &R,
+    ) -> Option<Result<R::Output, KeyError>> {
+        let key = match self.check_use(cached.key(), key_use.client) {
+            Ok(key) => key,
+            Err(error) if self.is_definitive(request, &error) => return Some(Err(error)),
+            Err(_) => return None,
+        };
+        if !key.has_version(key_use.version) {
+            return None;
+        }
+
+        match request.run(key) {
+            Ok(output) => {
+                let version = key_use.used_version(request, key);
+                self.record_use(key_use.operation, key_use.name, cached, version);
+                Some(Ok(output))
+            }
+            Err(error) if self.is_definitive(request, &error) => Some(Err(error)),
+            Err(_) => None,
+        }
     }
 
     async fn use_without_quorum<R: UseRequest>(
@@ -297,7 +313,7 @@ impl Keys {
     ) -> Result<R::Output, KeyError> {
         if let Some(central) = self.gateway().central() {
             // Check the client's access only for HMACs, because no other operation can reveal AWS
-            // KMS client secrets.
+            // KMS client secrets. `check_change` rejects a key that is restricted to the admin.
             if let (Some(client), Operation::Hmac) = (key_use.client, key_use.operation) {
                 self.check_change(client, key_use.name, StoreCall::Use)
                     .await?;
@@ -318,6 +334,7 @@ impl Keys {
             result => return result,
         }
 
+        // The cached key may be outdated, so reload it and try once more.
         let latest = self.cache.load_version(key_use.name, NO_VERSION).await?;
         match self.run_with(&latest, key_use, &request).await {
             Err(error) if !self.is_definitive(&*request, &error) => {
@@ -344,7 +361,7 @@ impl Keys {
     }
 
     /// Returns `error`, or a retryable error if the keystore may lack acknowledged changes, as
-    /// after a takeover.
+    /// after a second site has taken over from the cluster.
     pub(crate) fn unless_incomplete(&self, error: KeyError) -> KeyError {
         match self.gateway().store().check_complete() {
             Ok(()) => error,
@@ -399,14 +416,9 @@ impl Keys {
 /// Returns the bit that represents `operation` in a key's last-use record, or 0 if the operation is
 /// not in [`USES`].
 pub(crate) fn use_bit(operation: Operation) -> u8 {
-    let mut index = 0;
-    while index < USES.len() {
-        if USES[index] as u8 == operation as u8 {
-            return 1 << index;
-        }
-        index += 1;
-    }
-    0
+    USES.iter()
+        .position(|candidate| *candidate == operation)
+        .map_or(0, |index| 1 << index)
 }
 
 impl UseRequest for Encrypt {

@@ -263,63 +263,72 @@ impl KeyError {
     }
 }
 
+/// Returns the status and message for a keystore `call` that has failed with `error`.
 fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage {
-    let message = match (error, call) {
-        (StoreError::Exists, _) => return (400, Cow::Borrowed(KEY_EXISTS)),
-        (StoreError::NotFound, _)
-        | (
-            StoreError::Deleted { .. },
+    match error {
+        StoreError::Exists => (400, Cow::Borrowed(KEY_EXISTS)),
+        StoreError::NotFound => (404, Cow::Borrowed(KEY_NOT_FOUND)),
+        StoreError::Deleted { .. } => match call {
             StoreCall::Get
             | StoreCall::Use
             | StoreCall::Delete
             | StoreCall::Rotate
-            | StoreCall::Change,
-        ) => {
-            return (404, Cow::Borrowed(KEY_NOT_FOUND));
-        }
-        (StoreError::Unavailable { source, .. }, _) if source.is::<NotConnected>() => {
-            return (
-                503,
-                Cow::Borrowed("server is starting: waiting for the keystore"),
-            );
-        }
-        (StoreError::Unavailable { source, .. }, _)
-            if source.is::<KeyIsPending>() || source.is::<Unconfirmed>() =>
-        {
-            return (503, source.to_string().into());
-        }
-        (StoreError::Unavailable { store, source }, _) if *store == CLUSTER_STORE => {
-            if let Some(outdated) = source.downcast_ref::<NodeOutdated>() {
-                return (503, outdated.to_string().into());
-            }
-            return source
-                .downcast_ref()
-                .map_or(CLUSTER_UNAVAILABLE, cluster_error_response);
-        }
-        (StoreError::Unavailable { .. }, _) => return KEYSTORE_UNAVAILABLE,
+            | StoreCall::Change => (404, Cow::Borrowed(KEY_NOT_FOUND)),
+            StoreCall::Create => (502, Cow::Borrowed(DELETED_KEY_HAS_NAME)),
+            StoreCall::List | StoreCall::Status => failed_call_response(call),
+        },
+        StoreError::Unavailable { store, source } => unavailable_response(store, &**source),
         // The keystore hasn't failed, so the client may retry on this or another node.
-        (StoreError::Overloaded { .. }, _) => return OVERLOADED,
-        (StoreError::Full { source, .. }, _) => {
-            return source
-                .downcast_ref()
-                .map_or(DISK_FULL, cluster_error_response);
-        }
-        (StoreError::Unsupported { source, .. }, _) => return (501, source.to_string().into()),
-        (StoreError::Refused(reason), _) => return (409, reason.clone().into()),
-        (StoreError::LimitReached(reason), _) => return (507, reason.clone().into()),
-        (StoreError::RejectedByCentral { status, message }, _) => {
-            return (*status, message.clone().into());
-        }
-        (StoreError::InvalidName { .. }, _) => return (400, error.to_string().into()),
-        (StoreError::Deleted { .. }, StoreCall::Create) => DELETED_KEY_HAS_NAME,
-        (_, StoreCall::Create) => "failed to create key",
-        (_, StoreCall::Get | StoreCall::Use | StoreCall::Status) => "failed to read key",
-        (_, StoreCall::Delete) => "failed to delete key",
-        (_, StoreCall::List) => "failed to list keys",
-        (_, StoreCall::Rotate) => "failed to rotate key",
-        (_, StoreCall::Change) => "failed to change key",
-    };
+        StoreError::Overloaded { .. } => OVERLOADED,
+        StoreError::Full { source, .. } => source
+            .downcast_ref()
+            .map_or(DISK_FULL, cluster_error_response),
+        StoreError::Unsupported { source, .. } => (501, source.to_string().into()),
+        StoreError::Refused(reason) => (409, reason.clone().into()),
+        StoreError::LimitReached(reason) => (507, reason.clone().into()),
+        StoreError::RejectedByCentral { status, message } => (*status, message.clone().into()),
+        StoreError::InvalidName { .. } => (400, error.to_string().into()),
+        StoreError::Unreachable { .. }
+        | StoreError::NotAuthentic { .. }
+        | StoreError::Failed { .. } => failed_call_response(call),
+    }
+}
 
+/// Returns the status and message for the keystore `store`, which is unavailable because of
+/// `source`.
+fn unavailable_response(
+    store: &str,
+    source: &(dyn std::error::Error + Send + Sync + 'static),
+) -> StatusAndMessage {
+    if source.is::<NotConnected>() {
+        let message = "server is starting: waiting for the keystore";
+        return (503, Cow::Borrowed(message));
+    }
+    if source.is::<KeyIsPending>() || source.is::<Unconfirmed>() {
+        return (503, source.to_string().into());
+    }
+    if store != CLUSTER_STORE {
+        return KEYSTORE_UNAVAILABLE;
+    }
+
+    if let Some(outdated) = source.downcast_ref::<NodeOutdated>() {
+        return (503, outdated.to_string().into());
+    }
+    source
+        .downcast_ref()
+        .map_or(CLUSTER_UNAVAILABLE, cluster_error_response)
+}
+
+/// Returns a response that names the failed `call`, but not the cause.
+fn failed_call_response(call: StoreCall) -> StatusAndMessage {
+    let message = match call {
+        StoreCall::Create => "failed to create key",
+        StoreCall::Get | StoreCall::Use | StoreCall::Status => "failed to read key",
+        StoreCall::Delete => "failed to delete key",
+        StoreCall::List => "failed to list keys",
+        StoreCall::Rotate => "failed to rotate key",
+        StoreCall::Change => "failed to change key",
+    };
     (502, Cow::Borrowed(message))
 }
 

@@ -74,8 +74,9 @@ impl Keys {
         }
     }
 
-    /// Returns the first removed keys whose names start with `prefix`, which include all that are
-    /// called `prefix`. There are none if the keystore doesn't keep removed keys.
+    /// Returns the first page of the removed keys whose names start with `prefix`. The name
+    /// `prefix` itself sorts first, so the page has all removed keys with exactly that name. It is
+    /// empty if the keystore doesn't keep removed keys.
     pub(crate) async fn first_removed_keys(
         &self,
         prefix: &str,

@@ -1,4 +1,7 @@
 //! Lists keys, and removed keys that can still be restored.
+//!
+//! A listing pattern is a name prefix, optionally followed by `*`. If the names don't fit into one
+//! response, `continue_at` holds a *token*: a pattern that also names the key at which to continue.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
@@ -38,6 +41,7 @@ impl Keys {
             .await
     }
 
+    /// Lists at most `limit` names that match `pattern` and that `is_wanted` accepts.
     async fn list_at_most(
         &self,
         pattern: ListPattern<'_>,
@@ -104,14 +108,19 @@ impl Keys {
     /// don't overlap.
     pub fn allowed_list_patterns(&self, identity: &Identity) -> Vec<String> {
         let mut patterns = self.guard.rules_below(identity, Operation::List.path());
+        // Also try the pattern for all keys. Only the patterns that the policy allows are kept.
         patterns.push("*".to_owned());
         patterns.retain(|pattern| {
             let is_valid = ListPattern::parse(pattern).is_some_and(|parsed| !parsed.is_token());
             is_valid && !pattern.is_empty() && self.may_list(identity, pattern)
         });
 
-        // Sort each prefix directly before the patterns that it covers, and then drop those.
-        patterns.sort_by_cached_key(|pattern| (pattern.replace('*', ""), !pattern.ends_with('*')));
+        // Sort by name, with `a*` before `a`, so that each prefix directly precedes the patterns
+        // that it covers. Then drop the covered patterns.
+        patterns.sort_by_cached_key(|pattern| {
+            let is_exact_name = !pattern.ends_with('*');
+            (pattern.replace('*', ""), is_exact_name)
+        });
         patterns.dedup_by(|later, earlier| {
             later == earlier
                 || earlier
@@ -126,8 +135,8 @@ impl Keys {
             .policy_allows(identity, &Operation::List.path_of(pattern))
     }
 
-    /// Lists the keys that follow the name `after`, like [`Self::list_usable`], but for all list
-    /// rules of the client. Vault's listing has no pattern.
+    /// Lists the keys that sort after the name `after`, like [`Self::list_usable`]. A listing of
+    /// the Vault API has no pattern, so this lists each of [`Self::allowed_list_patterns`] in turn.
     ///
     /// # Errors
     ///
@@ -154,11 +163,15 @@ impl Keys {
             }
 
             let rule_pattern = List::target(&rule)?;
+            // If `after` lies within this rule, start there instead of at the rule's first name.
             let is_resumed = after > rule_pattern.prefix && after.starts_with(rule_pattern.prefix);
             let token = is_resumed.then(|| rule_pattern.token(after));
             let pattern = List::target(token.as_ref().unwrap_or(&rule))?;
+
             let is_wanted = |name: &str| {
-                name > after && (rule.ends_with('*') || name == rule) && is_allowed(name)
+                // A listing treats every pattern as a prefix, but a rule without `*` is one name.
+                let matches_rule = rule.ends_with('*') || name == rule;
+                name > after && matches_rule && is_allowed(name)
             };
 
             let part = self.list_at_most(pattern, usize::MAX, is_wanted).await?;
@@ -222,8 +235,9 @@ impl Keys {
         self.change(permission, restore).await.map(drop)
     }
 
-    /// Returns the first removed keys whose names start with `prefix`, which include all that are
-    /// called `prefix`.
+    /// Returns the first page of the removed keys whose names start with `prefix`. The name
+    /// `prefix` itself sorts first, and keys with the same name are never split across pages, so a
+    /// limit of 1 is enough to get all removed keys with exactly that name.
     pub(crate) async fn list_deleted_with_prefix(
         &self,
         prefix: &str,
@@ -297,8 +311,8 @@ impl Keys {
     }
 }
 
-/// Returns the most recently removed key called `name`. Skips the removed keys that are part of the
-/// current key.
+/// Returns the most recently removed key called `name`. Skips the removed keys that were merged
+/// into the current key, which have no `hours` until they are purged.
 pub(crate) fn last_removed(
     keys: Vec<RemovedKeySummary>,
     name: KeyName<'_>,

@@ -96,18 +96,21 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
     /// [`Refusal::NotAllowed`] if `edit` has a schedule or attributes, and a rule denies the path
     /// that sets them.
     pub fn check_deny_rules(&self, guard: &Guard, edit: &KeyEdit) -> Result<(), KeyError> {
+        let check = |operation: Operation| {
+            guard.check_deny_rules(self.request, &operation.path_of(self.target.as_str()))
+        };
+
+        if edit.rotate_every.is_some() {
+            check(Operation::Schedule)?;
+        }
+
         let only_schedule = KeyEdit {
             rotate_every: edit.rotate_every,
             ..KeyEdit::default()
         };
-
-        for (operation, is_needed) in [
-            (Operation::Schedule, edit.rotate_every.is_some()),
-            (Operation::Edit, *edit != only_schedule),
-        ] {
-            if is_needed {
-                guard.check_deny_rules(self.request, &operation.path_of(self.target.as_str()))?;
-            }
+        let has_attributes = *edit != only_schedule;
+        if has_attributes {
+            check(Operation::Edit)?;
         }
 
         Ok(())

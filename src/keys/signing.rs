@@ -100,8 +100,8 @@ impl Keys {
         }
     }
 
-    /// Runs `work` with the cached key. Clients take a rejection as final, so it is confirmed with
-    /// the latest state of the key.
+    /// Runs `work` with the cached key, and records the use. If `work` fails, reloads the key and
+    /// tries once more, because the cached key may be outdated and clients don't retry a rejection.
     async fn use_signing_key<'p, R: KeyRequest<Target<'p> = KeyName<'p>>, T: Send + 'static>(
         &self,
         permission: Permission<'p, R>,
@@ -114,7 +114,8 @@ impl Keys {
         let mut cached = match self.cache.with_cached(name, Arc::clone) {
             Some(cached) => cached,
             None => {
-                // Signing needs a quorum, so this fails in the phase `decrypt only`.
+                // Only the error matters: a node without a quorum (phase `decrypt only`) rejects
+                // signing operations here. Any other node gets `None`.
                 self.key_without_quorum(permission.request, R::OPERATION, name)
                     .transpose()?;
                 Box::pin(self.cache.load(name)).await?
@@ -132,7 +133,8 @@ impl Keys {
             }
         };
 
-        // A higher version belongs to a removed key that was added to this key.
+        // A version above the highest one belongs to a removed key that was merged into this key.
+        // Count it as a use of the highest version.
         self.record_use(
             R::OPERATION,
             name,
@@ -151,11 +153,11 @@ async fn run<T: Send + 'static>(
     work: Work<T>,
 ) -> Result<(u32, T), KeyError> {
     let key = enabled_signing_key(cached.key())?;
-    if matches!(
+    let is_fast_type = matches!(
         key.key_type(),
         SigningKeyType::P256 | SigningKeyType::Ed25519
-    ) && request.message.len() <= INLINE_MESSAGE_BYTES_MAX
-    {
+    );
+    if is_fast_type && request.message.len() <= INLINE_MESSAGE_BYTES_MAX {
         return work(key, request, options).map_err(KeyError::Signature);
     }
 
@@ -197,13 +199,22 @@ pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions,
         "hash" | "-1" => Some(SaltLength::Hash),
         number => number.parse().ok().map(SaltLength::Bytes),
     };
-    let is_jws = |name: &str| matches!(name, "asn1" | "jws").then_some(name == "jws");
+    let is_jws = |name: &str| match name {
+        "jws" => Some(true),
+        "asn1" => Some(false),
+        _ => None,
+    };
     let has_no_hash = request.hash_algorithm.as_deref() == Some("none");
+    let hash_name = if has_no_hash {
+        None
+    } else {
+        request.hash_algorithm.as_deref()
+    };
 
     Ok(SignatureOptions {
         has_no_hash,
         hash: parse_option(
-            request.hash_algorithm.as_deref().filter(|_| !has_no_hash),
+            hash_name,
             HashAlgorithm::parse,
             "invalid hash algorithm; use sha2- or sha3- with 224, 256, 384 or 512",
         )?,

@@ -1,6 +1,10 @@
 //! Key operations as the Vault transit API defines them. Unlike in the KES API, a request names a
 //! key version, and has both a `context` and `associated_data`.
 //!
+//! [`Transit`] wraps a KES request. Most keys treat it like the KES request itself, with both
+//! fields combined into one context. A key that was imported from Vault needs the separate fields,
+//! and a *derived* key from Vault requires a `context`, from which it derives the actual key.
+//!
 //! Hot path: for a key that is not from Vault, this costs one additional comparison.
 
 use keswick_base::secret::SecretBytes;
@@ -55,9 +59,11 @@ pub fn combine_context(context: Vec<u8>, associated_data: Vec<u8>) -> Vec<u8> {
 /// Reverses [`combine_context`]. Returns `None` if `query` doesn't fit `combined`.
 fn split_context(combined: &[u8], query: TransitQuery) -> Option<TransitContext<'_>> {
     let length = usize::try_from(query.context_bytes).ok()?;
-    let fields = if length == 0 || length == combined.len() {
+    let has_only_one_field = length == 0 || length == combined.len();
+    let fields = if has_only_one_field {
         combined
     } else {
+        // Skip the prefix and the encoded length.
         combined
             .strip_prefix(COMBINED_CONTEXT_PREFIX)?
             .get(size_of::<u64>()..)?
@@ -72,8 +78,17 @@ fn split_context(combined: &[u8], query: TransitQuery) -> Option<TransitContext<
 }
 
 impl<R> Transit<R> {
+    fn request(&self) -> &R {
+        &self.0
+    }
+
+    fn query(&self) -> TransitQuery {
+        self.1
+    }
+
+    /// Returns whether `key` is a derived key and the request has no `context`.
     fn lacks_context(&self, key: &VersionedKey) -> bool {
-        self.1.context_bytes == 0 && key.vault_format().is_some_and(VaultFormat::is_derived)
+        self.query().context_bytes == 0 && key.vault_format().is_some_and(VaultFormat::is_derived)
     }
 
     /// Returns the part of the `combined` context that `key` binds to a new ciphertext.
@@ -89,16 +104,17 @@ impl<R> Transit<R> {
             return Err(KeyError::MissingContext);
         }
 
-        let fields = split_context(combined, self.1).ok_or(KeyError::MissingContext)?;
+        let fields = split_context(combined, self.query()).ok_or(KeyError::MissingContext)?;
         Ok(key.bound_context(fields))
     }
 
     /// Returns the version that the request names. In a ciphertext of Vault, 0 stands for the first
     /// version.
     fn named_version(&self) -> u32 {
-        self.1.version.max(FIRST_VERSION)
+        self.query().version.max(FIRST_VERSION)
     }
 
+    /// Decrypts `ciphertext` with the version that the request names.
     fn open(
         &self,
         key: &VersionedKey,
@@ -106,7 +122,7 @@ impl<R> Transit<R> {
         combined: &[u8],
     ) -> Result<SecretBytes, KeyError> {
         if !key.has_imported_versions() {
-            return if self.1.version == version_of(ciphertext) {
+            return if self.query().version == version_of(ciphertext) {
                 Ok(open(key, ciphertext, combined)?.plaintext)
             } else {
                 Err(KeyError::NotAuthentic)
@@ -114,7 +130,7 @@ impl<R> Transit<R> {
         }
 
         let number = self.named_version();
-        let fields = split_context(combined, self.1);
+        let fields = split_context(combined, self.query());
         match fields.and_then(|fields| key.open_for_transit(number, ciphertext, fields)) {
             Some(plaintext) => Ok(plaintext),
             None if key.has_disabled_version(number) => Err(KeyError::VersionDisabled(number)),
@@ -128,7 +144,7 @@ impl<R> Transit<R> {
 macro_rules! delegate_to_inner_request {
     () => {
         fn bytes(&self) -> usize {
-            self.0.bytes()
+            self.request().bytes()
         }
 
         async fn run_on_central(
@@ -136,8 +152,8 @@ macro_rules! delegate_to_inner_request {
             central: &KesStore,
             name: &str,
         ) -> Result<Self::Output, StoreError> {
-            self.0
-                .run_on_central(&central.for_transit(self.1), name)
+            self.request()
+                .run_on_central(&central.for_transit(self.query()), name)
                 .await
         }
     };
@@ -151,8 +167,8 @@ impl UseRequest for Transit<Encrypt> {
     fn run(&self, key: &VersionedKey) -> Result<Encrypted, KeyError> {
         seal(
             key,
-            self.0.plaintext.expose(),
-            self.bound_context(key, &self.0.context)?,
+            self.request().plaintext.expose(),
+            self.bound_context(key, &self.request().context)?,
         )
     }
 }
@@ -163,7 +179,7 @@ impl UseRequest for Transit<Generate> {
     delegate_to_inner_request!();
 
     fn run(&self, key: &VersionedKey) -> Result<DataKey, KeyError> {
-        generate(key, self.bound_context(key, &self.0.context)?)
+        generate(key, self.bound_context(key, &self.request().context)?)
     }
 }
 
@@ -177,11 +193,11 @@ impl UseRequest for Transit<Decrypt> {
     }
 
     fn is_malformed(&self) -> bool {
-        self.0.ciphertext.len() < VAULT_OVERHEAD_MIN
+        self.request().ciphertext.len() < VAULT_OVERHEAD_MIN
     }
 
     fn run(&self, key: &VersionedKey) -> Result<Decrypted, KeyError> {
-        let plaintext = self.open(key, &self.0.ciphertext, &self.0.context)?;
+        let plaintext = self.open(key, &self.request().ciphertext, &self.request().context)?;
         Ok(Decrypted { plaintext })
     }
 }
@@ -196,15 +212,15 @@ impl UseRequest for Transit<Rewrap> {
     }
 
     fn is_malformed(&self) -> bool {
-        self.0.ciphertext.len() < VAULT_OVERHEAD_MIN
+        self.request().ciphertext.len() < VAULT_OVERHEAD_MIN
     }
 
     fn run(&self, key: &VersionedKey) -> Result<Encrypted, KeyError> {
-        let plaintext = self.open(key, &self.0.ciphertext, &self.0.context)?;
+        let plaintext = self.open(key, &self.request().ciphertext, &self.request().context)?;
         seal(
             key,
             plaintext.expose(),
-            self.bound_context(key, &self.0.context)?,
+            self.bound_context(key, &self.request().context)?,
         )
     }
 }
@@ -222,8 +238,9 @@ impl Keys {
         message: Vec<u8>,
         version: u32,
     ) -> Result<Option<(u32, [u8; 32])>, KeyError> {
-        // Reject the inputs of AWS secrets for every key and client. The key may be that of another
-        // server, and this server may be the admin of its central server.
+        // The secret of an AWS KMS client is the HMAC of a certain message. Reject such messages
+        // for every key and client: another server may derive its secrets from this key, and the
+        // central server would not refuse if this server is its admin.
         if requested_secret(&message).is_some() {
             return Err(KeyError::ClientsKey);
         }
@@ -248,7 +265,7 @@ impl UseRequest for Transit<Hmac> {
     type Output = Option<(u32, [u8; 32])>;
 
     fn bytes(&self) -> usize {
-        self.0.bytes()
+        self.request().bytes()
     }
 
     fn version(&self) -> u32 {
@@ -256,13 +273,13 @@ impl UseRequest for Transit<Hmac> {
     }
 
     fn version_chosen_by(&self, key: &VersionedKey) -> Option<u32> {
-        (self.1.version == 0).then(|| key.transit_hmac_version())
+        (self.query().version == 0).then(|| key.transit_hmac_version())
     }
 
     fn run(&self, key: &VersionedKey) -> Result<Self::Output, KeyError> {
-        let number = self.version_chosen_by(key).unwrap_or(self.1.version);
+        let number = self.version_chosen_by(key).unwrap_or(self.query().version);
         match key.transit_hmac(number) {
-            Ok(hmac) => Ok(Some((number, hmac.sum(&self.0.message)))),
+            Ok(hmac) => Ok(Some((number, hmac.sum(&self.request().message)))),
             Err(NoHmacKey::OtherVersion) => Err(KeyError::NoHmacVersion),
             Err(NoHmacKey::Disabled) => Err(KeyError::VersionDisabled(number)),
             Err(NoHmacKey::Missing) => Err(KeyError::NoHmacKey),
@@ -275,11 +292,12 @@ impl UseRequest for Transit<Hmac> {
         name: &str,
     ) -> Result<Self::Output, StoreError> {
         let (version, sum) = central
-            .for_transit(self.1)
-            .hmac(name, &self.0.message)
+            .for_transit(self.query())
+            .hmac(name, &self.request().message)
             .await?;
-        // An older central server ignores the requested version.
-        let requested = self.1.version;
+        // An older central server ignores the requested version, so check which one it has used.
+        // In the response, 0 means that the version gives no HMACs. In the request, it means any.
+        let requested = self.query().version;
         let is_requested_version = version != 0 && (requested == 0 || requested == version);
         Ok(is_requested_version.then_some((version, sum)))
     }

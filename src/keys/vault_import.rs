@@ -1,5 +1,8 @@
 //! Imports a key from the backup of a Vault transit key, and compares an imported key with a
 //! backup.
+//!
+//! Vault numbers the versions of a key from 1. A *trimmed* version has been deleted in Vault and is
+//! not in the backup. A *retired* version is in the backup, but may no longer decrypt or verify.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -12,6 +15,7 @@ use keswick_keystore::versions::{StoredKey, StoredVersion, VersionState, import_
 use keswick_state_machine::KeyEdit;
 
 use crate::changes::ChangeRequest;
+use crate::encryption::NO_VERSION;
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
@@ -60,12 +64,13 @@ impl Keys {
 
         // Request a version that no key has, so that a lagging node catches up first.
         let stored = gateway
-            .get_from(gateway.current(), permission.name(), u32::MAX)
+            .get_from(gateway.current(), permission.name(), NO_VERSION)
             .await
             .map_err(|error| KeyError::store(StoreCall::Get, error))?;
         compare(&stored, key).map_err(KeyError::refused)
     }
 
+    /// Checks that the name is not reserved, and that no `deny` rule forbids a setting of `key`.
     fn check_import(
         &self,
         permission: &Permission<'_, ImportFromVault>,
@@ -84,8 +89,8 @@ impl Keys {
         permission.check_deny_rules(&self.guard, &settings(key))
     }
 
-    /// Checks the settings that the source shows without a backup, so that a client can find a
-    /// `deny` rule before it makes the key exportable.
+    /// Checks the settings that Vault reports without a backup of the key. A client can thus learn
+    /// of a `deny` rule before it makes the key exportable in Vault, which a backup requires.
     ///
     /// # Errors
     ///
@@ -122,6 +127,8 @@ fn settings(key: &VaultKey) -> KeyEdit {
 fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> {
     let decode =
         |value: &SecretBytes| AnyVersion::decode(value.expose()).map_err(|error| error.to_string());
+
+    // Find the highest version that can have come from Vault. Only an encryption key records it.
     let last_version = match decode(&stored.value)? {
         AnyVersion::Encryption(first) => {
             first
@@ -148,24 +155,9 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
             ));
         }
 
-        let (value, state) = match stored
-            .later
-            .binary_search_by_key(&number, |version| version.number)
-        {
-            Ok(index) => (
-                stored.later[index].value.as_ref(),
-                stored.later[index].state,
-            ),
-            Err(_) => (
-                (number == FIRST_VERSION).then_some(&stored.value),
-                stored.first,
-            ),
-        };
-        let value = value
-            .filter(|_| !matches!(state, VersionState::Removed { .. } | VersionState::Erased))
-            .ok_or_else(|| {
-                format!("version {number} is missing, because it was removed from the cluster")
-            })?;
+        let value = value_of_version(stored, number).ok_or_else(|| {
+            format!("version {number} is missing, because it was removed from the cluster")
+        })?;
 
         let cause = match (decode(value)?, source.version(number)) {
             (AnyVersion::Encryption(actual), Some(AnyVersion::Encryption(expected)))
@@ -187,6 +179,21 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
     }
 
     Ok(())
+}
+
+/// Returns the encoded version `number` of `stored`, or `None` if it is missing, removed or erased.
+fn value_of_version(stored: &StoredKey, number: u32) -> Option<&SecretBytes> {
+    let later = &stored.later;
+    let (value, state) = match later.binary_search_by_key(&number, |version| version.number) {
+        Ok(index) => (later[index].value.as_ref(), later[index].state),
+        Err(_) if number == FIRST_VERSION => (Some(&stored.value), stored.first),
+        Err(_) => return None,
+    };
+
+    match state {
+        VersionState::Removed { .. } | VersionState::Erased => None,
+        VersionState::Added | VersionState::Enabled | VersionState::Disabled => value,
+    }
 }
 
 fn has_same_secrets(left: &KeyVersion, right: &KeyVersion) -> bool {
@@ -232,6 +239,7 @@ fn stored_versions(
     let last_number = key.kept.end() + u32::from(new_version.is_some());
 
     let encode = |number| {
+        // A version is either in the backup, or the new one, or trimmed and without key material.
         let imported = key.version(number);
         let material = match &imported {
             Some(imported) => Some(imported),

@@ -1,4 +1,6 @@
-//! Uses keys on a node in the phase `decrypt only` (`cluster.without_quorum`).
+//! Uses keys on a cluster node that has lost its quorum. If `cluster.without_quorum` allows it, the
+//! node enters the phase `decrypt only`: it decrypts with its own copies of the keys, and describes
+//! them. *Essential* keys may also encrypt, and generate data keys and HMACs.
 //!
 //! Such a node may have missed any change, so only success is final. Every failure becomes a
 //! retryable error. The keys are not cached, because the cache must not serve them for other

@@ -1,4 +1,8 @@
 //! Reads the records of changes to the AWS secrets, and notices records that are damaged or lost.
+//!
+//! A record is a key whose name is that of the clients key plus a number, starting at 1. Its
+//! creator field holds the salts of the secrets. A *search* reads these names in order until it
+//! finds an unused number. A record is *lost* if it is absent although this server has seen it.
 
 use std::sync::atomic::Ordering;
 
@@ -73,35 +77,38 @@ impl Keys {
         last_known_number: Option<u32>,
         entries: &mut Vec<RecordEntry>,
     ) -> Result<(), KeyError> {
+        let is_first_search = last_known_number.is_none();
+
         for number in 1..=RECORDS_MAX {
             let name = name_of(clients_key.as_str(), number);
-            let is_new =
-                last_known_number.is_none_or(|last_known_number| number > last_known_number);
+            let is_past_known_records = last_known_number.is_none_or(|known| number > known);
             let entry = match self.read_entry(&name).await {
-                Err(error) if is_new && error.is_denied_by_keystore() => {
+                Err(error) if is_past_known_records && error.is_denied_by_keystore() => {
                     self.read_denied_entry(clients_key, &name).await?
                 }
                 entry => entry?,
             };
+            let is_free = is_past_known_records && entry == RecordEntry::Absent;
 
-            let is_free = is_new && entry == RecordEntry::Absent;
-            // The first search looks one number further, in case the missing record was lost.
-            if is_free
-                && last_known_number.is_none()
-                && entries.last() == Some(&RecordEntry::Absent)
-            {
-                break;
-            }
-
-            entries.push(entry);
-            if is_free && last_known_number.is_some() {
-                break;
+            if is_first_search {
+                // The server doesn't know yet how many records there are, so one absent entry may
+                // be a lost record. Stop only at the second absent entry in a row.
+                if is_free && entries.last() == Some(&RecordEntry::Absent) {
+                    break;
+                }
+                entries.push(entry);
+            } else {
+                entries.push(entry);
+                if is_free {
+                    break;
+                }
             }
         }
 
         Ok(())
     }
 
+    /// Reads what the keystore has under `name`. A name that it can't store counts as absent.
     pub(super) async fn read_entry(&self, name: &str) -> Result<RecordEntry, KeyError> {
         let Some(name) = KeyName::parse(name) else {
             return Ok(RecordEntry::Absent);
@@ -122,9 +129,11 @@ impl Keys {
         }
     }
 
-    /// Repeats a read that the keystore has denied. The entry counts as absent if the keystore
-    /// denies it again although it returns `clients_key`, because the credentials are then limited
-    /// to named keys.
+    /// Repeats the read of `name`, which the keystore has denied.
+    ///
+    /// First reads `clients_key`, to test whether the credentials work at all. If they do, and
+    /// `name` is denied again, the credentials are limited to certain keys. The entry then counts
+    /// as absent.
     async fn read_denied_entry(
         &self,
         clients_key: KeyName<'_>,

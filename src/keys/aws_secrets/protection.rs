@@ -1,5 +1,8 @@
 //! Protects the records of changes to the AWS secrets. Without a record, revoked secrets would work
 //! again.
+//!
+//! A record is a key whose name is that of the clients key (`aws_kms.clients_key`) plus a number.
+//! Clients could therefore reach it with ordinary key requests, which this module rejects.
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
@@ -24,12 +27,15 @@ impl Keys {
             return Ok(());
         };
 
+        // `name` has the form of a record. It is reserved if the key that it refers to is the
+        // clients key of this server.
         let is_reserved = self.guard.is_reserved(clients_key);
         let is_allowed = match change {
-            // The central server has the records, and repeats this check.
+            // This is an edge server. Its central server has the records, and repeats this check.
             _ if self.gateway().central().is_some() => !is_reserved,
             // Ending a rotation schedule alters no record.
             Change::Schedule(0) => true,
+            // The admin may bring back a removed record, unless that would undo a newer change.
             Change::Restore(Deleted::Key(id), RestoreMode::OriginalName) if is_reserved => {
                 let previous = name_of(clients_key, number - 1);
                 self.guard.is_admin(client) && !self.is_superseded(name, *id, &previous).await?
@@ -37,8 +43,10 @@ impl Keys {
             Change::Purge(Deleted::Key(_), _) if is_reserved => self.guard.is_admin(client),
             _ => match (self.read_entry(name).await?, change) {
                 (RecordEntry::Record(_) | RecordEntry::Damaged, _) => false,
+                // Keep the name free for a future record.
                 (RecordEntry::Absent, _) => !is_reserved,
-                // Servers stop their search for records at a missing number.
+                // Servers stop their search for records at a missing number, so deleting this key
+                // would hide the records after it.
                 (RecordEntry::OrdinaryKey, Change::Delete | Change::DeleteRestorably) => {
                     !self.has_record_after(clients_key, number).await?
                 }
@@ -55,18 +63,21 @@ impl Keys {
         Ok(())
     }
 
+    /// Returns whether a record, possibly a damaged one, follows `number` before the next gap.
     async fn has_record_after(&self, clients_key: &str, number: u32) -> Result<bool, KeyError> {
         for later_number in number + 1..=super::RECORDS_MAX {
             match self.read_entry(&name_of(clients_key, later_number)).await? {
                 RecordEntry::OrdinaryKey => {}
-                entry => return Ok(entry != RecordEntry::Absent),
+                RecordEntry::Record(_) | RecordEntry::Damaged => return Ok(true),
+                RecordEntry::Absent => return Ok(false),
             }
         }
         Ok(false)
     }
 
-    /// Returns whether the record `previous` was written after the key `id` was removed from
-    /// `name`. Restoring that key would then undo the newer change.
+    /// Returns whether the record `previous`, whose number is one lower than that of `name`, was
+    /// written after the key `id` was removed from `name`. The record with the highest number is in
+    /// effect, so restoring that key would undo the newer change.
     async fn is_superseded(&self, name: &str, id: u128, previous: &str) -> Result<bool, KeyError> {
         let Some(previous) = KeyName::parse(previous) else {
             return Ok(false);

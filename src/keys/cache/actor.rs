@@ -23,6 +23,7 @@ use crate::limits::{STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
 pub struct KeyCacheActor {
     cache: KeyCache,
     expiry: ExpirySettings,
+    /// The running [`Timer::Any`] and [`Timer::Unused`] timers.
     tickers: Vec<SpawnHandle>,
     /// Timer that runs while the keystore is offline.
     offline_ticker: Option<SpawnHandle>,
@@ -73,7 +74,11 @@ impl KeyCacheActor {
         }
 
         let is_offline = self.cache.gateway().status() == StoreStatus::Offline;
-        let interval = Timer::Offline.interval(&self.expiry).filter(|_| is_offline);
+        let interval = if is_offline {
+            Timer::Offline.interval(&self.expiry)
+        } else {
+            None
+        };
         let until = interval.and_then(|interval| Instant::now().checked_add(interval));
         self.cache.set_offline_until(until);
 
@@ -128,13 +133,16 @@ impl KeyCacheActor {
         }));
     }
 
-    /// Returns whether to probe the keystore before `timer` evicts keys. If the keystore has gone
-    /// offline since the last probe, the keys must be kept.
+    /// Returns whether to probe the keystore before `timer` evicts keys. The keystore may have gone
+    /// offline since the last probe, and evicted keys could then not be loaded again.
     fn should_probe_before(&self, timer: Timer) -> bool {
-        let interval = timer.interval(&self.expiry);
-        !self.expiry.offline.is_zero()
-            && timer != Timer::Offline
-            && interval.is_some_and(|interval| interval >= STORE_REPROBE_INTERVAL_MIN)
+        let keeps_keys_while_offline = !self.expiry.offline.is_zero();
+        // A timer that fires very often would exceed the rate limit for probes.
+        let fires_rarely = timer
+            .interval(&self.expiry)
+            .is_some_and(|interval| interval >= STORE_REPROBE_INTERVAL_MIN);
+
+        keeps_keys_while_offline && timer != Timer::Offline && fires_rarely
     }
 
     fn sweep(&mut self, timer: Timer, is_offline: bool, context: &mut Context<Self>) {

@@ -31,9 +31,10 @@ pub struct CachedKey {
     marks: VersionLastUses,
 }
 
-/// The last recorded use of each key version. Each mark holds the hours since 1970 in its high bits
-/// and one flag per operation in its low bits.
+/// One *usage mark* for each key version. A mark packs the hour of the last recorded use and the
+/// operations of that hour into one atomic: `hours since 1970 << OPERATION_BITS | operation flags`.
 struct VersionLastUses {
+    /// Usage mark for version 1.
     first: AtomicU32,
     /// Usage marks for key versions 2 and later, in order.
     later: Box<[AtomicU32]>,
@@ -114,10 +115,11 @@ impl CachedKey {
         };
 
         let old_mark = mark.load(Ordering::Relaxed);
-        let new_mark = if old_mark >> OPERATION_BITS == hour {
+        let is_same_hour = (old_mark >> OPERATION_BITS) == hour;
+        let new_mark = if is_same_hour {
             old_mark | u32::from(operation)
         } else {
-            hour << OPERATION_BITS | u32::from(operation)
+            (hour << OPERATION_BITS) | u32::from(operation)
         };
 
         if new_mark != old_mark {

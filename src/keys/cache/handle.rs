@@ -1,4 +1,8 @@
 //! The public interface of the key cache.
+//!
+//! [`KeyCache`] serves hits from a lock-free map, and loads missing keys through the gateway (see
+//! [`loads`]). Each cached key has the *generation* of the keystore that it came from, and is no
+//! longer served once the gateway starts a new generation, as when the keystore is replaced.
 
 mod failed_deletions;
 mod loads;
@@ -199,7 +203,7 @@ impl KeyCache {
         let CacheState { gateway, map, .. } = &*self.shared;
         let generation = gateway.generation();
         map.contains(name.as_str(), generation)
-            || gateway.ignores_case() && map.contains_ignoring_case(name.as_str(), generation)
+            || (gateway.ignores_case() && map.contains_ignoring_case(name.as_str(), generation))
     }
 
     /// Returns whether the cache holds the only remaining copy of the key `name`, because the
@@ -207,7 +211,8 @@ impl KeyCache {
     pub(crate) async fn has_last_copy(&self, name: KeyName<'_>) -> bool {
         let gateway = &self.shared.gateway;
         let store = gateway.store();
-        // The gateway notices when another process removes key files.
+        // A key directory needs no check: if another process removes a key file, the gateway
+        // notices that and invalidates the cached keys.
         if store.files().is_some() {
             return false;
         }
@@ -218,7 +223,8 @@ impl KeyCache {
         }
 
         let stored = gateway.get_from(current, name, FIRST_VERSION).await;
-        // A keystore that deletes in the background will soon accept a new key with this name.
+        // A soft-deleted key counts as lost if the keystore purges it by itself, because the
+        // keystore will then accept a new key with this name.
         let is_lost = matches!(
             stored,
             Err(StoreError::NotFound
@@ -228,10 +234,14 @@ impl KeyCache {
                 })
         );
 
+        if !is_lost {
+            return false;
+        }
+
+        // The key is not lost if the cluster has deleted it and this node has yet to learn of that.
+        let is_not_deleted = matches!(store.may_have_unseen_deletion(name).await, Ok(false));
         // Check the cache again, because the key may have been evicted in the meantime.
-        is_lost
-            && matches!(store.may_have_unseen_deletion(name).await, Ok(false))
-            && self.contains(name)
+        is_not_deleted && self.contains(name)
     }
 
     /// Drops any cached keys that `command` may have changed, so that the client sees the change in
@@ -242,14 +252,16 @@ impl KeyCache {
         result: &Result<ChangeOutcome, StoreError>,
     ) {
         let name = command.name().as_str();
-        let is_outdated = match (&command.change, result) {
-            // If the key already exists, the cache may hold an older key with the same name that
-            // another server has deleted.
-            (Change::Create(..), Ok(_) | Err(StoreError::Exists))
-            | (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
+        let must_drop_key = match (&command.change, result) {
+            // Even if the key already exists, the cache may hold an older key with the same name
+            // that another server has deleted.
+            (Change::Create(..), Ok(_) | Err(StoreError::Exists)) => true,
+            (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
                 true
             }
-            // A cluster that stores the keys itself reports each deletion to the cache.
+            // The deletion may have taken effect although it failed, so check the key later. A
+            // keystore with versions needs no check: it is a cluster, which reports each deletion
+            // to the cache.
             (Change::Delete, Err(_)) if !self.shared.gateway.current().has_versions() => {
                 self.check_after_failed_deletion(command.name());
                 false
@@ -274,9 +286,10 @@ impl KeyCache {
             _ => true,
         };
 
-        if is_outdated {
+        if must_drop_key {
             self.invalidate(name);
         } else {
+            // The cached key stays, but a load in flight may have read the state before the change.
             self.shared.detach(&mut self.lock_loads(), name);
         }
     }

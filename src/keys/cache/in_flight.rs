@@ -22,6 +22,7 @@ pub(super) type LoadResultReceiver = watch::Receiver<Option<LoadResult>>;
 /// The key loads in flight.
 #[derive(Default)]
 pub(super) struct InFlightLoads {
+    /// The loads that new requests can join, by key name.
     attached: HashMap<Box<str>, InFlightLoad>,
     /// Number of loads in flight, including detached ones.
     in_progress: usize,
@@ -119,9 +120,11 @@ mod tests {
     fn a_request_for_the_first_version_does_not_join_a_load_of_a_later_one() {
         let mut loads = InFlightLoads::default();
         let (_outcome, receiver) = watch::channel(None);
-        loads.start("key", 0, 3, receiver);
-        assert!(loads.join("key", 0, 1).is_none());
-        assert!(loads.join("key", 0, 2).is_some());
-        assert!(loads.join("key", 0, 4).is_none());
+        let generation = 0;
+        loads.start("key", generation, 3, receiver);
+
+        assert!(loads.join("key", generation, 1).is_none());
+        assert!(loads.join("key", generation, 2).is_some());
+        assert!(loads.join("key", generation, 4).is_none());
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! Hot path: readers take no lock and allocate nothing. Writes to one name must not overlap, so
 //! callers of [`KeyMap::insert`] and [`KeyMap::remove`] hold a lock.
+//!
+//! The map is a `papaya` hash map, which frees a removed entry only when no reader can still see
+//! it, and normally in batches. Writers call `guard.flush()`, so that removed keys are wiped from
+//! memory as soon as possible.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -77,13 +81,17 @@ impl KeyMap {
             return;
         }
 
-        // Evict evenly from the whole table. If the remaining keys had similar hashes, they would
-        // not fit into a new table either, and papaya would allocate tables without end.
-        let mut unused = 0;
+        // Evict the first of every `UNUSED_PER_EVICTED` unused keys, which spreads the evictions
+        // over the whole table. Evicting one stretch of it would leave keys with similar hashes.
+        // Those would not fit into a new table either, and papaya would allocate tables without
+        // end.
+        let mut unused_seen: usize = 0;
         let is_kept = |_: &_, entry: &CountedKey| {
-            let is_used = entry.take_used();
-            unused += usize::from(!is_used);
-            is_used || unused % UNUSED_PER_EVICTED != 1
+            if entry.take_used() {
+                return true;
+            }
+            unused_seen += 1;
+            unused_seen % UNUSED_PER_EVICTED != 1
         };
 
         let guard = self.entries.guard();
@@ -120,7 +128,8 @@ impl KeyMap {
             .is_some_and(|entry| entry.generation() == generation)
     }
 
-    /// Inserts a key. If the map is full, only asks [`Self::limit_memory`] for an eviction.
+    /// Inserts or replaces a key. If the map is full, a new key is not inserted, and the next call
+    /// of [`Self::limit_memory`] evicts keys to make space.
     pub(super) fn insert(&self, name: &str, entry: Arc<CachedKey>) {
         let guard = self.entries.guard();
         let is_new = !self.entries.contains_key(name, &guard);

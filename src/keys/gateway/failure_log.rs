@@ -1,5 +1,9 @@
 //! Keeps the error log readable during a keystore outage or an overload. The first failed request
 //! is logged, and the rest are only counted.
+//!
+//! The gateway has two [`FailureLog`]s: `failures` for requests that the keystore has failed, and
+//! `refusals` for requests that timed out or hit a load limit. The gateway actor logs a summary of
+//! each at every periodic status probe.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,7 +25,9 @@ const ERRORS_LOGGED_MAX: u64 = 20;
 
 /// A series of failed requests, which lasts until requests stop failing.
 struct FailureSeries {
+    /// Number of failed requests in the whole series.
     total: u64,
+    /// Number of failed requests that have been neither logged nor included in a summary.
     unlogged: u64,
     last_cause: String,
     /// Whether a request has failed since the last summary.
@@ -112,6 +118,7 @@ impl KeystoreHandle {
             | StoreError::Full { .. }
             | StoreError::LimitReached(_) => self.record_refusal(&error.to_string()),
             StoreError::Failed { .. } => {
+                // Log the first error responses in full, and treat the rest like an outage.
                 let earlier_errors = self.shared.errors.fetch_add(1, Ordering::Relaxed);
                 earlier_errors < ERRORS_LOGGED_MAX
                     || self.shared.failures.record(&error.to_string())

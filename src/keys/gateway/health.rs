@@ -75,6 +75,7 @@ pub enum CallOutcome {
     Failed,
 }
 
+/// The metric label of each operation, in the order of the variants, which serve as indexes.
 const OPERATIONS: [(StoreCall, &str); 8] = [
     (StoreCall::Create, "create"),
     (StoreCall::Get, "get"),
@@ -86,6 +87,7 @@ const OPERATIONS: [(StoreCall, &str); 8] = [
     (StoreCall::Change, "change"),
 ];
 
+/// The metric label of each outcome, in the order of the variants, which serve as indexes.
 const OUTCOMES: [(CallOutcome, &str); 5] = [
     (CallOutcome::Ok, "ok"),
     (CallOutcome::Unreachable, "unreachable"),
@@ -197,10 +199,13 @@ impl Health {
         };
 
         let mut state = self.state();
-        match (outcome, result) {
-            (CallOutcome::Overloaded, _) => {}
-            (CallOutcome::Ok, _) | (_, Ok(_)) => state.record_success(operation, time),
-            (_, Err(error)) => state.record_failure(operation, outcome, error),
+        match result {
+            Ok(_) => state.record_success(operation, time),
+            // An ordinary negative result, such as "not found", shows that the keystore works.
+            Err(_) if outcome == CallOutcome::Ok => state.record_success(operation, time),
+            // The call was not sent, so it shows nothing about the keystore.
+            Err(_) if outcome == CallOutcome::Overloaded => {}
+            Err(error) => state.record_failure(operation, outcome, error),
         }
         outcome
     }
@@ -271,14 +276,14 @@ impl HealthState {
             self.latency = Some(time);
         }
 
-        // A successful status call doesn't clear the error of an ordinary call, because a service
-        // may report itself healthy and still reject requests.
-        let is_over = |failure: &OngoingFailure| {
-            operation != StoreCall::Status
-                || failure.operation == StoreCall::Status
-                || failure.outcome.is_outage()
-        };
-        if self.failure.as_ref().is_some_and(is_over) {
+        // Any success ends the failure, with one exception: a successful status call doesn't clear
+        // the error response to an ordinary call, because a service may report itself healthy and
+        // still reject requests.
+        let rejects_ordinary_calls = self.failure.as_ref().is_some_and(|failure| {
+            failure.operation != StoreCall::Status && !failure.outcome.is_outage()
+        });
+        let keeps_failure = operation == StoreCall::Status && rejects_ordinary_calls;
+        if !keeps_failure {
             self.failure = None;
         }
     }

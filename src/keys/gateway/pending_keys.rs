@@ -14,8 +14,8 @@ use keswick_keystore::{KeyStore, StoreError};
 use super::handle::{KeystoreHandle, SHORT_NAME};
 use super::predefined_keys::{KeyCreationSettings, ensure_keys, parse_key_names};
 
-/// Pause between attempts to create the predefined keys.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Interval between attempts to create the predefined keys.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The requested key is listed in the configuration, but this node has not been able to create it
 /// yet.
@@ -45,6 +45,7 @@ impl KeystoreHandle {
         settings: KeyCreationSettings,
     ) {
         let store = Arc::downgrade(store);
+        // The task owns the names, so they stop being pending as soon as it ends.
         let names = Arc::new(names);
         self.shared.pending_keys.publish(Arc::downgrade(&names));
 
@@ -53,6 +54,7 @@ impl KeystoreHandle {
             while let Some(store) = store.upgrade()
                 && let Err(error) = ensure_keys(&*store, &parse_key_names(&names), &settings).await
             {
+                // Don't keep the keystore alive while waiting.
                 drop(store);
 
                 let text = error.to_string();
@@ -61,7 +63,7 @@ impl KeystoreHandle {
                     last_message = text;
                 }
 
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }));
     }
@@ -90,7 +92,7 @@ mod tests {
         faults.set_failing(true);
         let (names, settings) = (vec!["listed".to_owned()], KeyCreationSettings::default());
         gateway.create_keys_when_possible(&store, names, settings);
-        tokio::time::sleep(RETRY_PAUSE / 2).await;
+        tokio::time::sleep(RETRY_INTERVAL / 2).await;
         faults.set_failing(false);
         assert!(matches!(
             read("listed").await,
@@ -98,7 +100,7 @@ mod tests {
         ));
         assert!(matches!(read("other").await, Err(StoreError::NotFound)));
 
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         assert!(read("listed").await.is_ok());
         faults.delete(name("listed")).await.expect("deleted");
         assert!(matches!(read("listed").await, Err(StoreError::NotFound)));

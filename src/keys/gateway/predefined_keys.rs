@@ -1,4 +1,8 @@
 //! Creates the predefined keys, which are listed in the configuration.
+//!
+//! Also warns about two dangers that show at this point: a keystore that is unexpectedly empty, and
+//! a *clients key* that an ordinary client has created. The clients key (`aws_kms.clients_key`) is
+//! the key from which the secrets of all AWS KMS clients are derived.
 
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
 use keswick_base::limits::STORE_CALL_TIMEOUT;
@@ -65,7 +69,7 @@ impl KeyCreationSettings {
     fn is_clients_key(&self, name: KeyName<'_>, ignores_case: bool) -> bool {
         let clients_key = self.clients_key.as_str();
         let name = name.as_str();
-        clients_key == name || ignores_case && clients_key.eq_ignore_ascii_case(name)
+        clients_key == name || (ignores_case && clients_key.eq_ignore_ascii_case(name))
     }
 }
 
@@ -101,6 +105,7 @@ pub async fn clients_key_warning(
     ))
 }
 
+/// Advice on replacing the key used to derive AWS KMS client secrets.
 const REPLACEMENT: &str = "Keep the key, which may encrypt data. Set a new name in \
                            'aws_kms.clients_key' on all servers, reload them, and run 'kes \
                            identity aws' for each client";
@@ -144,14 +149,12 @@ pub async fn ensure_keys(
 ) -> Result<(), EnsureKeysError> {
     let was_empty = is_empty(store, names).await && !store.has_secrets();
 
-    // Warn about a new keystore only if this node created a key. If another cluster node created
-    // the keys first, that node logs the warning.
-    let mut is_first_to_create = names.is_empty();
+    let mut has_created_key = false;
     for name in names {
         let created_by = settings.creator_of(*name, store.properties().ignores_case);
         match ensure_key(store, *name, created_by).await {
             Ok(()) => {
-                is_first_to_create = true;
+                has_created_key = true;
                 tracing::info!("the predefined key '{name}' did not exist and was created");
                 if let Some(warning) = removed_key_warning(store, *name, created_by).await {
                     tracing::warn!("{warning}");
@@ -182,21 +185,34 @@ pub async fn ensure_keys(
         tracing::warn!("{warning}");
     }
 
+    // If another cluster node has created the predefined keys, that node reports the new keystore.
+    let has_predefined_keys = !names.is_empty();
+    if was_empty && (has_created_key || !has_predefined_keys) {
+        log_new_keystore(store, has_predefined_keys);
+    }
+
+    Ok(())
+}
+
+/// Reports that `store` was empty, which can mean that its volume is not mounted.
+fn log_new_keystore(store: &dyn KeyStore, has_predefined_keys: bool) {
     let description = store.describe();
-    // Skip the message for an in-memory keystore, which is always new.
-    let is_new = was_empty && is_first_to_create && !description.location.is_empty();
-    if is_new && names.is_empty() && description.is_cluster() {
-        // Every cluster begins like this, and `cluster.id` guards it against a missing volume.
+    // An in-memory keystore has no location, and is always new.
+    if description.location.is_empty() {
+        return;
+    }
+
+    if description.is_cluster() && !has_predefined_keys {
+        // Every cluster starts empty, so this is no reason for a warning. The setting `cluster.id`
+        // protects a cluster against a missing volume.
         tracing::info!("the keystore is new: there are no keys in {description} yet");
-    } else if is_new {
+    } else {
         tracing::warn!(
             "the keystore is new: there were no keys in {description}. If the keystore should \
              contain keys, stop the server before it is used, and check that the volume is mounted \
              and the settings are correct"
         );
     }
-
-    Ok(())
 }
 
 /// Parses the names of the predefined keys, which have already been validated.
@@ -251,8 +267,8 @@ async fn ensure_key(
     }
 }
 
-/// Returns whether a central server describes the key. One without a quorum may do that, although
-/// it rejects every create.
+/// Returns whether the keystore is a central server that has the key `name`. A central server
+/// without a quorum rejects every create, but may still describe an existing key.
 async fn exists_at_central_server(store: &dyn KeyStore, name: KeyName<'_>) -> bool {
     let Some(central) = store.central() else {
         return false;

@@ -1,5 +1,8 @@
 //! Tests which AWS secrets are valid when the records of their replacements are damaged, lost or
 //! unreadable.
+//!
+//! The secrets are derived from the key `key`. Each replacement adds a record, which is a key named
+//! `key--aws-secrets-1`, `key--aws-secrets-2` and so on.
 
 use keswick_crypto::aws_secret_record::name_of;
 use keswick_crypto::signing_secret::SecretAge;
@@ -102,10 +105,15 @@ async fn an_unreadable_record_counts_as_absent_only_for_limited_credentials() {
     let original = valid_secrets(&server).await.ok();
     replace(&server, 0).await;
     let current = valid_secrets(&server).await;
+
+    // Reads of the names that contain the text fail with the status. Only records contain `--`.
+    let records_fail = ("--", 500);
+    let all_keys_are_denied = ("", 403);
+    let only_records_are_denied = ("--", 403);
     for (rule, after_restart) in [
-        (("--", 500), None),
-        (("", 403), None),
-        (("--", 403), original),
+        (records_fail, None),
+        (all_keys_are_denied, None),
+        (only_records_are_denied, original),
     ] {
         store.reject_reads(Some(rule));
         assert_eq!(

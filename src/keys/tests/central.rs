@@ -1,4 +1,8 @@
 //! Tests with a central server as the keystore.
+//!
+//! An expected audit record reads `<path> <key> <identity> <outcome> <status> <delivery>`, with `-`
+//! for an empty field. The delivery is `sent`, or `lost` if the client got no response.
+//! An expected audit event reads `<message>, <path>, <identity>`.
 
 use std::sync::Arc;
 
@@ -13,7 +17,8 @@ use serde_json::{Value, json};
 use super::{TestFrontEnd, refused};
 
 /// Handler of a fake central server that has the key `key`. For the key `short`, it returns data
-/// keys that are too short.
+/// keys that are too short. For the key `original`, it acts like an older server that has no routes
+/// for rotating and rewrapping. Every ciphertext is `cipher` (`Y2lwaGVy` in base64).
 fn handle_central_request(request: &FakeRequest) -> FakeResponse {
     let segments: Vec<&str> = request.path.split('/').skip(1).collect();
     let body_with = |plaintext: &[u8]| -> Value {

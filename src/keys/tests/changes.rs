@@ -1,4 +1,8 @@
 //! Tests of creating, deleting and describing keys.
+//!
+//! An expected audit record reads `<path> <key> <identity> <outcome> <status> <delivery>`, with `-`
+//! for an empty field. The delivery is `sent`, or `lost` if the client got no response.
+//! An expected audit event reads `<message>, <path>, <identity>`.
 
 use std::sync::Arc;
 
@@ -26,9 +30,9 @@ async fn a_key_is_created_once_and_described_as_it_is_stored() {
 
     // The first description comes from the keystore, the second from the cache, so there is only
     // one miss.
-    for misses in [1, 1] {
+    for _ in 0..2 {
         assert_eq!(front_end.describe("key").await.as_ref(), Ok(&expected));
-        assert_eq!(front_end.cache.misses(), misses);
+        assert_eq!(front_end.cache.misses(), 1);
     }
 
     let again = front_end.create("key").await;

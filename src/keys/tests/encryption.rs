@@ -1,4 +1,7 @@
 //! Tests of operations that use a key.
+//!
+//! An expected audit record reads `<path> <key> <identity> <outcome> <status> <delivery>`, with `-`
+//! for an empty field. The delivery is `sent`, or `lost` if the client got no response.
 
 use keswick_base::limits::INLINE_BODY_BYTES_MAX;
 use keswick_crypto::key_version::encoded_test_key;

@@ -15,15 +15,18 @@ use crate::{Encrypt, KeyError};
 
 const BROKEN: &str = "random number generator or cipher failed";
 
-/// An error, its status and message for the client, its logged cause, and its rejection reason in
-/// metrics.
-type Case = (
-    KeyError,
-    u16,
-    &'static str,
-    Option<&'static str>,
-    Option<Rejection>,
-);
+/// An error, and how it must be reported.
+struct Case {
+    error: KeyError,
+    /// Status of the response.
+    status: u16,
+    /// Message of the response.
+    text: &'static str,
+    /// Cause in the server log, if the error is logged.
+    cause: Option<&'static str>,
+    /// Reason in the metrics, if the error counts as a rejection.
+    rejection: Option<Rejection>,
+}
 
 fn store(call: StoreCall, error: StoreError) -> KeyError {
     KeyError::store(call, error)
@@ -67,173 +70,192 @@ fn errors_are_returned_and_logged_as_documented() {
         missing: vec!["node2".to_owned(), "node3".to_owned()],
     };
 
-    let cases: Vec<Case> = vec![
-        (
-            Refusal::NotAllowed.into(),
-            403,
-            "not authorized: insufficient permissions",
-            None,
-            policy,
-        ),
-        (
-            AuditLogUnwritable.into(),
-            503,
-            "audit log not writable",
-            None,
-            Some(Rejection::NotServing),
-        ),
-        (
-            Overloaded.into(),
-            503,
-            "server is overloaded",
-            Some("overloaded: a queue is full"),
-            overload,
-        ),
-        (
-            KeyError::EncryptFailed,
-            500,
-            "failed to encrypt plaintext",
-            Some(BROKEN),
-            None,
-        ),
-        (
-            KeyError::GenerateFailed,
-            500,
-            "failed to generate encryption key",
-            Some(BROKEN),
-            None,
-        ),
-        (
-            KeyError::CreateFailed,
-            500,
-            "failed to create key",
-            Some(BROKEN),
-            None,
-        ),
-        (
-            KeyError::Corrupt("why".to_owned()),
-            502,
-            "failed to read key",
-            Some("why"),
-            None,
-        ),
-        (
-            KeyError::NoHmacKey,
-            409,
-            "key does not support HMAC",
-            None,
-            None,
-        ),
-        (absent.into(), 404, "key does not exist", None, None),
-        (
-            LoadError::from(failed()).into(),
-            502,
-            "failed to read key",
-            Some("fs: broken"),
-            None,
-        ),
-        (
-            store(StoreCall::Create, StoreError::Exists),
-            400,
-            "key already exists",
-            None,
-            None,
-        ),
-        (
-            store(StoreCall::Get, deleted()),
-            404,
-            "key does not exist",
-            Some("fs: in the bin"),
-            None,
-        ),
-        (
-            store(StoreCall::Delete, deleted()),
-            404,
-            "key does not exist",
-            Some("fs: in the bin"),
-            None,
-        ),
-        (
-            store(StoreCall::Create, deleted()),
-            502,
-            keswick_wire::error::DELETED_KEY_HAS_NAME,
-            Some("fs: in the bin"),
-            None,
-        ),
-        (
-            store(StoreCall::Delete, failed()),
-            502,
-            "failed to delete key",
-            Some("fs: broken"),
-            None,
-        ),
-        (
-            store(StoreCall::List, failed()),
-            502,
-            "failed to list keys",
-            Some("fs: broken"),
-            None,
-        ),
-        (
-            store(StoreCall::Get, busy),
-            503,
-            "server is overloaded",
-            Some("fs: too many concurrent operations"),
-            overload,
-        ),
-        (
-            store(StoreCall::Create, full()),
-            503,
-            "the disk of this node or of the cluster's leader is nearly full",
-            Some("fs: out of disk space, writes rejected: node1"),
-            None,
-        ),
-        (
-            store(StoreCall::Get, unavailable("vault")),
-            503,
-            "key store is temporarily unavailable",
-            Some("vault: sealed"),
-            None,
-        ),
-        (
-            store(
+    let cases = vec![
+        Case {
+            error: Refusal::NotAllowed.into(),
+            status: 403,
+            text: "not authorized: insufficient permissions",
+            cause: None,
+            rejection: policy,
+        },
+        Case {
+            error: AuditLogUnwritable.into(),
+            status: 503,
+            text: "audit log not writable",
+            cause: None,
+            rejection: Some(Rejection::NotServing),
+        },
+        Case {
+            error: Overloaded.into(),
+            status: 503,
+            text: "server is overloaded",
+            cause: Some("overloaded: a queue is full"),
+            rejection: overload,
+        },
+        Case {
+            error: KeyError::EncryptFailed,
+            status: 500,
+            text: "failed to encrypt plaintext",
+            cause: Some(BROKEN),
+            rejection: None,
+        },
+        Case {
+            error: KeyError::GenerateFailed,
+            status: 500,
+            text: "failed to generate encryption key",
+            cause: Some(BROKEN),
+            rejection: None,
+        },
+        Case {
+            error: KeyError::CreateFailed,
+            status: 500,
+            text: "failed to create key",
+            cause: Some(BROKEN),
+            rejection: None,
+        },
+        Case {
+            error: KeyError::Corrupt("why".to_owned()),
+            status: 502,
+            text: "failed to read key",
+            cause: Some("why"),
+            rejection: None,
+        },
+        Case {
+            error: KeyError::NoHmacKey,
+            status: 409,
+            text: "key does not support HMAC",
+            cause: None,
+            rejection: None,
+        },
+        Case {
+            error: absent.into(),
+            status: 404,
+            text: "key does not exist",
+            cause: None,
+            rejection: None,
+        },
+        Case {
+            error: LoadError::from(failed()).into(),
+            status: 502,
+            text: "failed to read key",
+            cause: Some("fs: broken"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Create, StoreError::Exists),
+            status: 400,
+            text: "key already exists",
+            cause: None,
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Get, deleted()),
+            status: 404,
+            text: "key does not exist",
+            cause: Some("fs: in the bin"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Delete, deleted()),
+            status: 404,
+            text: "key does not exist",
+            cause: Some("fs: in the bin"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Create, deleted()),
+            status: 502,
+            text: keswick_wire::error::DELETED_KEY_HAS_NAME,
+            cause: Some("fs: in the bin"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Delete, failed()),
+            status: 502,
+            text: "failed to delete key",
+            cause: Some("fs: broken"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::List, failed()),
+            status: 502,
+            text: "failed to list keys",
+            cause: Some("fs: broken"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Get, busy),
+            status: 503,
+            text: "server is overloaded",
+            cause: Some("fs: too many concurrent operations"),
+            rejection: overload,
+        },
+        Case {
+            error: store(StoreCall::Create, full()),
+            status: 503,
+            text: "the disk of this node or of the cluster's leader is nearly full",
+            cause: Some("fs: out of disk space, writes rejected: node1"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Get, unavailable("vault")),
+            status: 503,
+            text: "key store is temporarily unavailable",
+            cause: Some("vault: sealed"),
+            rejection: None,
+        },
+        Case {
+            error: store(
                 StoreCall::Get,
                 cluster_unavailable(NodeOutdated("release 9.9.9 or newer".into())),
             ),
-            503,
-            "this node must be updated to release 9.9.9 or newer",
-            Some("cluster: this node must be updated to release 9.9.9 or newer"),
-            None,
-        ),
-        (
-            store(StoreCall::Get, unavailable(CLUSTER_STORE)),
-            503,
-            "cluster is temporarily unavailable",
-            Some("cluster: sealed"),
-            None,
-        ),
-        (
-            store(
+            status: 503,
+            text: "this node must be updated to release 9.9.9 or newer",
+            cause: Some("cluster: this node must be updated to release 9.9.9 or newer"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Get, unavailable(CLUSTER_STORE)),
+            status: 503,
+            text: "cluster is temporarily unavailable",
+            cause: Some("cluster: sealed"),
+            rejection: None,
+        },
+        Case {
+            error: store(
                 StoreCall::Create,
                 cluster_unavailable(ClusterError::LostQuorum(voters)),
             ),
-            503,
-            "cluster is temporarily unavailable: no quorum: 1 of 3 members answers (missing: \
+            status: 503,
+            text: "cluster is temporarily unavailable: no quorum: 1 of 3 members answers (missing: \
              node2, node3)",
-            Some("cluster: no quorum: 1 of 3 members answers (missing: node2, node3)"),
-            None,
-        ),
-        (store(StoreCall::Get, refusal), 413, "too large", None, None),
-        (
-            store(StoreCall::Create, StoreError::Exists),
-            400,
-            "key already exists",
-            None,
-            None,
-        ),
+            cause: Some("cluster: no quorum: 1 of 3 members answers (missing: node2, node3)"),
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Get, refusal),
+            status: 413,
+            text: "too large",
+            cause: None,
+            rejection: None,
+        },
+        Case {
+            error: store(StoreCall::Create, StoreError::Exists),
+            status: 400,
+            text: "key already exists",
+            cause: None,
+            rejection: None,
+        },
     ];
 
-    for (error, status, text, cause, rejection) in cases {
+    for case in cases {
+        let Case {
+            error,
+            status,
+            text,
+            cause,
+            rejection,
+        } = case;
         assert_eq!(client_response(&error), refused(status, text), "{error:?}");
         assert_eq!(error.status(), status, "{error:?}");
         assert_eq!(error.is_denied(), status == 403, "{error:?}");

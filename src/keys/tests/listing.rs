@@ -1,4 +1,9 @@
 //! Tests of listings.
+//!
+//! An expected audit record reads `<path> <key> <identity> <outcome> <status> <delivery>`, with `-`
+//! for an empty field. The delivery is `sent`, or `lost` if the client got no response.
+//!
+//! The continuation token `k*~x` resumes the listing of `k*` at the name `kx`.
 
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::KeyStore;

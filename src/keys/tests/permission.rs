@@ -1,4 +1,9 @@
 //! Tests of permissions, and that denied requests are audited too.
+//!
+//! An expected audit record reads `<path> <key> <identity> <outcome> <status> <delivery>`, with `-`
+//! for an empty field. The delivery is `sent`, or `lost` if the client got no response.
+//!
+//! `root` is the admin, `app` may only encrypt with `key-*`, and `""` has no certificate.
 
 use keswick_access::Access;
 

@@ -1,4 +1,6 @@
 //! Tests of keys with several versions.
+//!
+//! An expected audit event reads `<message>, <path>, <identity>`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,9 @@
 //! Tests of the cache actor: timers, offline mode, reload.
+//!
+//! `start(any, unused, offline)` takes the three [`ExpirySettings`] in seconds, and 0 disables a
+//! timer. All keys are evicted every `any` seconds, and idle keys within `unused` seconds. During a
+//! keystore outage, a nonzero `offline` replaces both timers. The gateway probes the keystore every
+//! 10 seconds, and the keystore has the two keys in [`KEYS`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,6 +95,7 @@ impl RunningCache {
         }
     }
 
+    /// Marks `key` as used if it is cached, and returns whether it is.
     fn use_key(&self, key: &str) -> bool {
         self.cache.with_cached(name(key), |_| ()).is_some()
     }

@@ -13,8 +13,8 @@ use keswick_keystore::StoreError;
 
 use super::KeyCache;
 
-/// Pause between two reads of the key.
-const CHECK_PAUSE: Duration = Duration::from_secs(2);
+/// Interval between two reads of the key.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of reads that must find the key. A deletion that has timed out may take effect after the
 /// first one.
@@ -24,7 +24,11 @@ impl KeyCache {
     /// Reads the cached key `name` in the background until the keystore has shown whether it
     /// exists, and drops it if not.
     pub(super) fn check_after_failed_deletion(&self, name: KeyName<'_>) {
-        if !self.contains(name) || !self.checked_names().insert(name.as_str().to_owned()) {
+        if !self.contains(name) {
+            return;
+        }
+        let is_already_checked = !self.checked_names().insert(name.as_str().to_owned());
+        if is_already_checked {
             return;
         }
 
@@ -54,7 +58,7 @@ impl KeyCache {
                 // A failed read shows nothing about the key.
                 Err(_) => {}
             }
-            tokio::time::sleep(CHECK_PAUSE).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 

@@ -1,4 +1,7 @@
 //! Tests of the cache: shared loads, races with delete and create, and limits.
+//!
+//! To keep a load in flight, a test pauses the keystore. `hold` pauses calls before they run.
+//! `hold_responses` lets them run and delays their results, which can thus become outdated.
 
 use std::sync::atomic::AtomicBool;
 
