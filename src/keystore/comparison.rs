@@ -48,19 +48,28 @@ impl KeyComparison {
         old: Result<SecretBytes, StoreError>,
         new: Result<SecretBytes, StoreError>,
     ) -> Result<Self, StoreError> {
-        Ok(match (Entry::of(old), Entry::of(new)) {
-            (Err(error @ StoreError::NotAuthentic { .. }), _) => Self::OldUndecryptable(error),
-            (Ok(_), Err(StoreError::NotAuthentic { .. })) => Self::Differs,
-            (Err(error), _) | (_, Err(error)) => return Err(error),
-            (Ok(Entry::Value(old)), Ok(Entry::Value(new))) if old == new => Self::Same,
-            (Ok(Entry::Value(_)), Ok(Entry::Value(_) | Entry::Foreign)) => Self::Differs,
-            (Ok(Entry::Value(old)), Ok(_)) => Self::OnlyInOld(old),
-            (Ok(_), Ok(Entry::Value(new))) => Self::OnlyInNew(new),
-            (Ok(Entry::Deleted), Ok(_)) => Self::Skipped(SkipReason::Deleted),
-            (Ok(Entry::Foreign), Ok(_)) | (Ok(_), Ok(Entry::Foreign)) => {
-                Self::Skipped(SkipReason::Foreign)
+        let old = match Entry::of(old) {
+            Ok(entry) => entry,
+            Err(error @ StoreError::NotAuthentic { .. }) => {
+                return Ok(Self::OldUndecryptable(error));
             }
-            (Ok(Entry::Absent), Ok(_)) => Self::Absent,
+            Err(error) => return Err(error),
+        };
+        let new = match Entry::of(new) {
+            Ok(entry) => entry,
+            Err(StoreError::NotAuthentic { .. }) => return Ok(Self::Differs),
+            Err(error) => return Err(error),
+        };
+
+        Ok(match (old, new) {
+            (Entry::Value(old), Entry::Value(new)) if old == new => Self::Same,
+            (Entry::Value(_), Entry::Value(_) | Entry::Foreign) => Self::Differs,
+            (Entry::Value(old), Entry::Absent | Entry::Deleted) => Self::OnlyInOld(old),
+            (_, Entry::Value(new)) => Self::OnlyInNew(new),
+            // In the remaining cases, neither keystore has a key.
+            (Entry::Deleted, _) => Self::Skipped(SkipReason::Deleted),
+            (Entry::Foreign, _) | (_, Entry::Foreign) => Self::Skipped(SkipReason::Foreign),
+            (Entry::Absent, Entry::Absent | Entry::Deleted) => Self::Absent,
         })
     }
 

@@ -101,10 +101,11 @@ impl KeyStore for ConnectingKeyStore {
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         Box::pin(async move {
-            // A server can't finish its start until it knows that its predefined keys exist.
+            // A starting server creates its predefined keys, and can't finish its start until each
+            // create succeeds or reports an existing key. So report that even while not connected.
             let is_create = matches!(command.change, Change::Create(..));
-            if is_create && self.problem.load().is_some() && self.get(command.name()).await.is_ok()
-            {
+            let is_connected = self.problem.load().is_none();
+            if is_create && !is_connected && self.get(command.name()).await.is_ok() {
                 return Err(StoreError::Exists);
             }
 

@@ -341,6 +341,7 @@ impl Directory {
                 continue;
             };
 
+            // A key name with dots is stored under an encoded file name without dots.
             let dotted = dotted_name_of_entry(file);
             let name = dotted.as_deref().unwrap_or(file);
             if (dotted.is_some() || is_valid_name(file))

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::{Key256, SecretBytes};
-use keswick_crypto::cipher::{Cipher, SecretKey};
+use keswick_crypto::cipher::{Cipher, RANDOM_BYTES, SecretKey};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::random;
 
@@ -76,16 +76,18 @@ impl EncryptedFsStore {
     /// Fails if the directory contains keys and none of them can be decrypted.
     fn ensure_keys_decrypt(&self) -> Result<(), OpenError> {
         let directory = self.files.directory();
-        let decrypts_no_key = |key: &SecretKey| {
-            directory.has_only_unrecognized_keys(|name, value| {
+        // A master key fits if it decrypts at least one key file, or if there are none.
+        let fits = |key: &SecretKey| {
+            !directory.has_only_unrecognized_keys(|name, value| {
                 let data = format!("name={name}");
                 key.open(value, data.as_bytes()).is_ok()
             })
         };
-        if !decrypts_no_key(&self.master_key) {
+        if fits(&self.master_key) {
             return Ok(());
         }
 
+        // Find the cause, so that the error names the wrong setting.
         let path = directory.path().to_owned();
         let cipher = self.master_key.cipher();
         let other_cipher = match cipher {
@@ -93,7 +95,7 @@ impl EncryptedFsStore {
             Cipher::ChaCha20 => Cipher::Aes256,
         };
         let key = SecretKey::new(other_cipher, self.master_key.bytes().clone());
-        if !decrypts_no_key(&key) {
+        if fits(&key) {
             return Err(OpenError::OtherCipher {
                 path,
                 cipher: cipher.as_str(),
@@ -101,7 +103,9 @@ impl EncryptedFsStore {
             });
         }
 
-        if !directory.has_only_unrecognized_keys(|_, value| KeyVersion::decode(value).is_ok()) {
+        let has_unencrypted_key =
+            !directory.has_only_unrecognized_keys(|_, value| KeyVersion::decode(value).is_ok());
+        if has_unencrypted_key {
             return Err(OpenError::NotEncrypted { path });
         }
 
@@ -126,7 +130,7 @@ impl EncryptedFsStore {
     }
 
     fn seal(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<SecretBytes, StoreError> {
-        let random = random::array::<28>().map_err(|source| self.failed(source))?;
+        let random = random::array::<RANDOM_BYTES>().map_err(|source| self.failed(source))?;
         let sealed = self
             .master_key
             .seal(&random, value.expose(), &associated_data(name))

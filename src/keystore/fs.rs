@@ -45,9 +45,9 @@ impl FsStore {
     /// keys.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let directory = Directory::open(path, "fs")?;
-        let is_ours =
+        let is_unencrypted =
             |_: &str, value: &[u8]| KeyVersion::decode(value).is_ok() || !is_sealed(value);
-        if directory.has_only_unrecognized_keys(is_ours) {
+        if directory.has_only_unrecognized_keys(is_unencrypted) {
             let path = directory.path().to_owned();
             return Err(OpenError::Encrypted { path });
         }
@@ -240,8 +240,10 @@ impl AsyncDirectory {
         &self,
         operation: impl FnOnce(&Directory) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
-        // If the caller is cancelled, the operation continues, so the write counts as possibly
-        // made. Otherwise it is settled without an effect: the operation records its own writes.
+        // Track whether the current task has changed the keystore (see `effects`). If the caller is
+        // cancelled, the operation continues and `write` is never settled, so the change counts as
+        // possibly made. Otherwise `write` adds no effect of its own, because the operation has
+        // recorded what it actually wrote.
         let write = Write::begin();
         let result = self.run(&self.changes, operation).await;
         write.settle(false);

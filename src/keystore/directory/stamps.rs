@@ -2,7 +2,7 @@
 //! still have cached.
 //!
 //! Key files are never modified, so the inode and modification time distinguish a file from a later
-//! one with the same name.
+//! one with the same name. Together they are the file's *stamp*.
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -33,8 +33,9 @@ struct State {
     files: HashMap<String, FileIdentity>,
     /// Whether a file was read but not tracked, because the `files` map was full.
     has_untracked_reads: bool,
-    /// The directory's modification time at each of the last two checks. One isn't enough, because
-    /// a change right after a check may leave the timestamp unchanged.
+    /// The directory's modification time at the last check and at the one before. Timestamps are
+    /// coarse, so a change right after a check may leave the time unchanged. The files are
+    /// therefore checked once more before the directory counts as unchanged.
     directory_mtimes: [Option<(i64, i64)>; 2],
 }
 
@@ -78,9 +79,9 @@ impl Directory {
         let current_mtime = Some(stamp_of(&stat).mtime);
         let files: Vec<(String, FileIdentity)> = {
             let mut state = self.stamps.state();
-            let previous_mtimes = state.directory_mtimes;
-            state.directory_mtimes = [current_mtime, previous_mtimes[0]];
-            if previous_mtimes == [current_mtime; 2] {
+            let [last_mtime, earlier_mtime] = state.directory_mtimes;
+            state.directory_mtimes = [current_mtime, last_mtime];
+            if current_mtime == last_mtime && current_mtime == earlier_mtime {
                 return false;
             }
 
@@ -91,6 +92,7 @@ impl Directory {
                 .collect()
         };
 
+        // Check the files without holding the lock. Only `NOENT` proves that a file is gone.
         let is_unchanged =
             |name: &str, stamp: FileIdentity| match statat(&self.opened, name, AtFlags::empty()) {
                 Ok(stat) => stamp_of(&stat) == stamp,

@@ -14,7 +14,7 @@ use crate::{Freshness, StoreError};
 
 /// How long an alias is not looked up after a denial. Each denial is logged and counted by the
 /// central server.
-const DENIAL_PAUSE: Duration = Duration::from_secs(15 * 60);
+const DENIAL_BACKOFF: Duration = Duration::from_secs(15 * 60);
 
 /// Maximum number of denied aliases that are remembered.
 const DENIALS_MAX: usize = 1024;
@@ -32,7 +32,7 @@ impl KesStore {
         freshness: Freshness,
     ) -> Result<String, StoreError> {
         let denied_at = self.shared.denied_aliases.load().get(alias).copied();
-        if denied_at.is_some_and(|at| at.elapsed() < DENIAL_PAUSE) {
+        if denied_at.is_some_and(|at| at.elapsed() < DENIAL_BACKOFF) {
             return Ok(alias.to_owned());
         }
 
@@ -42,6 +42,7 @@ impl KesStore {
         };
         let request = Request::new(Method::GET, format!("{}?{query}", path("describe", alias)));
 
+        // `None` means that the central server has not resolved the alias.
         let target = match self.send_if_supported(request, "resolve an alias").await {
             Ok(response) => {
                 parse_response::<AliasResolution>(&response, |body| serde_json::from_slice(body))?
@@ -56,14 +57,17 @@ impl KesStore {
         };
 
         match target {
+            // The central server reports an empty name for an alias that refers to no key.
             Some(name) if name.is_empty() => Err(StoreError::NotFound),
-            name => Ok(name.unwrap_or_else(|| alias.to_owned())),
+            Some(name) => Ok(name),
+            None => Ok(alias.to_owned()),
         }
     }
 
+    /// Remembers that the lookup of `alias` was denied, so that it is not repeated for a while.
     fn record_denial(&self, alias: &str, error: &StoreError) {
         let mut denied = HashMap::clone(&self.shared.denied_aliases.load());
-        denied.retain(|_, at| at.elapsed() < DENIAL_PAUSE);
+        denied.retain(|_, at| at.elapsed() < DENIAL_BACKOFF);
         if denied.len() < DENIALS_MAX {
             tracing::warn!(%error, "'alias/{alias}' is taken as the name of a key");
             denied.insert(alias.to_owned(), Instant::now());

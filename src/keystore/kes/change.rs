@@ -2,6 +2,7 @@
 
 use http::Method;
 use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_http_client::{Request, RetryPolicy};
 use keswick_state_machine::KeyEdit;
@@ -26,78 +27,110 @@ impl KesStore {
     pub(super) async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
         let name = command.name().as_str();
         let version_body = |version| to_go_json(&KeyVersionChangeRequest { version });
-        let mut outcome = ChangeOutcome::default();
 
-        let (operation, body) = match command.change {
-            // Don't retry a create after a lost response: this server couldn't tell whether its own
-            // first attempt created the key.
+        match &command.change {
             Change::Create(_, KeyOrigin::Generated | KeyOrigin::Predefined) => {
-                let request = Request::new(Method::POST, path("create", name));
-                return self
-                    .send_expecting_ok(request, "create a key")
-                    .await
-                    .map(|_| outcome);
+                self.send_create(name).await
             }
-            Change::Create(ref value, KeyOrigin::Imported) => {
-                let key = KeyVersion::decode(value.expose())
-                    .map_err(|error| failed(error.to_string()))?
-                    .key;
-                let body = request::import(&**key.bytes(), key.cipher().as_str());
-                let request = json(Method::POST, "import", name, body)?;
-                return self
-                    .send_expecting_ok(request, "import a key")
-                    .await
-                    .map(|_| outcome);
+            Change::Create(value, KeyOrigin::Imported) => self.send_import(name, value).await,
+            Change::Rotate(_) => self.send_rotate(name).await,
+            Change::Delete => self.remove(command.name()).await,
+            Change::Schedule(every_hours) => self.send_schedule(name, *every_hours).await,
+            Change::Edit(edit) => {
+                // The central server has a route for the schedule and one for the attributes. Both
+                // changes can be repeated.
+                if let Some(every_hours) = edit.rotate_every {
+                    self.send_schedule(name, every_hours).await?;
+                }
+                let body = to_go_json(&edit_request(edit.clone()));
+                self.send_change("edit", name, body).await
             }
+            Change::Disable(version) => {
+                self.send_change("disable", name, version_body(*version))
+                    .await
+            }
+            Change::Enable(version) => {
+                self.send_change("enable", name, version_body(*version))
+                    .await
+            }
+            Change::Remove(version) => {
+                self.send_change("remove", name, version_body(Some(*version)))
+                    .await
+            }
+            Change::Restore(deleted, mode) => {
+                let body = to_go_json(&restore_request(*deleted, mode));
+                self.send_change("restore", name, body).await
+            }
+            Change::Purge(deleted, precondition) => {
+                let mut request = restore_request(*deleted, &RestoreMode::OriginalName);
+                request.skip_member_check = *precondition == PurgePrecondition::Skipped;
+                self.send_change("purge", name, to_go_json(&request)).await
+            }
+
             Change::Create(_, KeyOrigin::Copied) => {
-                return Err(no_key_material_error("does not import stored keys"));
+                Err(no_key_material_error("does not import stored keys"))
             }
-            Change::CreateSigning { .. } => {
-                return Err(crate::signing::creation_unsupported(STORE));
-            }
-            Change::Import(..) => return Err(import_unsupported(STORE)),
-            Change::Rotate(_) => {
-                let request = Request::new(Method::POST, path("rotate", name));
-                let response = self.send_if_supported(request, "rotate a key").await?;
-                outcome.version = parse_response(&response, key::parse_key_rotation)?.version;
-                return Ok(outcome);
-            }
-            Change::Delete => return self.remove(command.name()).await,
+            Change::CreateSigning { .. } => Err(crate::signing::creation_unsupported(STORE)),
+            Change::Import(..) => Err(import_unsupported(STORE)),
             // The central server doesn't report whether a deleted key would remain restorable.
-            Change::DeleteRestorably => return Err(versions_unsupported(STORE)),
-            Change::Schedule(every_hours) => (
-                "schedule",
-                to_go_json(&RotationScheduleRequest { every_hours }),
-            ),
+            Change::DeleteRestorably => Err(versions_unsupported(STORE)),
             Change::CreateWith(..) | Change::Alias(..) => {
                 let reason = "an edge server cannot change aliases, or set attributes while it \
                               creates a key; send the request to the central server";
-                return Err(unsupported(STORE, reason));
+                Err(unsupported(STORE, reason))
             }
-            Change::Edit(ref edit) => {
-                // The central server has a route for the schedule and one for the attributes. Both
-                // changes can be repeated.
-                if let Some(hours) = edit.rotate_every {
-                    Box::pin(
-                        self.execute(&KeyCommand::new(command.name(), Change::Schedule(hours))),
-                    )
-                    .await?;
-                }
-                ("edit", to_go_json(&edit_request(edit.clone())))
-            }
-            Change::Disable(version) => ("disable", version_body(version)),
-            Change::Enable(version) => ("enable", version_body(version)),
-            Change::Remove(version) => ("remove", version_body(Some(version))),
-            Change::Restore(deleted, ref mode) => {
-                ("restore", to_go_json(&restore_request(deleted, mode)))
-            }
-            Change::Purge(deleted, precondition) => {
-                let mut request = restore_request(deleted, &RestoreMode::OriginalName);
-                request.skip_member_check = precondition == PurgePrecondition::Skipped;
-                ("purge", to_go_json(&request))
-            }
-        };
+        }
+    }
 
+    async fn send_create(&self, name: &str) -> Result<ChangeOutcome, StoreError> {
+        // Don't retry a create after a lost response: this server couldn't tell whether its own
+        // first attempt created the key.
+        let request = Request::new(Method::POST, path("create", name));
+        self.send_expecting_ok(request, "create a key").await?;
+        Ok(ChangeOutcome::default())
+    }
+
+    /// Sends the secret key in the encoded key version `value` to the central server.
+    async fn send_import(
+        &self,
+        name: &str,
+        value: &SecretBytes,
+    ) -> Result<ChangeOutcome, StoreError> {
+        let key = KeyVersion::decode(value.expose())
+            .map_err(|error| failed(error.to_string()))?
+            .key;
+        let body = request::import(&**key.bytes(), key.cipher().as_str());
+
+        let request = json(Method::POST, "import", name, body)?;
+        self.send_expecting_ok(request, "import a key").await?;
+        Ok(ChangeOutcome::default())
+    }
+
+    async fn send_rotate(&self, name: &str) -> Result<ChangeOutcome, StoreError> {
+        let request = Request::new(Method::POST, path("rotate", name));
+        let response = self.send_if_supported(request, "rotate a key").await?;
+        Ok(ChangeOutcome {
+            version: parse_response(&response, key::parse_key_rotation)?.version,
+            ..ChangeOutcome::default()
+        })
+    }
+
+    async fn send_schedule(
+        &self,
+        name: &str,
+        every_hours: u32,
+    ) -> Result<ChangeOutcome, StoreError> {
+        let body = to_go_json(&RotationScheduleRequest { every_hours });
+        self.send_change("schedule", name, body).await
+    }
+
+    /// Sends the JSON `body` to the route of `operation` for the key `name`.
+    async fn send_change(
+        &self,
+        operation: &str,
+        name: &str,
+        body: Vec<u8>,
+    ) -> Result<ChangeOutcome, StoreError> {
         // Don't retry after a lost response: the retry would find nothing to purge or restore. A
         // purge can be slow, because it waits until the key material is erased from every disk in
         // the central cluster.
@@ -107,10 +140,11 @@ impl KesStore {
         let response = self.send_if_supported(request, "change a key").await?;
 
         // Only the response to a purge has a body.
-        outcome.unwiped_nodes = key::parse_key_purge(&response.body)
-            .unwrap_or_default()
-            .pending;
-        Ok(outcome)
+        let purge = key::parse_key_purge(&response.body).unwrap_or_default();
+        Ok(ChangeOutcome {
+            unwiped_nodes: purge.pending,
+            ..ChangeOutcome::default()
+        })
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {

@@ -1,6 +1,8 @@
-//! Decides whether a sidecar passes a denial on to its application, which takes it as final.
+//! Decides whether a sidecar passes a denial (status 403) on to its application.
 //!
-//! A node of another cluster doesn't know the identity, so its denial looks like a genuine one.
+//! A sidecar forwards the requests of one application to the nodes of a cluster, with the identity
+//! of that application. The application takes a denial as final, so the denial must be *proven*: a
+//! node of another cluster doesn't know the identity, and its denial looks like a genuine one.
 
 use keswick_http_client::{RemoteResponse, Request};
 use keswick_wire::error::DENIALS;
@@ -10,8 +12,7 @@ use super::error_mapping::{failure_of, message};
 /// What the failed attempts of one request have shown.
 #[derive(Default)]
 pub(super) struct DenialEvidence {
-    /// Message with which a member of the known cluster has denied the request, if one has. If
-    /// the messages differ, this is the longest one, which makes a starting MinIO exit.
+    /// Message with which a member of the known cluster has denied the request, if one has.
     denial: Option<&'static str>,
     /// Whether a ready member has failed for another reason, so that it may allow the request.
     may_be_allowed: bool,
@@ -29,6 +30,9 @@ impl DenialEvidence {
         let denial = DENIALS.into_iter().find(|text| *text == message);
 
         if response.status == 403 && denial.is_some() {
+            // If members send different messages, keep `NOT_ALLOWED_TO_CREATE`, on which a starting
+            // MinIO exits. It is the maximum, because it extends the other message, and because any
+            // `Some` is greater than `None`.
             self.denial = self.denial.max(denial);
         } else if is_ready {
             self.may_be_allowed = true;
@@ -42,10 +46,15 @@ impl DenialEvidence {
         request: &Request,
         last_response: &RemoteResponse,
     ) -> Option<&'static str> {
-        let has_no_effect =
-            request.is_read() || (!last_response.may_have_been_done && last_response.status < 500);
-        let is_proven =
-            !self.may_be_allowed && has_no_effect && failure_of(last_response).is_some();
-        if is_proven { self.denial } else { None }
+        // A denial implies that nothing has changed, so no attempt may have had an effect.
+        let may_have_run = last_response.may_have_been_done || last_response.status >= 500;
+        let may_have_changed_key = may_have_run && !request.is_read();
+        if self.may_be_allowed || may_have_changed_key {
+            return None;
+        }
+
+        // A result that every node would give, such as "not found", overrides an earlier denial.
+        let has_result = failure_of(last_response).is_none();
+        if has_result { None } else { self.denial }
     }
 }

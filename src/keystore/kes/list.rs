@@ -27,12 +27,17 @@ impl KesStore {
         all_pages(super::STORE, enough, fetch).await
     }
 
-    /// Returns the pattern for the first page. A sidecar doesn't shorten `prefix`, because the
-    /// policy of its application may deny a shorter one.
+    /// Returns the pattern for the first page, which is usually that of [`pattern_for`].
     fn first_pattern(&self, prefix: &str) -> String {
-        match pattern_for(prefix) {
-            shorter if self.is_sidecar() && shorter != prefix => format!("{prefix}*"),
-            pattern => pattern.to_owned(),
+        let pattern = pattern_for(prefix);
+        let is_shortened = pattern != prefix;
+
+        // A sidecar lists with the identity of its application, whose policy may allow `prefix` but
+        // deny a shorter one.
+        if is_shortened && self.is_sidecar() {
+            format!("{prefix}*")
+        } else {
+            pattern.to_owned()
         }
     }
 
@@ -70,6 +75,9 @@ fn is_token(pattern: &str) -> bool {
 
 /// Returns a list pattern that every KES server accepts. It matches all names that start with
 /// `prefix`, and possibly more.
+///
+/// The pattern is `prefix`, shortened until it is empty or a valid name for MinIO KES: such a name
+/// has no dot, doesn't end in a hyphen, and is not just `_`.
 fn pattern_for(prefix: &str) -> &str {
     let before_dots = prefix.split('.').next().unwrap_or_default();
     match before_dots.trim_end_matches('-') {

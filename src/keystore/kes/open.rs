@@ -105,6 +105,8 @@ impl KesStore {
         };
 
         let mut response = probe().await?;
+        // The server belongs to another cluster. If all servers do, `compare_clusters` switches to
+        // that cluster, and a second probe can succeed.
         if response.status == error_mapping::MISDIRECTED && self.compare_clusters().await {
             response = probe().await?;
         }

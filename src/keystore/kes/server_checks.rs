@@ -1,4 +1,7 @@
 //! Checks each central server, including those that are not in use, and keeps the latest results.
+//!
+//! A check shows whether a server is ready, and which cluster it belongs to. A server of another
+//! cluster is reported as a problem, unless all servers have moved to the same new cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,7 +17,7 @@ use super::endpoints::{cluster_id_in, is_ready, unready_phase};
 use super::error_mapping::message;
 
 /// Shortest time between two checks in the background, which each status request can start.
-const CHECK_PAUSE: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
 /// The results of the health checks.
 #[derive(Default)]
@@ -65,7 +68,10 @@ impl KesStore {
     /// Runs [`Self::check_servers`] in the background, unless that has just been done.
     pub(super) fn start_server_checks_if_due(&self) {
         let mut results = self.results();
-        if results.began.is_none_or(|at| at.elapsed() >= CHECK_PAUSE) {
+        if results
+            .began
+            .is_none_or(|at| at.elapsed() >= CHECK_INTERVAL_MIN)
+        {
             results.began = Some(Instant::now());
             let store = self.clone();
             drop(task::spawn_unsupervised(async move {
@@ -88,7 +94,11 @@ impl KesStore {
         let indexes = 0..self.shared.client.addresses().len();
         let ids = join_all(indexes.map(|index| self.check_server(index))).await;
 
-        let (Some(known_id), Some(Some(other_id))) = (known_id, ids.first()) else {
+        let Some(known_id) = known_id else {
+            return false;
+        };
+        // Take the ID of the first server, and test whether all servers agree on it.
+        let Some(other_id) = ids.first().and_then(Option::as_ref) else {
             return false;
         };
         let is_replaced =
@@ -124,6 +134,8 @@ impl KesStore {
         cluster_id
     }
 
+    /// Logs if `server` has turned out to be in another cluster, has begun to fail, or has
+    /// recovered since its `previous` check.
     fn log_change(&self, server: &str, previous: Option<&Check>, check: &Check) {
         let had_problem = previous.is_some_and(|previous| previous.problem.is_some());
         let has_same_id = previous.is_some_and(|previous| previous.cluster_id == check.cluster_id);

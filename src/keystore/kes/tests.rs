@@ -1,4 +1,7 @@
 //! Tests of the keystore against a fake central server over TLS, with faults.
+//!
+//! `server.inject(fault, n)` applies a fault to the next `n` requests, and `server.count(text)`
+//! counts the requests that the server has received, by method and path.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +23,7 @@ use crate::wrapping::WrappingKey as _;
 use crate::{KeyStore, StoreError};
 
 /// Request handler of a fake central server with a single key, which can be deleted and created
-/// again.
+/// again. In base64, its plaintext is `plain`, its ciphertext `cipher`, and its HMAC all zeros.
 fn handle_request(request: &FakeRequest, exists: &AtomicBool) -> FakeResponse {
     let segments: Vec<&str> = request.path.split('/').skip(1).collect();
     let absent = || FakeResponse::json(404, &json!({ "message": "key does not exist" }));
@@ -404,12 +407,22 @@ async fn a_create_on_an_expired_connection_is_repeated() {
     create(&store, "new").await.expect("created");
 }
 
-/// Starts a node of `cluster` in `phase`, which responds to a key request with `status`. Without a
-/// `cluster`, it denies the status request too.
-fn node(
-    pki: &TempCertificateDirectory,
-    (cluster, phase, status): (&'static str, &'static str, u16),
-) -> FakeServer {
+/// Behaviour of a fake cluster node.
+#[derive(Clone, Copy, Debug)]
+struct Node {
+    /// Cluster ID that the node reports. If it is empty, the node denies the status request too.
+    cluster: &'static str,
+    phase: &'static str,
+    /// Status of the response to a key request.
+    status: u16,
+}
+
+fn start_node(pki: &TempCertificateDirectory, node: Node) -> FakeServer {
+    let Node {
+        cluster,
+        phase,
+        status,
+    } = node;
     FakeServer::start_tls(pki.server(false), move |request| {
         if request.path == "/v1/status" && !cluster.is_empty() {
             FakeResponse::json(200, &json!({ "phase": phase })).header(CLUSTER_ID_HEADER, cluster)
@@ -422,9 +435,32 @@ fn node(
 #[tokio::test]
 async fn a_sidecar_passes_on_only_a_denial_of_its_own_cluster_that_no_node_contradicts() {
     let pki = TempCertificateDirectory::generate();
-    let denies = ("own", "ready", 403);
-    let sealed = ("own", "sealed", 503);
-    let unknown = ("", "", 403);
+    let denies = Node {
+        cluster: "own",
+        phase: "ready",
+        status: 403,
+    };
+    let allows = Node {
+        status: 200,
+        ..denies
+    };
+    let fails = Node {
+        status: 503,
+        ..denies
+    };
+    let sealed = Node {
+        phase: "sealed",
+        ..fails
+    };
+    let other_cluster = Node {
+        cluster: "other",
+        ..denies
+    };
+    let unknown = Node {
+        cluster: "",
+        phase: "",
+        ..denies
+    };
 
     // What the application gets. The error says whether it is a denial.
     let (success, denial, other_error) = (Ok(()), Err(true), Err(false));
@@ -433,14 +469,14 @@ async fn a_sidecar_passes_on_only_a_denial_of_its_own_cluster_that_no_node_contr
         (denies, denies, denial, 0),
         (denies, sealed, denial, 1),
         (denies, unknown, denial, 1),
-        (denies, ("own", "ready", 200), success, 0),
-        (denies, ("own", "ready", 503), other_error, 0),
-        (sealed, ("other", "ready", 403), other_error, 2),
+        (denies, allows, success, 0),
+        (denies, fails, other_error, 0),
+        (sealed, other_cluster, other_error, 2),
         (sealed, unknown, other_error, 2),
         (unknown, unknown, other_error, 2),
     ] {
         for order in [[first, second], [second, first]] {
-            let nodes = order.map(|kind| node(&pki, kind));
+            let nodes = order.map(|node| start_node(&pki, node));
             let mut config = config(&pki, &nodes.each_ref());
             config.is_sidecar = true;
             let store = KesStore::new(&config).unwrap_or_else(|error| panic!("{error}"));

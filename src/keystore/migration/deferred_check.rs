@@ -1,8 +1,10 @@
-//! Checks the migration markers at the first request, for a keystore that has denied all calls at
-//! the start.
+//! Postpones the check of the migration markers until the first request, for a keystore that has
+//! denied access at startup.
 //!
-//! Credentials can be limited to named keys. Only a request for such a key shows that the
-//! credentials work, and that the denial of the markers is permanent.
+//! A marker is an entry with which a migration labels a keystore as incomplete or moved, so that no
+//! server uses it. If reading the markers is denied, the credentials are either not working yet or
+//! limited to certain keys. Only a client's request for such a key tells the two cases apart: if
+//! that key is readable, the credentials work, and the markers will never be readable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -156,6 +158,7 @@ mod tests {
     async fn a_marker_that_was_denied_at_the_start_still_takes_effect() {
         let (store, (name, value)) = (FaultStore::new(), key());
         mark_incomplete(&*store, &*store).await.expect("marked");
+        // Deny all reads.
         store.reject_reads(Some(("", 403)));
         let checked_store = checked_for_use(store.clone(), false)
             .await
@@ -178,6 +181,7 @@ mod tests {
     #[tokio::test]
     async fn credentials_that_are_limited_to_named_keys_work() {
         let (store, (name, value)) = (FaultStore::new(), key());
+        // Deny the names that contain a hyphen, which the markers do and the key doesn't.
         store.reject_reads(Some(("-", 403)));
         assert!(
             store

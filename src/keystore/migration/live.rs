@@ -75,7 +75,9 @@ pub struct MigrationView {
 
 /// Presents the old and the new keystore of a migration as one keystore.
 pub struct LiveMigration {
+    /// The old keystore.
     from: Arc<dyn KeyStore>,
+    /// The new keystore.
     to: Arc<dyn KeyStore>,
     /// Locks on the names of keys that are being changed or copied.
     locks: NameLocks,
@@ -83,6 +85,7 @@ pub struct LiveMigration {
     /// changes.
     change_gate: RwLock<()>,
     is_cut_over: AtomicBool,
+    /// Keys with a change that is in progress or has an unknown outcome.
     suspects: UnsettledKeys,
     progress: CopyProgress,
     /// Whether the last full comparison found both keystores equal, and nothing has put that in
@@ -211,8 +214,11 @@ impl LiveMigration {
     /// Reads a key and records its use, because the old keystore's listing may omit the key.
     async fn use_key(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let value = self.read(|store| store.get(name)).await?;
-        if !self.is_cut_over() && self.uses.record_use(name) && self.is_complete() {
-            self.mark_incomplete();
+        if !self.is_cut_over() {
+            let needs_comparison = self.uses.record_use(name);
+            if needs_comparison && self.is_complete() {
+                self.mark_incomplete();
+            }
         }
         Ok(value)
     }
@@ -239,6 +245,7 @@ impl LiveMigration {
         let _name_lock = self.locks.lock(name).await;
         let guard = self.begin_change(name, &value);
         if let Err(error) = self.from.create(name, value.clone()).await {
+            // These errors prove that nothing was written. Otherwise the key stays a suspect.
             if is_refusal(&error) || matches!(error, StoreError::Exists) {
                 guard.end();
             }
@@ -304,6 +311,7 @@ impl LiveMigration {
         };
 
         let guard = self.begin_change(name, &value);
+        // If only the old keystore ignores case, the new one may have a copy for each spelling.
         for copy in other_spellings(&*self.from, &*self.to, name).await? {
             if let Some(copy) = KeyName::parse(&copy) {
                 self.remove_copy(copy, |copy_value| *copy_value == value)
