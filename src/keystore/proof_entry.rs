@@ -1,5 +1,8 @@
 //! Finds out whether two configurations refer to the same keystore. Equal keys don't prove that,
 //! because a copy has them too.
+//!
+//! The proof is a temporary entry with a random name and value, which is written to one keystore
+//! and looked up in the other. Keystores in a directory use a temporary file instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +13,12 @@ use keswick_base::tasks::task;
 use keswick_crypto::random;
 use tokio::runtime::Handle;
 
+use crate::fs::AsyncDirectory;
 use crate::{KeyStore, StoreError};
 
 /// Time after which a temporary entry is looked up again, in a keystore whose writes can take a
 /// moment to show.
-const ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(500);
+const ENTRY_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns whether what is written to `first` can be read from `second`. Leaves nothing behind in
 /// either keystore.
@@ -27,23 +31,38 @@ pub(crate) async fn is_same_keystore(
     second: &dyn KeyStore,
 ) -> Result<bool, StoreError> {
     match (first.files(), second.files()) {
-        (None, None) => {}
         (Some(first_files), Some(second_files)) => {
-            let marker = first_files
-                .create_marker()
-                .await
-                .ok_or_else(|| StoreError::Failed {
-                    store: "keystore",
-                    source: "failed to create a file in the directory".into(),
-                })?;
-
-            let is_seen = second_files.has_marker(&marker).await;
-            first_files.remove_marker(marker).await;
-            return is_seen;
+            is_same_directory(first_files, second_files).await
         }
-        _ => return Ok(false),
+        (None, None) => is_same_service(first, second).await,
+        // Only one of the keystores is a directory.
+        _ => Ok(false),
     }
+}
 
+/// Returns whether a temporary file that is created in `first` appears in `second`.
+async fn is_same_directory(
+    first: &AsyncDirectory,
+    second: &AsyncDirectory,
+) -> Result<bool, StoreError> {
+    let marker = first
+        .create_marker()
+        .await
+        .ok_or_else(|| StoreError::Failed {
+            store: "keystore",
+            source: "failed to create a file in the directory".into(),
+        })?;
+
+    let is_seen = second.has_marker(&marker).await;
+    first.remove_marker(marker).await;
+    is_seen
+}
+
+/// Returns whether a temporary entry that is created in `first` appears in `second`.
+async fn is_same_service(
+    first: &Arc<dyn KeyStore>,
+    second: &dyn KeyStore,
+) -> Result<bool, StoreError> {
     let entry = ProofEntry::create(first).await?;
     let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
     let is_seen = match read_entry(second, name).await {
@@ -62,7 +81,7 @@ pub async fn read_entry(
 ) -> Result<SecretBytes, StoreError> {
     match store.get(name).await {
         Err(StoreError::NotFound) if !store.properties().listing_lag.is_zero() => {
-            tokio::time::sleep(ENTRY_RETRY_PAUSE).await;
+            tokio::time::sleep(ENTRY_RETRY_DELAY).await;
             store.get(name).await
         }
         result => result,
@@ -98,6 +117,7 @@ impl ProofEntry {
 
         let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
         let result = store.create(name, entry.value.clone()).await;
+        // After a transient error the entry may exist anyway, so dropping `entry` must remove it.
         if result.as_ref().is_err_and(|error| !error.is_transient()) {
             entry.store = None;
         }

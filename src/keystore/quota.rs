@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep};
 use self::pace::Pace;
 use crate::StoreError;
 
-/// Pause before the first retry. Each further pause is twice as long, up to [`QUOTA_PAUSE_MAX`].
-const QUOTA_PAUSE_FIRST: Duration = Duration::from_secs(1);
+/// Backoff before the first retry. It doubles with each retry, up to [`BACKOFF_MAX`].
+const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 
-/// Longest pause between two retries, with ±25% jitter.
-const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(16);
+/// Longest backoff between two retries, with ±25% jitter.
+const BACKOFF_MAX: Duration = Duration::from_secs(16);
 
 /// Time without any successful call after which a call fails. The longest quota period of a service
 /// is one minute.
@@ -43,7 +43,8 @@ impl StoreError {
         )
     }
 
-    /// Returns the innermost cause of [`Self::Unavailable`], or `None` if that is no `E`.
+    /// Returns the cause of [`Self::Unavailable`] if it has the type `E`. Looks through nested
+    /// `Unavailable` errors.
     fn cause_of_unavailability<E: std::error::Error + 'static>(&self) -> Option<&E> {
         let Self::Unavailable { source, .. } = self else {
             return None;
@@ -97,9 +98,10 @@ impl QuotaWaiter {
         F: Future<Output = Result<T, StoreError>>,
     {
         let mut throttled_at = None;
-        let mut pause = QUOTA_PAUSE_FIRST;
+        let mut backoff = BACKOFF_FIRST;
 
         loop {
+            // Wait for this call's turn at the rate that all calls share.
             let start_at = self.state().pace.reserve();
             let reserved_at = Instant::now();
             sleep_while(&may_repeat, start_at).await;
@@ -132,12 +134,12 @@ impl QuotaWaiter {
                 return Err(error);
             }
 
-            sleep_while(&may_repeat, Instant::now() + with_jitter(pause, 0.25)).await;
+            sleep_while(&may_repeat, Instant::now() + with_jitter(backoff, 0.25)).await;
             if !may_repeat() {
                 return Err(error);
             }
 
-            pause = next_pause(pause, QUOTA_PAUSE_MAX);
+            backoff = next_pause(backoff, BACKOFF_MAX);
         }
     }
 
@@ -147,11 +149,11 @@ impl QuotaWaiter {
     }
 }
 
-/// Sleeps until `end`, or until `is_needed` returns false.
+/// Sleeps until `end`, or until `is_needed` returns false. Polls `is_needed` once a second.
 async fn sleep_while(is_needed: impl Fn() -> bool, end: Instant) {
     while Instant::now() < end && is_needed() {
         let remaining = end.saturating_duration_since(Instant::now());
-        sleep(remaining.min(QUOTA_PAUSE_FIRST)).await;
+        sleep(remaining.min(BACKOFF_FIRST)).await;
     }
 }
 
@@ -211,16 +213,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn concurrent_calls_stay_below_a_quota_that_they_have_exceeded() {
         let (began, waiter) = (Instant::now(), QuotaWaiter::default());
-        let (second, count, blocks) = (Cell::new(0), Cell::new(0), Cell::new(0));
-        let blocked_until = Cell::new(began);
+        let (current_second, calls_in_second) = (Cell::new(0), Cell::new(0));
+        let (blocks, blocked_until) = (Cell::new(0), Cell::new(began));
         let call = || {
-            let now = began.elapsed().as_secs();
-            count.set(if second.replace(now) == now {
-                count.get() + 1
-            } else {
-                1
-            });
-            if count.get() > 50 && Instant::now() >= blocked_until.get() {
+            let second = began.elapsed().as_secs();
+            if second != current_second.get() {
+                current_second.set(second);
+                calls_in_second.set(0);
+            }
+            calls_in_second.set(calls_in_second.get() + 1);
+
+            if calls_in_second.get() > 50 && Instant::now() >= blocked_until.get() {
                 blocked_until.set(Instant::now() + Duration::from_secs(30));
                 blocks.set(blocks.get() + 1);
             }

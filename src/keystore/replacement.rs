@@ -2,6 +2,10 @@
 //!
 //! Only a key comparison can show this: an unmounted volume, a mistyped path and a wrong prefix all
 //! look like a new, empty keystore.
+//!
+//! [`ensure_can_replace`] compares a sample of the keys, and [`ensure_same_or_complete`] compares
+//! all of them. A keystore can also be a *central* server, which is another KES server or cluster.
+//! A central server never exports key values, so only its cluster ID and key names are compared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,19 +88,18 @@ impl<T> LookupResult<T> {
 /// Returns whether `store` is known to be empty. First looks up `names`, which are likely to exist,
 /// because a listing can be slow.
 pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
-    // The application of a sidecar may not list keys, and the nodes would report the denial.
-    if store.central().is_some_and(KesStore::is_sidecar) {
-        return false;
-    }
-
-    for name in names.iter().take(KEYS_COMPARED_MAX) {
-        if store.central().is_none()
-            && !matches!(
-                LookupResult::of(store.get(*name)).await,
-                LookupResult::Absent
-            )
-        {
+    if let Some(central) = store.central() {
+        // A sidecar has the rights of its application, which may not be allowed to list keys. The
+        // central server would report the denied request, so don't send it.
+        if central.is_sidecar() {
             return false;
+        }
+    } else {
+        for name in names.iter().take(KEYS_COMPARED_MAX) {
+            let lookup = LookupResult::of(store.get(*name)).await;
+            if !matches!(lookup, LookupResult::Absent) {
+                return false;
+            }
         }
     }
 
@@ -142,58 +145,87 @@ pub async fn ensure_can_replace(
         }
     }
 
+    // The predefined keys have not decided the question, so use the keys that the keystores list.
     let cluster_of = |store: &dyn KeyStore| store.central()?.cluster_id();
-    // `next`, if both keystores are central servers and belong to different clusters.
-    let other_central = match (cluster_of(current), cluster_of(next)) {
-        (Some(old), Some(new)) if old == new => return Ok(()),
-        (Some(_), Some(_)) => next.central(),
-        _ => None,
+    let problem = match (cluster_of(current), cluster_of(next), next.central()) {
+        (Some(old), Some(new), _) if old == new => None,
+        (Some(_), Some(_), Some(other_cluster)) => {
+            check_other_cluster(current, next, other_cluster).await
+        }
+        _ => check_listed_keys(current, next, has_values).await,
     };
 
+    match problem {
+        Some(problem) => Err(mismatch(problem)),
+        None => Ok(()),
+    }
+}
+
+/// Returns why `next` can't replace `current`, or `None` if it can. Both are central servers, but
+/// of different clusters. `next_central` is the client of `next`.
+async fn check_other_cluster(
+    current: &dyn KeyStore,
+    next: &dyn KeyStore,
+    next_central: &KesStore,
+) -> Option<Problem> {
     let current_sample = sample_names(current).await;
     let next_sample = sample_names(next).await;
-    let problem = match (next_sample, current_sample) {
-        (_, LookupResult::Absent) => return Ok(()),
-        (LookupResult::Absent, LookupResult::There(names)) => {
-            // `next` may have keys that its listing doesn't show yet.
-            if has_values
-                && compare(current, next, &parse_names(&names))
-                    .await
-                    .is_any_same
-            {
-                return Ok(());
-            }
-            Problem::Empty
-        }
-        (LookupResult::Absent, LookupResult::Unknown(reason)) => Problem::Unknown(reason),
-        (LookupResult::Unknown(reason), _) | (_, LookupResult::Unknown(reason))
-            if other_central.is_some() =>
-        {
-            Problem::OtherCluster(reason)
-        }
-        (_, LookupResult::There(names)) if other_central.is_some() => {
-            match first_if_all_are_missing(other_central, &names).await {
-                Some(name) => Problem::Missing(name),
-                None => return Ok(()),
-            }
-        }
-        (_, LookupResult::There(names)) if has_values => {
-            let names = parse_names(&names);
-            let comparison = compare(current, next, &names).await;
 
-            // Reject `next` only if every sampled key is missing or different. Individual keys may
-            // have just been deleted or edited by hand.
-            let is_other_keystore = !comparison.is_any_same
-                && comparison.problems.len() + comparison.absent == names.len();
-            match comparison.problems.into_iter().next() {
-                Some(problem) if is_other_keystore => problem,
-                _ => return Ok(()),
-            }
+    match (current_sample, next_sample) {
+        // No key is in use, so none can be lost.
+        (LookupResult::Absent, _) => None,
+        (LookupResult::There(_), LookupResult::Absent) => Some(Problem::Empty),
+        (LookupResult::Unknown(reason), LookupResult::Absent) => Some(Problem::Unknown(reason)),
+        (_, LookupResult::Unknown(reason)) | (LookupResult::Unknown(reason), _) => {
+            Some(Problem::OtherCluster(reason))
         }
-        _ => return Ok(()),
+        (LookupResult::There(names), LookupResult::There(_)) => {
+            first_if_all_are_missing(next_central, &names)
+                .await
+                .map(Problem::Missing)
+        }
+    }
+}
+
+/// Returns why `next` can't replace `current`, judged by a sample of the keys that each lists.
+/// Returns `None` if nothing speaks against it. `has_values` is whether both keystores export key
+/// values.
+async fn check_listed_keys(
+    current: &dyn KeyStore,
+    next: &dyn KeyStore,
+    has_values: bool,
+) -> Option<Problem> {
+    let current_sample = sample_names(current).await;
+    let is_next_empty = matches!(sample_names(next).await, LookupResult::Absent);
+
+    let names = match current_sample {
+        LookupResult::There(names) => names,
+        // No key is in use, so none can be lost.
+        LookupResult::Absent => return None,
+        LookupResult::Unknown(reason) => return is_next_empty.then_some(Problem::Unknown(reason)),
     };
+    if !has_values {
+        return is_next_empty.then_some(Problem::Empty);
+    }
 
-    Err(mismatch(problem))
+    // Compare even if `next` seems empty, because its listing may not show new keys yet.
+    let names = parse_names(&names);
+    let comparison = compare(current, next, &names).await;
+    if comparison.is_any_same {
+        return None;
+    }
+    if is_next_empty {
+        return Some(Problem::Empty);
+    }
+
+    // Reject `next` only if every sampled key is known to be missing or different. A key that
+    // couldn't be read may still match.
+    let is_other_keystore = comparison.problems.len() + comparison.absent == names.len();
+    if is_other_keystore {
+        comparison.problems.into_iter().next()
+    } else {
+        None
+    }
 }
 
 /// Checks that `next`, whose settings differ from those of `current`, is the same keystore or has
@@ -220,6 +252,7 @@ pub async fn ensure_same_or_complete(
         match is_same_keystore(next, current).await {
             Ok(true) => return Ok(None),
             Err(error) if error.is_transient() => return Err(error),
+            // The keystores differ, or `next` rejects the test entry. Compare all keys instead.
             Ok(false) | Err(_) => {}
         }
 
@@ -251,9 +284,9 @@ pub async fn ensure_same_or_complete(
 }
 
 /// Returns the first of `names` if `central` reports all of them as absent.
-async fn first_if_all_are_missing(central: Option<&KesStore>, names: &[String]) -> Option<String> {
+async fn first_if_all_are_missing(central: &KesStore, names: &[String]) -> Option<String> {
     for name in names {
-        let found = LookupResult::of(central?.describe_key(name, false)).await;
+        let found = LookupResult::of(central.describe_key(name, false)).await;
         if !matches!(found, LookupResult::Absent) {
             return None;
         }

@@ -2,6 +2,16 @@
 //! keystore is incomplete, or that its keys have moved to another keystore. This protects against a
 //! configuration that is outdated or applied too early.
 //!
+//! There are two marker entries:
+//!
+//! * *Incomplete* is in the new keystore while keys are copied to it.
+//! * *Moved* is in the old keystore after the cut-over to the new one.
+//!
+//! A server that stops after all keys are copied, but before the cut-over, can't know which
+//! keystore will be configured next. It writes the *moved* entry to both keystores, with a line
+//! that weakens it to *perhaps moved*. A server that then uses one keystore on its own removes that
+//! keystore's marker, which shows a later start that the keystores may have diverged.
+//!
 //! Other programs see the markers as entries that are not valid keys.
 
 use keswick_base::limits::STORE_CALL_TIMEOUT;
@@ -146,6 +156,7 @@ async fn read_once(
     store: &dyn KeyStore,
     name: KeyName<'static>,
 ) -> Result<Option<SecretBytes>, StoreError> {
+    // The keystore of a central KES server is not checked for markers.
     if store.central().is_some() {
         return Ok(None);
     }
@@ -194,6 +205,7 @@ async fn read_with(
         Err(error) => return Err(error),
     }
 
+    // The keystore has accepted the other call, so a second denial concerns only the marker.
     match read_once(store, name).await {
         Err(error) if error.is_access_denied() => {
             tracing::warn!(
@@ -246,23 +258,25 @@ impl MigrationMarker {
     }
 }
 
-/// Reads the "incomplete" and the "moved" marker of `store`, in this order.
-pub(super) async fn read_both(
-    store: &dyn KeyStore,
-) -> Result<[Option<SecretBytes>; 2], StoreError> {
-    let incomplete = read(store, KeyName::INCOMPLETE).await?;
-    Ok([incomplete, read(store, KeyName::MOVED).await?])
+/// The contents of a keystore's two marker entries. `None` stands for a missing entry.
+pub(super) struct MarkerTexts {
+    pub(super) incomplete: Option<SecretBytes>,
+    pub(super) moved: Option<SecretBytes>,
+}
+
+/// Reads the "incomplete" and the "moved" marker of `store`.
+pub(super) async fn read_both(store: &dyn KeyStore) -> Result<MarkerTexts, StoreError> {
+    Ok(MarkerTexts {
+        incomplete: read(store, KeyName::INCOMPLETE).await?,
+        moved: read(store, KeyName::MOVED).await?,
+    })
 }
 
 /// Fails if `marker_texts` say that `store` is incomplete, or is the old keystore of a
 /// complete migration.
-fn check_markers(
-    store: &dyn KeyStore,
-    marker_texts: &[Option<SecretBytes>; 2],
-) -> Result<(), KeystoreUnusable> {
-    let [incomplete, moved] = marker_texts
-        .each_ref()
-        .map(|text| text.as_ref().map(MigrationMarker::parse));
+fn check_markers(store: &dyn KeyStore, marker_texts: &MarkerTexts) -> Result<(), KeystoreUnusable> {
+    let incomplete = marker_texts.incomplete.as_ref().map(MigrationMarker::parse);
+    let moved = marker_texts.moved.as_ref().map(MigrationMarker::parse);
 
     if let Some(marker) = incomplete {
         return Err(KeystoreUnusable::Incomplete {
@@ -276,13 +290,14 @@ fn check_markers(
             store: describe_store(store),
             to: marker.other,
         }),
-        // `is_in_both` identifies the old keystore, whose marker is written after that of the new
-        // one.
+        // A stopping server marks the new keystore first, and the old one second. Only the marker
+        // of the old keystore can therefore say that both are marked.
         Some(marker) if marker.is_in_both => Err(KeystoreUnusable::PerhapsMoved {
             store: describe_store(store),
             to: marker.other,
         }),
-        _ => Ok(()),
+        // A plain "perhaps moved", as in the new keystore after such a stop, allows serving.
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -323,44 +338,45 @@ pub(super) async fn ensure_in_use_with(
         }
         result => result,
     };
-    let marker_texts = [
-        read_marker(KeyName::INCOMPLETE).await?,
-        read_marker(KeyName::MOVED).await?,
-    ];
+    let marker_texts = MarkerTexts {
+        incomplete: read_marker(KeyName::INCOMPLETE).await?,
+        moved: read_marker(KeyName::MOVED).await?,
+    };
 
     if !allows_missing_keys {
         check_markers(store, &marker_texts)?;
     }
 
-    for (name, text) in [KeyName::INCOMPLETE, KeyName::MOVED]
-        .into_iter()
-        .zip(marker_texts)
-    {
-        if let Some(marker) = text.as_ref().map(MigrationMarker::parse) {
-            let current = describe_store(store);
-            let other = marker.other;
-            if marker.is_perhaps {
-                tracing::warn!(
-                    "{current} is used from now on instead of {other}. Both had the same keys when \
-                     the migration ended; keys created, deleted or restored in {other} since then \
-                     are not known here"
-                );
-            } else {
-                tracing::warn!(
-                    "{current} is used from now on; keys that only {other} has are missing"
-                );
-            }
+    if let Some(text) = &marker_texts.incomplete {
+        discard_marker(store, KeyName::INCOMPLETE, MigrationMarker::parse(text)).await;
+    }
+    if let Some(text) = &marker_texts.moved {
+        discard_marker(store, KeyName::MOVED, MigrationMarker::parse(text)).await;
+    }
+    Ok(())
+}
 
-            if let Err(problem) = erase(store, name).await {
-                tracing::warn!(
-                    %problem,
-                    "failed to remove the outdated entry '{name}' from the keystore"
-                );
-            }
-        }
+/// Warns that `store` is served in spite of `marker`, and deletes the marker's entry `name`. A
+/// failure to delete it is only logged.
+async fn discard_marker(store: &dyn KeyStore, name: KeyName<'static>, marker: MigrationMarker) {
+    let current = describe_store(store);
+    let other = marker.other;
+    if marker.is_perhaps {
+        tracing::warn!(
+            "{current} is used from now on instead of {other}. Both had the same keys when the \
+             migration ended; keys created, deleted or restored in {other} since then are not \
+             known here"
+        );
+    } else {
+        tracing::warn!("{current} is used from now on; keys that only {other} has are missing");
     }
 
-    Ok(())
+    if let Err(problem) = erase(store, name).await {
+        tracing::warn!(
+            %problem,
+            "failed to remove the outdated entry '{name}' from the keystore"
+        );
+    }
 }
 
 /// Marks `store` as an incomplete copy of the keystore `from`. Does nothing if `store` already has

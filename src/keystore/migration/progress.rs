@@ -1,4 +1,7 @@
 //! Progress of copying keys during a migration.
+//!
+//! Keys are copied in *rounds*, each of which compares all keys of the old and the new keystore.
+//! The copying task records its counts here, and status requests read them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -21,8 +24,8 @@ pub struct CopyProgress {
 /// Progress of the current or last round of copying keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CopyState {
-    /// Request ID of the proposal that started the migration, or `None` if this node is not
-    /// copying.
+    /// ID of the migration that this progress belongs to, or `None` if there is nothing to report.
+    /// In a cluster, this is the request ID of the proposal that started the migration.
     id: Option<RequestId>,
     /// Number of key names seen in this round.
     pub seen: u64,
@@ -38,14 +41,14 @@ pub struct CopyState {
 }
 
 impl CopyProgress {
-    /// Returns the current progress, or `None` if this node is not copying.
+    /// Returns the current progress, or `None` if there is nothing to report.
     pub fn get(&self) -> Option<CopyState> {
         let state = self.state().clone();
         state.id.is_some().then_some(state)
     }
 
-    /// Resets the progress for a new copying round. The previous round's error message is kept if
-    /// it belongs to the same migration.
+    /// Resets the progress for a new copying round of the migration `id`. The previous round's
+    /// error message is kept if it belongs to the same migration.
     pub fn begin(&self, id: RequestId) {
         let mut state = self.state();
         let problem = if state.id == Some(id) {
@@ -60,8 +63,10 @@ impl CopyProgress {
         };
     }
 
-    /// Resets the progress when this node no longer copies keys. Keeps the skipped entries if they
-    /// belong to the migration `current`, which is `None` if there is no migration.
+    /// Resets the progress when this node stops copying keys. `current` is the ID of the migration
+    /// that is still in progress, or `None` if there is no migration.
+    ///
+    /// If this node has copied for `current`, [`Self::get`] keeps reporting the skipped entries.
     pub fn end(&self, current: Option<RequestId>) {
         let mut state = self.state();
         let previous = std::mem::take(&mut *state);

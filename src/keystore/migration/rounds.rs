@@ -179,16 +179,29 @@ impl<C: KeyCopier> Round<'_, C> {
 
             let is_in_progress = || copier.ensure_in_progress().is_ok();
             let copy = waiter.run_while(is_in_progress, || copier.copy_one(parsed));
-            match copy.await {
-                Ok(outcome) => progress.count(&name, outcome),
-                Err(error) if may_be_key_specific(&error) && progress.record_conflict(&name) => {
-                    tracing::warn!(key = %name, %error, "failed to copy a key");
+            let error = match copy.await {
+                Ok(outcome) => {
+                    progress.count(&name, outcome);
+                    return Ok(());
                 }
-                // The list of reported conflicts is full. Continue with the other keys.
-                Err(error) if Conflict::of(&error).is_some() => {}
-                Err(error) => return Err(error),
+                Err(error) => error,
+            };
+
+            // A problem with a single key is reported by name, and the round continues.
+            if may_be_key_specific(&error) {
+                let is_reported = progress.record_conflict(&name);
+                if is_reported {
+                    tracing::warn!(key = %name, %error, "failed to copy a key");
+                    return Ok(());
+                }
             }
-            Ok(())
+
+            // Once the list of reported names is full, only a conflict lets the round continue.
+            if Conflict::of(&error).is_some() {
+                Ok(())
+            } else {
+                Err(error)
+            }
         });
 
         let mut results = copies.buffer_unordered(KEY_COPY_CONCURRENCY);

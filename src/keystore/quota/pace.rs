@@ -1,5 +1,9 @@
 //! Spaces out the calls of a migration after a keystore has responded with status 429, so that a
 //! part of the quota is left for clients.
+//!
+//! Until the first 429, calls are not delayed, and only their rate is measured. The first 429 sets
+//! the pace to half of that rate. Each later 429 halves the pace again, and a long time without one
+//! raises it.
 
 use std::time::Duration;
 
@@ -47,13 +51,13 @@ impl Default for Pace {
 impl Pace {
     /// Reserves a turn for one call, and returns when that call may start.
     pub(super) fn reserve(&mut self) -> Instant {
-        let period = if self.interval.is_zero() {
-            MEASUREMENT_MAX
-        } else {
-            RECOVERY_PERIOD
-        };
-        // Speed up after a period without a 429. A zero interval only restarts the measurement.
-        if self.since.elapsed() >= period {
+        let elapsed = self.since.elapsed();
+        if self.interval.is_zero() {
+            // Measure again, so that the first 429 finds a recent rate.
+            if elapsed >= MEASUREMENT_MAX {
+                self.restart_measurement();
+            }
+        } else if elapsed >= RECOVERY_PERIOD {
             self.set_interval(self.interval * 3 / 4);
         }
 
@@ -75,14 +79,21 @@ impl Pace {
             return;
         }
 
-        // Ignore a call that was made at the former rate, or before the quota was renewed.
-        if reserved_at >= self.since && self.successes > 0 {
+        // A 429 shows that the current rate is too high only if the call was made at that rate, and
+        // the quota has been renewed since the last slowdown, which a successful call proves.
+        let was_made_at_current_rate = reserved_at >= self.since;
+        let was_quota_renewed = self.successes > 0;
+        if was_made_at_current_rate && was_quota_renewed {
             self.set_interval((2 * self.interval).min(INTERVAL_MAX));
         }
     }
 
     fn set_interval(&mut self, interval: Duration) {
         self.interval = interval;
+        self.restart_measurement();
+    }
+
+    fn restart_measurement(&mut self) {
         self.since = Instant::now();
         self.successes = 0;
     }

@@ -250,17 +250,26 @@ async fn listings_are_sorted_and_complete(
     let count = everything.len();
     assert_eq!(list(store, "", None, usize::MAX).await.0, everything);
     assert_eq!(list(store, "", None, count).await, (everything, None));
-    assert_eq!(list(store, "my", None, 100).await.0, allowed(&all[4..8]));
-    assert_eq!(list(store, "my-", None, 100).await.0, all[5..7]);
+
+    // A prefix is literal text, not a pattern.
+    let with_prefix = allowed(&["my", "my-key", "my-key2", "my_key"]);
+    assert_eq!(list(store, "my", None, 100).await.0, with_prefix);
+    assert_eq!(list(store, "my-", None, 100).await.0, ["my-key", "my-key2"]);
     assert_eq!(list(store, "my*", None, 100).await.0, [""; 0]);
     assert_eq!(list(store, "zzz", None, 100).await, (vec![], None));
+
+    // A listing begins at the start name.
     let names_from_start = list(store, "", Some("my-key"), 100).await.0;
-    assert_eq!(names_from_start, allowed(&all[5..]));
+    assert_eq!(
+        names_from_start,
+        allowed(&["my-key", "my-key2", "my_key", "zz"])
+    );
     let names_from_start = list(store, "my", Some("my-key1"), 100).await.0;
-    assert_eq!(names_from_start, allowed(&all[6..8]));
+    assert_eq!(names_from_start, allowed(&["my-key2", "my_key"]));
+
     // The start name doesn't have to exist, and may sort after all existing names.
     let names_from_start = list(store, "my", Some("a"), 100).await.0;
-    assert_eq!(names_from_start, allowed(&all[4..8]));
+    assert_eq!(names_from_start, with_prefix);
     assert_eq!(list(store, "my", Some("x"), 100).await, (vec![], None));
 }
 
@@ -299,38 +308,20 @@ async fn exactly_one_concurrent_create_succeeds<S: KeyStore>(store: Arc<S>, lag:
     let mut tasks = Vec::new();
     for writer in 0..64_u8 {
         let store = Arc::clone(&store);
-        tasks.push(task::spawn(async move {
-            let (mut attempts, deadline) = (0, Instant::now() + Duration::from_secs(120));
-            loop {
-                attempts += 1;
-                match store.create(name("key"), value(&[writer; 1000])).await {
-                    // A real server on a busy machine can time out. The circuit breaker then
-                    // rejects calls for a while.
-                    Err(error)
-                        if (matches!(error, StoreError::Unreachable { .. })
-                            || error.is_throttled())
-                            && Instant::now() < deadline =>
-                    {
-                        for _ in 0..50 {
-                            polling::pause().await;
-                        }
-                    }
-                    created => return (writer, created, attempts > 1),
-                }
-            }
-        }));
+        let race = task::spawn(async move { race_to_create(&*store, writer).await });
+        tasks.push((writer, race));
     }
+
     let (mut winners, mut possible_winners) = (Vec::new(), Vec::new());
-    for task in tasks {
-        match task.await.expect("no panic") {
-            // The flag says whether the writer has retried.
-            (writer, Ok(()), _) => winners.push(writer),
-            // The key may exist because of this writer's earlier attempt, whose response was lost.
-            (writer, Err(StoreError::Exists), true) => possible_winners.push(writer),
-            (_, Err(StoreError::Exists), false) => {}
-            (writer, Err(error), _) => panic!("writer {writer}: {error}"),
+    for (writer, race) in tasks {
+        match race.await.expect("no panic") {
+            RaceOutcome::Won => winners.push(writer),
+            RaceOutcome::PerhapsWon => possible_winners.push(writer),
+            RaceOutcome::Lost => {}
         }
     }
+
+    // If no writer saw its own success, the stored value shows which one has won.
     let stored = get(&*store, "key").await;
     if winners.is_empty() {
         possible_winners.retain(|writer| stored.first() == Some(writer));
@@ -340,6 +331,40 @@ async fn exactly_one_concurrent_create_succeeds<S: KeyStore>(store: Arc<S>, lag:
     assert_eq!(stored, [winners[0]; 1000]);
     sleep(lag).await;
     assert_eq!(list(&*store, "", None, 10).await.0, ["key"]);
+}
+
+/// What one of several concurrent writers has learned about its create.
+enum RaceOutcome {
+    Won,
+    /// The key existed at a retry. An earlier attempt without a response may have created it.
+    PerhapsWon,
+    Lost,
+}
+
+/// Tries to create the key `key`, with a value that repeats the number of the `writer`.
+async fn race_to_create(store: &impl KeyStore, writer: u8) -> RaceOutcome {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    let mut is_retry = false;
+    loop {
+        let error = match store.create(name("key"), value(&[writer; 1000])).await {
+            Ok(()) => return RaceOutcome::Won,
+            Err(StoreError::Exists) if is_retry => return RaceOutcome::PerhapsWon,
+            Err(StoreError::Exists) => return RaceOutcome::Lost,
+            Err(error) => error,
+        };
+
+        // A real server on a busy machine can time out. The circuit breaker then rejects calls for
+        // a while, so wait before the retry.
+        let is_busy = matches!(error, StoreError::Unreachable { .. }) || error.is_throttled();
+        assert!(
+            is_busy && Instant::now() < deadline,
+            "writer {writer}: {error}"
+        );
+        for _ in 0..50 {
+            polling::pause().await;
+        }
+        is_retry = true;
+    }
 }
 
 async fn a_cancelled_create_is_atomic(store: &impl KeyStore) {
@@ -387,6 +412,7 @@ async fn assert_absent(store: &impl KeyStore, key: &str) {
     assert!(matches!(found, Err(StoreError::NotFound)), "{key}");
 }
 
+/// Returns the names on one page, and the first name of the next page if there is one.
 async fn list(
     store: &impl KeyStore,
     prefix: &str,

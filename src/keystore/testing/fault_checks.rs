@@ -1,4 +1,8 @@
 //! Shared fault-handling tests for REST-based keystores.
+//!
+//! `server.inject(&fault, n)` makes the fake server respond to its next `n` requests with `fault`.
+//! A keystore retries failed requests, so a fault only reaches the caller if it is injected for
+//! [`ALL_ATTEMPTS`].
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -12,6 +16,9 @@ use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 
 use crate::{KeyStore, StoreError};
+
+/// Number of attempts that a keystore makes for one request.
+const ALL_ATTEMPTS: usize = 3;
 
 pub fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")
@@ -69,7 +76,7 @@ pub async fn check_reads<S: KeyStore>(
 pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_name: &str) {
     create(store, "circuit", "value").await.expect("created");
     for _ in 0..8 {
-        server.inject(&Fault::Reset, 3);
+        server.inject(&Fault::Reset, ALL_ATTEMPTS);
         let result = get(store, "circuit").await;
         assert!(matches!(result, Err(StoreError::Unreachable { .. })));
     }
@@ -77,6 +84,8 @@ pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_nam
         store.circuit().map(|circuit| circuit.phase),
         Some(CircuitPhase::Open)
     );
+
+    // While the circuit breaker is open, a read fails at once.
     let began = Instant::now();
     let expected = format!("{short_name}keystore unreachable: circuit breaker open");
     loop {
@@ -88,8 +97,10 @@ pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_nam
         // The circuit breaker lets a trial request through after a pause, which may already have
         // passed on a slow machine.
         assert!(began.elapsed() < Duration::from_secs(5), "{text}");
-        server.inject(&Fault::Reset, 3);
+        server.inject(&Fault::Reset, ALL_ATTEMPTS);
     }
+
+    // The circuit breaker closes after the service has recovered.
     server.clear_faults();
     store
         .status()
@@ -119,12 +130,11 @@ async fn check_faults_are_not_missing_keys<S: KeyStore>(
         // Open a new keystore for each fault, so that an open circuit breaker doesn't hide the
         // fault.
         let store = open().await;
-        // Inject the fault once for each of the three attempts.
-        server.inject(&fault, 3);
+        server.inject(&fault, ALL_ATTEMPTS);
         let read = store.get(name("absent")).await;
         let text = failure(read);
         server.clear_faults();
-        server.inject(&fault, 3);
+        server.inject(&fault, ALL_ATTEMPTS);
         failure(store.list("", None, 10).await);
         server.clear_faults();
         let absent = store.get(name("absent")).await;
@@ -155,15 +165,16 @@ async fn check_transient_faults_are_retried(server: &FakeServer, store: &impl Ke
 
 async fn check_retried_creates<S: KeyStore>(server: &FakeServer, open: &impl AsyncFn() -> S) {
     let store = open().await;
-    for (index, (fault, times)) in [
+    let cases = [
+        // The service executes the create, but the response is lost or cut off.
         (Fault::ResetAfter, 1),
-        (Fault::ResetAfter, 3),
+        (Fault::ResetAfter, ALL_ATTEMPTS),
         (Fault::Truncate, 1),
+        // The first attempt doesn't reach the service.
         (Fault::Reset, 1),
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    ];
+    for (index, (fault, times)) in cases.into_iter().enumerate() {
+        // In spite of the fault, the create of a new key succeeds.
         let key = format!("mine-{index}");
         server.inject(&fault, times);
         create(&store, &key, "mine")
@@ -173,6 +184,8 @@ async fn check_retried_creates<S: KeyStore>(server: &FakeServer, open: &impl Asy
         assert_eq!(get(&store, &key).await.expect("a value"), "mine");
         let again = create(&store, &key, "mine").await;
         assert!(matches!(again, Err(StoreError::Exists)));
+
+        // In spite of the fault, the create of an existing key fails.
         server.inject(&fault, times);
         let other = create(&store, &key, "another").await;
         server.clear_faults();
@@ -182,6 +195,7 @@ async fn check_retried_creates<S: KeyStore>(server: &FakeServer, open: &impl Asy
         );
         assert_eq!(get(&store, &key).await.expect("a value"), "mine");
     }
+
     // The first attempt succeeds without a response, and the retry is refused for another reason.
     let store = open().await;
     server.inject(&Fault::ResetAfter, 1);
@@ -190,9 +204,10 @@ async fn check_retried_creates<S: KeyStore>(server: &FakeServer, open: &impl Asy
         .await
         .expect("created by the first attempt");
     server.clear_faults();
+
     // No attempt reaches the service, so the create must not report success.
     let store = open().await;
-    server.inject(&Fault::Reset, 3);
+    server.inject(&Fault::Reset, ALL_ATTEMPTS);
     let unknown = create(&store, "nobody", "value").await;
     server.clear_faults();
     assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
@@ -205,7 +220,7 @@ async fn check_timeouts(server: &FakeServer, store: &impl KeyStore) {
     server.inject(&Fault::Hang, 1);
     // The read can succeed only if its first attempt ends before the whole request times out.
     assert_eq!(get(store, "there").await.expect("a value"), "value");
-    server.inject(&Fault::Hang, 3);
+    server.inject(&Fault::Hang, ALL_ATTEMPTS);
     let (result, duration) = with_paused_clock(store.get(name("there"))).await;
     assert!(matches!(result, Err(StoreError::Unreachable { .. })));
     assert!(duration < Duration::from_secs(13), "{duration:?}");
@@ -232,6 +247,8 @@ pub async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
 
 /// Checks that the keystore honors `tls.ca` and sends no request to a server with an unknown CA.
 /// `open` tries to open the keystore at the given URL and returns the error text.
+///
+/// The server responds to everything with 418, so this status in the text shows that TLS works.
 pub async fn check_ca_verification(open: impl AsyncFn(String, Option<PathBuf>) -> String) {
     let pki = TempCertificateDirectory::generate();
     let server = FakeServer::start_tls(pki.server(false), |_| FakeResponse::empty(418));

@@ -77,8 +77,10 @@ impl Bucket for MemoryBucket {
             let object = content.objects.get(name)?;
             let rest = &object[usize::try_from(offset).expect("an offset")..];
             let mut bytes = rest[..rest.len().min(PART_BYTES)].to_vec();
-            if let Some(last) = bytes.last_mut() {
-                *last ^= u8::from(content.corrupts_reads);
+            if content.corrupts_reads
+                && let Some(last) = bytes.last_mut()
+            {
+                *last ^= 1;
             }
             Some(ObjectPart {
                 bytes,

@@ -1,5 +1,11 @@
 //! Start of a migration: checks that the two keystores are a valid pair, and marks the new one as
 //! incomplete.
+//!
+//! Keys are copied from the old keystore (`from`) to the new one (`to`), and clients are served
+//! from the old one until the *cut-over*. The checks rely on *markers*, which are special entries
+//! in the keystores. A server that stops after all keys are copied, but before the cut-over, marks
+//! both keystores as "perhaps moved". If a server then uses one of them on its own, it removes the
+//! marker of that keystore.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -96,7 +102,8 @@ pub async fn ensure_distinct(
 ///
 /// [`StoreError`] if the old keystore is unavailable.
 pub async fn can_serve_alone(from: &dyn KeyStore) -> Result<bool, StoreError> {
-    let has_marker = markers::read_both(from).await?.iter().any(Option::is_some);
+    let texts = markers::read_both(from).await?;
+    let has_marker = texts.incomplete.is_some() || texts.moved.is_some();
     Ok(!has_marker && matches!(sample_names(from).await, LookupResult::There(_)))
 }
 
@@ -117,8 +124,8 @@ pub async fn ensure_pair(
     }
 
     if perhaps_moved_marker(from).await?.is_some() {
-        // Remove the old keystore's marker first. If it were the only marker left, it would
-        // indicate that the keys have moved.
+        // Remove the old keystore's marker first. In the other order, a crash in between would
+        // leave only that marker, which looks as if a server had used the new keystore on its own.
         markers::remove(from, KeyName::MOVED).await?;
         markers::remove(to, KeyName::MOVED).await?;
     }
@@ -140,21 +147,24 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
     let from_text = describe_store(from);
     let to_text = describe_store(to);
 
-    let marker = perhaps_moved_marker(from).await?;
-    match &marker {
-        None => markers::check_in_use(from).await?,
-        // The new keystore's marker is gone, so a server has used that keystore on its own. A key
-        // may have been deleted and recreated in it.
-        Some(marker) if marker.is_in_both && markers::read(to, KeyName::MOVED).await?.is_none() => {
+    let perhaps_moved = perhaps_moved_marker(from).await?;
+    if let Some(marker) = &perhaps_moved {
+        // If both keystores were marked and the new one's marker is gone, a server has used the new
+        // keystore on its own. A key may have been deleted and recreated there.
+        let was_new_used_alone =
+            marker.is_in_both && markers::read(to, KeyName::MOVED).await?.is_none();
+        if was_new_used_alone {
             return Err(KeystoreUnusable::Moved {
                 store: from_text,
                 to: to_text,
             }
             .into());
         }
-        Some(_) => {}
+    } else {
+        markers::check_in_use(from).await?;
     }
 
+    // Listings can be outdated, so `find_names` reads each key that only one listing has.
     let (old_names, new_names) = tokio::try_join!(all_names(from), all_names(to))?;
     let is_extra =
         |key: &KeyComparison| matches!(key, KeyComparison::OnlyInNew(_) | KeyComparison::Differs);
@@ -167,11 +177,13 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
         });
     }
 
-    if marker.is_none() {
+    // Without the marker, keys that only the old keystore has have just not been copied yet.
+    if perhaps_moved.is_none() {
         return Ok(());
     }
 
-    // The new keystore had all keys once, so a key that it lacks now may have been deleted there.
+    // The marker shows that the new keystore once had all keys, so a key that it lacks now may have
+    // been deleted there.
     let only_in_old = old_names.difference(&new_names).cloned().collect();
     if let Some(names) = find_names(from, to, only_in_old, KeyComparison::is_difference).await? {
         return Err(MigrationStartError::OnlyInOld {
@@ -194,8 +206,8 @@ async fn perhaps_moved_marker(from: &dyn KeyStore) -> Result<Option<MigrationMar
         .filter(|marker| marker.is_perhaps))
 }
 
-/// Returns a list of some of the `names` whose keys `is_wanted` accepts, or `None` if there are
-/// none.
+/// Compares the keys `names` in both keystores. Returns the first names whose comparison
+/// `is_wanted` accepts, joined for an error message, or `None` if there are none.
 async fn find_names(
     from: &dyn KeyStore,
     to: &dyn KeyStore,
@@ -220,6 +232,8 @@ impl LiveMigration {
             return Ok(());
         }
 
+        // Check again under the lock: another task may have written the marker, or ended the
+        // migration, in the meantime.
         let mut incomplete_marker = self.incomplete_marker.lock().await;
         let has_ended = self.is_cut_over() || self.is_stopped.load(Ordering::Acquire);
         if has_ended || self.is_marker_written.load(Ordering::Acquire) {

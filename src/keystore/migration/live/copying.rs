@@ -1,4 +1,9 @@
 //! Copies keys in the background, and compares keys again after abandoned calls.
+//!
+//! The background task runs *rounds*. Each round compares all keys of the old and the new keystore,
+//! and copies the missing ones. Between rounds, the task rechecks the *suspects*. These are the
+//! names for which a keystore call was abandoned, such as after a timeout, and may still have taken
+//! effect.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -7,7 +12,7 @@ use std::time::Duration;
 use keswick_base::limits::{CLAIMS_INTERVAL, COPY_PAUSE_MAX, STORE_CALL_TIMEOUT};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_wire::migration::SkipReason;
+use keswick_state_machine::RequestId;
 use tokio::time::{Instant, sleep};
 
 use super::LiveMigration;
@@ -18,6 +23,12 @@ use crate::migration::conflict::{Conflict, ReconcileOutcome, ReconcileStep};
 use crate::migration::rounds::{KeyCopier, compare_all, log_skipped, report_listing_lag};
 use crate::unavailable::cluster_unavailable;
 use crate::{KeyStore, StoreError};
+
+/// ID under which progress is recorded. Only a cluster has to tell several migrations apart.
+const MIGRATION_ID: RequestId = 0;
+
+/// How often the background task looks for work.
+const POLL_INTERVAL: Duration = CLAIMS_INTERVAL;
 
 /// Copies keys until the migration is closed, dropped or cut over.
 ///
@@ -32,37 +43,35 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
     let mut schedule = RetrySchedule::new(settled_at, COPY_PAUSE_MAX);
 
     loop {
-        let Some(migration) = migration
-            .upgrade()
-            .filter(|store| store.ensure_in_progress().is_ok())
-        else {
+        let Some(migration) = migration.upgrade() else {
             return;
         };
+        if migration.ensure_in_progress().is_err() {
+            return;
+        }
 
         if let Err(error) = migration.ensure_incomplete_marker().await {
             migration.progress.record_problem(error.to_string());
         }
         migration.recheck_suspects().await;
 
-        if migration.is_complete.load(Ordering::Acquire) || !schedule.is_due() {
-            drop(migration);
-            sleep(CLAIMS_INTERVAL).await;
-            continue;
-        }
-
-        let is_listing_complete = Instant::now() >= listed_at;
-        match migration.copy_all(is_listing_complete).await {
-            Ok(()) if is_listing_complete => schedule.record_success(),
-            Ok(()) => schedule.postpone(listed_at.saturating_duration_since(Instant::now())),
-            Err(error) => {
-                tracing::warn!(%error, "key migration failed; will retry");
-                migration.progress.record_problem(error.to_string());
-                schedule.record_failure();
+        if !migration.is_complete.load(Ordering::Acquire) && schedule.is_due() {
+            let is_listing_complete = Instant::now() >= listed_at;
+            match migration.copy_all(is_listing_complete).await {
+                Ok(()) if is_listing_complete => schedule.record_success(),
+                // The listing may have omitted recent keys. Run another round when it has them all.
+                Ok(()) => schedule.postpone(listed_at.saturating_duration_since(Instant::now())),
+                Err(error) => {
+                    tracing::warn!(%error, "key migration failed; will retry");
+                    migration.progress.record_problem(error.to_string());
+                    schedule.record_failure();
+                }
             }
         }
 
+        // Don't keep the migration alive while this task sleeps.
         drop(migration);
-        sleep(CLAIMS_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -79,7 +88,7 @@ impl LiveMigration {
             "copying keys; requests continue to be served"
         );
 
-        self.progress.begin(0);
+        self.progress.begin(MIGRATION_ID);
         self.may_have_missed_key.store(false, Ordering::Release);
         let state = compare_all(self, &self.progress).await?;
 
@@ -89,9 +98,12 @@ impl LiveMigration {
             return Ok(());
         }
 
+        // Clear the problem of an earlier round.
         self.progress.record_problem(String::new());
-        // Set the flag before checking `may_have_missed_key`, so that a concurrent
-        // `mark_incomplete` call is never lost.
+
+        // `mark_incomplete` may run concurrently. It sets `may_have_missed_key`, and then clears
+        // `is_complete`. Setting `is_complete` before the check means that such a call is either
+        // seen here, or clears the flag afterwards.
         self.is_complete.store(true, Ordering::Release);
         if self.may_have_missed_key.load(Ordering::Acquire) {
             self.is_complete.store(false, Ordering::Release);
@@ -153,7 +165,10 @@ impl LiveMigration {
                 Ok(ReconcileOutcome::Copied)
             }
             Err(error) => {
-                if super::is_refusal(&error) || Conflict::of(&error).is_some() {
+                // After any other error, the write may still take effect. Dropping the guard
+                // without `end` then makes the name a suspect.
+                let is_outcome_known = super::is_refusal(&error) || Conflict::of(&error).is_some();
+                if is_outcome_known {
                     guard.end();
                 }
                 Err(error)
@@ -165,19 +180,21 @@ impl LiveMigration {
     /// on `name`.
     async fn reconcile(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
         let (old, new) = tokio::join!(read_key(&*self.from, name), read_key(&*self.to, name));
-        // A keystore that deletes in the background may report a recreated key as deleted. Keep the
-        // copy, and compare the name again later.
-        if let Err(StoreError::Deleted {
-            frees_itself: true, ..
-        }) = &old
-            && let Ok(copy) = &new
-            && self.suspects.may_have_written(name, copy)
-        {
-            return old.map(|_| ReconcileOutcome::Skipped(SkipReason::Deleted));
-        }
+        let is_own_copy = |value: &SecretBytes| self.suspects.may_have_written(name, value);
+
+        // A keystore that deletes in the background may report a recreated key as deleted. The copy
+        // that this process has written must then be kept. Return the old keystore's error, so that
+        // the name is compared again later.
+        let old = match old {
+            Err(
+                error @ StoreError::Deleted {
+                    frees_itself: true, ..
+                },
+            ) if new.as_ref().is_ok_and(is_own_copy) => return Err(error),
+            old => old,
+        };
 
         let comparison = KeyComparison::of(old, new)?;
-        let is_own_copy = |value: &SecretBytes| self.suspects.may_have_written(name, value);
         match ReconcileStep::of(comparison, is_own_copy)? {
             ReconcileStep::None(outcome) => Ok(outcome),
             ReconcileStep::Copy(value) => self.copy(name, &value).await,

@@ -1,4 +1,13 @@
 //! End of a migration: the cut-over to the new keystore, or the shutdown of the process.
+//!
+//! The *cut-over* switches from serving the old keystore to serving the new one. It compares all
+//! keys while clients keep changing them. Then it blocks key changes, compares only the keys that
+//! seemed to differ, and switches.
+//!
+//! Both endings update the *markers*, special entries that keep a later start from serving the
+//! wrong keystore. The new keystore loses its "incomplete" marker. The old one is marked as "moved"
+//! after a cut-over. After a shutdown, either may be served next, so both are marked as "perhaps
+//! moved".
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -77,19 +86,23 @@ async fn mark_moved(
     other: &dyn KeyStore,
     successor: SuccessorStatus,
 ) -> bool {
-    // Returns `Ok(false)` after a timeout.
+    enum MarkerWrite {
+        Done,
+        TimedOut,
+    }
+
     let create = || async move {
         let text = markers::marker_text(other, successor)?;
         match timeout(LIVE_COPY_TIMEOUT, store.create(KeyName::MOVED, text)).await {
-            Ok(Ok(()) | Err(StoreError::Exists)) => Ok(true),
+            Ok(Ok(()) | Err(StoreError::Exists)) => Ok(MarkerWrite::Done),
             Ok(Err(error)) => Err(error),
-            Err(_elapsed) => Ok(false),
+            Err(_elapsed) => Ok(MarkerWrite::TimedOut),
         }
     };
 
     let problem = match QuotaWaiter::default().run(create).await {
-        Ok(true) => return true,
-        Ok(false) => "timed out".to_owned(),
+        Ok(MarkerWrite::Done) => return true,
+        Ok(MarkerWrite::TimedOut) => "timed out".to_owned(),
         Err(error) => error.to_string(),
     };
 
@@ -109,7 +122,8 @@ async fn run_step<F>(step: impl Fn() -> F) -> Result<(), CutOverError>
 where
     F: Future<Output = Result<(), CutOverError>>,
 {
-    // Keystore errors go into the outer `Result`, where the waiter checks them for throttling.
+    // The waiter retries only on a `StoreError`. An attempt therefore returns keystore errors in
+    // its outer `Result`, and every other outcome of the step in the inner one.
     let attempt = || {
         let step = step();
         async move {
@@ -255,32 +269,32 @@ impl LiveMigration {
             return;
         }
 
-        let removal = match *incomplete_marker {
-            Some(_) => remove_incomplete_marker(&*self.to).await,
-            None => Ok(()),
-        };
-        match removal {
-            Ok(()) => {
-                // Mark the new keystore first, because the old keystore's marker records whether
-                // that succeeded.
-                let is_marked = mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await;
-                let successor = if is_marked {
-                    SuccessorStatus::Either
-                } else {
-                    SuccessorStatus::Perhaps
-                };
-                mark_moved(&*self.from, &*self.to, successor).await;
-            }
-            Err(error) => tracing::warn!(
+        if incomplete_marker.is_some()
+            && let Err(error) = remove_incomplete_marker(&*self.to).await
+        {
+            tracing::warn!(
                 %error,
                 "the new keystore is still marked as incomplete; start again with `migrate` in the \
                  configuration"
-            ),
+            );
+            return;
         }
+
+        // Mark the new keystore first, because the old keystore's marker records whether both
+        // keystores are marked.
+        let is_new_marked = mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await;
+        let successor = if is_new_marked {
+            SuccessorStatus::Either
+        } else {
+            SuccessorStatus::Perhaps
+        };
+        mark_moved(&*self.from, &*self.to, successor).await;
     }
 
-    /// Checks that the migration is complete, and that `next` is its new keystore, which has the
-    /// "incomplete" `marker`.
+    /// Checks that the migration is complete, and that `next` is its new keystore.
+    ///
+    /// `marker` is the text of the "incomplete" marker in the new keystore. The text contains a
+    /// random ID, so it identifies that keystore. Without a marker, `next` is not checked.
     async fn check_cut_over(
         &self,
         next: &dyn KeyStore,

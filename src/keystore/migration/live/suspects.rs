@@ -1,4 +1,9 @@
 //! Tracks *suspects*: key names for which a keystore may still execute an abandoned call.
+//!
+//! A call is abandoned if the migration stops waiting for it, such as after a timeout. The old and
+//! the new keystore may then differ for that name. Each key change therefore registers its name
+//! here, and holds a [`ChangeGuard`]. If the change finishes, the name is removed again. Otherwise
+//! it stays until the background task has compared the key in both keystores.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -51,8 +56,8 @@ pub(super) struct UnsettledKeys(Mutex<HashMap<String, UnsettledKey>>);
 pub(super) struct ChangeGuard<'a> {
     suspects: &'a UnsettledKeys,
     name: String,
-    /// Whether the key name was untracked before this change began.
-    is_first: bool,
+    /// Whether an earlier, abandoned call had already made the name a suspect.
+    was_suspect: bool,
     has_ended: bool,
 }
 
@@ -66,52 +71,57 @@ impl ChangeGuard<'_> {
 impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         let mut map = self.suspects.map();
-        if !self.has_ended {
-            if let Some(suspect) = map.get_mut(&self.name) {
-                suspect.since = Instant::now();
-                suspect.is_abandoned = true;
+        if self.has_ended {
+            // An earlier call may still take effect, however this change has ended.
+            if !self.was_suspect {
+                map.remove(&self.name);
             }
-            drop(map);
-
-            tracing::warn!(
-                key = %self.name,
-                "the change of a key has an unknown outcome; the cut-over waits until the key has \
-                 been compared again"
-            );
-        } else if self.is_first {
-            map.remove(&self.name);
+            return;
         }
+
+        if let Some(suspect) = map.get_mut(&self.name) {
+            suspect.since = Instant::now();
+            suspect.is_abandoned = true;
+        }
+        drop(map);
+
+        tracing::warn!(
+            key = %self.name,
+            "the change of a key has an unknown outcome; the cut-over waits until the key has been \
+             compared again"
+        );
     }
 }
 
 impl UnsettledKeys {
-    /// Starts tracking a key change that may leave `value` in the new keystore. Returns a guard and
-    /// a flag, which is false if too many names are already tracked.
+    /// Starts tracking a key change that may leave `value` in the new keystore. Returns a guard,
+    /// and whether the name is tracked. It is not tracked if the limit of names is reached.
     pub(super) fn begin_change(
         &self,
         name: KeyName<'_>,
         value: Fingerprint,
     ) -> (ChangeGuard<'_>, bool) {
         let mut map = self.map();
-        let is_known = map.contains_key(name.as_str());
+        // Changes of one name don't overlap, so an existing entry is from an abandoned call.
+        let was_suspect = map.contains_key(name.as_str());
         let suspect = UnsettledKey {
             value,
             since: Instant::now(),
-            is_abandoned: is_known,
+            is_abandoned: was_suspect,
         };
 
-        let has_room = is_known || map.len() < LIVE_UNCONFIRMED_KEYS_MAX;
-        if has_room {
+        let is_tracked = was_suspect || map.len() < LIVE_UNCONFIRMED_KEYS_MAX;
+        if is_tracked {
             map.insert(name.as_str().to_owned(), suspect);
         }
 
         let guard = ChangeGuard {
             suspects: self,
             name: name.as_str().to_owned(),
-            is_first: !is_known,
+            was_suspect,
             has_ended: false,
         };
-        (guard, has_room)
+        (guard, is_tracked)
     }
 
     /// Returns whether this process may have written the value `found` to the new keystore under
