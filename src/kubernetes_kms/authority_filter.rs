@@ -72,6 +72,7 @@ async fn forward_requests(
             let fields = fields_with_valid_authority(&mut decoder, &block)?;
             *frame.payload =
                 encoder.encode(fields.iter().map(|(name, value)| (&name[..], &value[..])));
+            // The new block is complete in this frame, and has no padding or priority.
             frame.flags = (frame.flags & FLAG_END_STREAM) | FLAG_END_HEADERS;
         }
         frame.write(&mut server).await?;
@@ -146,6 +147,8 @@ impl Frame {
         let mut header = [0; FRAME_HEADER_BYTES];
         source.read_exact(&mut header).await?;
 
+        // The header is a 24-bit length, the type, the flags and the stream. An allowed length fits
+        // into the two lower bytes.
         let [high, middle, low, kind, flags, stream @ ..] = header;
         let length = usize::from(u16::from_be_bytes([middle, low]));
         if high != 0 || length > PAYLOAD_BYTES_MAX {
@@ -175,8 +178,10 @@ impl Frame {
     fn header_fragment(&self) -> Option<&[u8]> {
         let mut fragment = &self.payload[..];
         if self.flags & FLAG_PADDED != 0 {
-            let (padding, rest) = fragment.split_first()?;
-            fragment = rest.get(..rest.len().checked_sub(usize::from(*padding))?)?;
+            // The first byte is the length of the padding, which is at the end.
+            let (padding_length, rest) = fragment.split_first()?;
+            let end = rest.len().checked_sub(usize::from(*padding_length))?;
+            fragment = rest.get(..end)?;
         }
 
         match self.flags & FLAG_PRIORITY {
@@ -231,6 +236,7 @@ mod tests {
         let first = encoder.encode(fields(b"/run/kms.sock"));
         // The second block refers to the client's header table.
         let second = encoder.encode(fields(b"/run/kms.sock"));
+        // The length of the padding, the priority, the start of the block, and the padding.
         let padded = [&[2][..], &[0; PRIORITY_BYTES], &first[..3], &[0; 2]].concat();
 
         let (frames, error) = filter(&[

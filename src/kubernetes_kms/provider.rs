@@ -1,5 +1,9 @@
 //! Encrypts and decrypts with one key on a KES server. The key ID reported to Kubernetes is derived
 //! from the key version in use.
+//!
+//! The provider remembers the version that it has last reported. If a server uses an older version,
+//! the provider waits briefly for that server to catch up. If the version still goes back, the
+//! newer one may be lost, and the operator gets a warning.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -67,10 +71,14 @@ pub(crate) struct Version {
 }
 
 impl Version {
+    /// Returns whether this is an earlier version of the same key as `other`.
+    fn precedes(&self, other: &Self) -> bool {
+        self.key_created_at == other.key_created_at && self.number < other.number
+    }
+
     /// Returns whether this is `former`, or a later version of the same key.
     fn continues(&self, former: &Self) -> bool {
-        self == former
-            || (self.key_created_at == former.key_created_at && self.number > former.number)
+        self == former || former.precedes(self)
     }
 }
 
@@ -148,6 +156,7 @@ impl Provider {
             }
         }
 
+        // A host name that can't be resolved may explain a timeout.
         let lookup_error = self.servers.iter().flat_map(Client::lookup_errors).next();
         Err(match (problem, lookup_error) {
             (ProviderError::TimedOut, Some(error)) => ProviderError::Lookup(error),
@@ -170,26 +179,27 @@ impl Provider {
             // used.
             let description = server.describe_key_with_versions(&self.key).await?;
             let number = version_of(&ciphertext);
-            let version = description
+            let listed_version = description
                 .versions
                 .iter()
-                .find(|version| version.version == number);
-            let created_at = version.map_or(&description.created_at, |version| &version.created_at);
+                .find(|listed| listed.version == number);
+            let created_at = match listed_version {
+                Some(listed) => &listed.created_at,
+                None => &description.created_at,
+            };
             let version = Version {
                 created_at: created_at.clone(),
                 number,
                 key_created_at: description.created_at,
             };
 
-            let is_behind = |last_reported: &Version| {
-                last_reported.key_created_at == version.key_created_at
-                    && last_reported.number > number
-            };
+            let is_server_behind = self
+                .last_reported_version()
+                .as_ref()
+                .is_some_and(|reported| version.precedes(reported));
             // Limit the wait: a server may never catch up if it was restored from a snapshot file
             // or is partitioned.
-            if !self.last_reported_version().as_ref().is_some_and(is_behind)
-                || started_at.elapsed() >= LAGGING_SERVER_TIMEOUT
-            {
+            if !is_server_behind || started_at.elapsed() >= LAGGING_SERVER_TIMEOUT {
                 return Ok((ciphertext, version));
             }
 
@@ -205,15 +215,12 @@ impl Provider {
                 LAGGING_SERVER_TIMEOUT,
                 server.decrypt(&self.key, ciphertext, CONTEXT),
             );
-            match decrypted.await {
-                Ok(Err(error)) => !error.is_refusal(),
-                // A server that doesn't respond doesn't count as refusing.
-                _ => true,
-            }
+            // A server that doesn't respond doesn't count as refusing.
+            matches!(decrypted.await, Ok(Err(error)) if error.is_refusal())
         });
 
-        let results = futures_util::future::join_all(checks).await;
-        if results.contains(&false) {
+        let refusals = futures_util::future::join_all(checks).await;
+        if refusals.contains(&true) {
             return Err(ProviderError::Unsettled);
         }
         Ok(())
@@ -224,9 +231,8 @@ impl Provider {
     fn report_key_id(&self, version: Version) -> String {
         let key_id = format!("{}/{}/{}", self.key, version.created_at, version.number);
         let mut reported = self.last_reported_version();
-        if let Some(former) = reported
-            .as_ref()
-            .filter(|former| !version.continues(former))
+        if let Some(former) = reported.as_ref()
+            && !version.continues(former)
         {
             let warning = format!(
                 "the key ID went back from {}/{}/{} to {key_id}. If the former version is lost, \

@@ -85,27 +85,12 @@ async fn accept(listener: &UnixListener) -> std::io::Result<DuplexStream> {
 }
 
 impl Service {
-    /// Converts `result` into a gRPC response, and reports new errors to the operator. Recovery is
-    /// only reported after a successful health check (`is_check`).
-    fn to_grpc_response<T>(
-        &self,
-        result: Result<T, ProviderError>,
-        is_check: bool,
-    ) -> Result<Response<T>, Status> {
-        match &result {
-            Err(error) => self.report_once(&self.last_key_error, error.to_string()),
-            Ok(_) if is_check => {
-                let mut last_key_error = self
-                    .last_key_error
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner);
-                if !std::mem::take(&mut *last_key_error).is_empty() {
-                    (self.notify)("the key can be used again");
-                }
-            }
-            Ok(_) => {}
+    /// Converts `result` into a gRPC response. Reports a new error to the operator, and also the
+    /// provider's warning about a lost key version, if it has one.
+    fn to_grpc_response<T>(&self, result: Result<T, ProviderError>) -> Result<Response<T>, Status> {
+        if let Err(error) = &result {
+            self.report_once(&self.last_key_error, error.to_string());
         }
-
         if let Some(warning) = self.provider.take_loss_warning() {
             (self.notify)(&warning);
         }
@@ -113,6 +98,18 @@ impl Service {
         result
             .map(Response::new)
             .map_err(|error| to_grpc_status(&error))
+    }
+
+    /// Notifies the operator that the key works again, if an error was reported before.
+    fn report_recovery(&self) {
+        let mut last_key_error = self
+            .last_key_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if !last_key_error.is_empty() {
+            last_key_error.clear();
+            (self.notify)("the key can be used again");
+        }
     }
 
     /// Reports `problem` to the operator, unless it equals `last_reported`.
@@ -145,14 +142,15 @@ impl KeyManagementService for Service {
     /// would keep writing if only `healthz` showed the failure.
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let result = self.provider.check().await;
-        self.to_grpc_response(
-            result.map(|key_id| StatusResponse {
-                version: VERSION.to_owned(),
-                healthz: HEALTHY.to_owned(),
-                key_id,
-            }),
-            true,
-        )
+        if result.is_ok() {
+            self.report_recovery();
+        }
+
+        self.to_grpc_response(result.map(|key_id| StatusResponse {
+            version: VERSION.to_owned(),
+            healthz: HEALTHY.to_owned(),
+            key_id,
+        }))
     }
 
     async fn encrypt(
@@ -160,14 +158,11 @@ impl KeyManagementService for Service {
         request: Request<EncryptRequest>,
     ) -> Result<Response<EncryptResponse>, Status> {
         let result = self.provider.encrypt(&request.get_ref().plaintext).await;
-        self.to_grpc_response(
-            result.map(|(ciphertext, key_id)| EncryptResponse {
-                ciphertext: ciphertext.into(),
-                key_id,
-                annotations: HashMap::new(),
-            }),
-            false,
-        )
+        self.to_grpc_response(result.map(|(ciphertext, key_id)| EncryptResponse {
+            ciphertext: ciphertext.into(),
+            key_id,
+            annotations: HashMap::new(),
+        }))
     }
 
     async fn decrypt(

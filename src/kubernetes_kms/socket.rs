@@ -57,28 +57,7 @@ impl Socket {
     ///
     /// [`SocketError`] if the path is in use or the socket can't be created.
     pub fn bind(path: &Path, access: SocketAccess) -> Result<Self, SocketError> {
-        if let Ok(metadata) = path.symlink_metadata() {
-            if !metadata.file_type().is_socket() {
-                return Err(SocketError::Occupied(path.to_owned()));
-            }
-
-            match UnixStream::connect(path) {
-                Ok(_) => return Err(SocketError::InUse(path.to_owned())),
-                // Only these errors prove that no process listens.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
-                    ) => {}
-                Err(source) => {
-                    return Err(SocketError::Io {
-                        action: "check whether another process serves",
-                        path: path.to_owned(),
-                        source,
-                    });
-                }
-            }
-        }
+        ensure_replaceable(path)?;
 
         // Bind under a temporary name, and listen and rename the socket only after its permissions
         // are restricted.
@@ -86,29 +65,15 @@ impl Socket {
         temporary.push(format!(".{}", std::process::id()));
         let temporary = PathBuf::from(temporary);
 
-        let failed = |action, path: &Path| {
-            let path = path.to_owned();
-            move |source| SocketError::Io {
-                action,
-                path,
-                source,
-            }
-        };
-        let socket = UnixSocket::new_stream()
-            .and_then(|socket| socket.bind(&temporary).map(|()| socket))
-            .map_err(failed("listen on", path))?;
+        let socket = UnixSocket::new_stream().map_err(io_error("listen on", path))?;
+        socket
+            .bind(&temporary)
+            .map_err(io_error("listen on", path))?;
 
-        let default_mode = if access.group.is_some() { 0o660 } else { 0o600 };
-        let mode = access.mode.unwrap_or(default_mode);
-        let listener = chown(&temporary, None, access.group)
-            .map_err(failed("change the group of", path))
-            .and_then(|()| {
-                std::fs::set_permissions(&temporary, Permissions::from_mode(mode))
-                    .and_then(|()| socket.listen(BACKLOG))
-                    .and_then(|listener| std::fs::rename(&temporary, path).map(|()| listener))
-                    .map_err(failed("create", path))
-            });
-        let listener = listener.inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
+        let listener = restrict_and_listen(socket, access, &temporary, path).inspect_err(|_| {
+            // Ignore the error: the caller needs the one that came first.
+            let _ = std::fs::remove_file(&temporary);
+        })?;
 
         Ok(Self {
             listener,
@@ -125,6 +90,56 @@ impl Drop for Socket {
     fn drop(&mut self) {
         // Ignore the error: the next process replaces a leftover socket.
         let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+/// Checks that `path` is free, or is a socket on which no process listens.
+fn ensure_replaceable(path: &Path) -> Result<(), SocketError> {
+    let Ok(metadata) = path.symlink_metadata() else {
+        return Ok(());
+    };
+    if !metadata.file_type().is_socket() {
+        return Err(SocketError::Occupied(path.to_owned()));
+    }
+
+    let Err(error) = UnixStream::connect(path) else {
+        return Err(SocketError::InUse(path.to_owned()));
+    };
+    match error.kind() {
+        // Only these errors prove that no process listens.
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => Ok(()),
+        _ => Err(SocketError::Io {
+            action: "check whether another process serves",
+            path: path.to_owned(),
+            source: error,
+        }),
+    }
+}
+
+/// Applies `access` to `socket`, which is bound to `temporary`. Then listens, and renames the
+/// socket to `path`.
+fn restrict_and_listen(
+    socket: UnixSocket,
+    access: SocketAccess,
+    temporary: &Path,
+    path: &Path,
+) -> Result<UnixListener, SocketError> {
+    let default_mode = if access.group.is_some() { 0o660 } else { 0o600 };
+    let permissions = Permissions::from_mode(access.mode.unwrap_or(default_mode));
+    chown(temporary, None, access.group).map_err(io_error("change the group of", path))?;
+    std::fs::set_permissions(temporary, permissions).map_err(io_error("create", path))?;
+
+    let listener = socket.listen(BACKLOG).map_err(io_error("create", path))?;
+    std::fs::rename(temporary, path).map_err(io_error("create", path))?;
+    Ok(listener)
+}
+
+/// Returns a function that converts the I/O error of `action` on the socket at `path`.
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SocketError {
+    move |source| SocketError::Io {
+        action,
+        path: path.to_owned(),
+        source,
     }
 }
 
