@@ -76,11 +76,12 @@ impl JwtVerifier {
         if claims.is_none()
             && let Some(set) = self.remote_keys()
         {
-            // The issuer may have a new key, even under a known ID. Only a successful fetch proves
-            // that it doesn't.
+            // No cached key has signed the JWT. The issuer may have a new key, even under a known
+            // key ID, so fetch its keys and try again.
             let refresh_result = set.refresh_for_login().await;
             claims = self.decode(jwt, &header, &set.cached(), role)?;
             if claims.is_none() {
+                // If the refresh has failed, the JWT may be valid: report that failure instead.
                 refresh_result?;
             }
         }
@@ -117,32 +118,34 @@ impl JwtVerifier {
         validation.leeway = CLOCK_TOLERANCE.into();
 
         for key in keys.iter().filter(|key| key.fits(header)) {
-            let error = match jsonwebtoken::decode::<Value>(jwt, &key.key, &validation) {
-                // The library also accepts a list of issuers.
-                Ok(token) if !token.claims["iss"].is_string() => ErrorKind::InvalidIssuer,
-                Ok(token) => return Ok(Some(token.claims)),
-                Err(error) => error.into_kind(),
-            };
-
-            return Err(LoginError::Rejected(match error {
-                ErrorKind::InvalidSignature => continue,
-                ErrorKind::ExpiredSignature => "the JWT has expired".to_owned(),
-                ErrorKind::ImmatureSignature => NOT_YET_VALID.to_owned(),
-                ErrorKind::InvalidIssuer => {
-                    format!("the issuer of the JWT is not exactly '{}'", self.issuer)
-                }
-                ErrorKind::InvalidAudience => {
-                    "the JWT is not for the audience of the role".to_owned()
-                }
-                ErrorKind::MissingRequiredClaim(name) | ErrorKind::InvalidClaimFormat(name) => {
-                    format!("the claim '{name}' is missing or malformed")
-                }
-                // Other errors of the library may quote the JWT.
-                _ => "the JWT is malformed".to_owned(),
-            }));
+            match jsonwebtoken::decode::<Value>(jwt, &key.key, &validation) {
+                Ok(token) if token.claims["iss"].is_string() => return Ok(Some(token.claims)),
+                // The library also accepts a list of issuers, which this server doesn't.
+                Ok(_) => return Err(self.rejection(ErrorKind::InvalidIssuer)),
+                // Another key may have signed the JWT.
+                Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
+                Err(error) => return Err(self.rejection(error.into_kind())),
+            }
         }
 
         Ok(None)
+    }
+
+    /// Converts an error of the JWT library into a rejection that doesn't quote the JWT.
+    fn rejection(&self, error: ErrorKind) -> LoginError {
+        LoginError::Rejected(match error {
+            ErrorKind::ExpiredSignature => "the JWT has expired".to_owned(),
+            ErrorKind::ImmatureSignature => NOT_YET_VALID.to_owned(),
+            ErrorKind::InvalidIssuer => {
+                format!("the issuer of the JWT is not exactly '{}'", self.issuer)
+            }
+            ErrorKind::InvalidAudience => "the JWT is not for the audience of the role".to_owned(),
+            ErrorKind::MissingRequiredClaim(name) | ErrorKind::InvalidClaimFormat(name) => {
+                format!("the claim '{name}' is missing or malformed")
+            }
+            // Other errors of the library may quote the JWT.
+            _ => "the JWT is malformed".to_owned(),
+        })
     }
 }
 

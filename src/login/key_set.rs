@@ -78,11 +78,12 @@ impl RemoteKeySet {
     }
 
     /// Waits for a fetch that begins after this call, and returns whether there was one. Concurrent
-    /// callers share a fetch.
+    /// callers share a fetch. A new fetch is only started if `may_fetch` returns true.
     pub(crate) async fn refresh(self: &Arc<Self>, may_fetch: impl FnOnce() -> bool) -> bool {
         let called_at = Instant::now();
         let mut last_fetch = Arc::clone(&self.last_fetch).lock_owned().await;
-        if *last_fetch > Some(called_at) {
+        // Another caller has begun and finished a fetch while this one waited for the lock.
+        if last_fetch.is_some_and(|began| began > called_at) {
             return true;
         }
         if !may_fetch() {
@@ -122,6 +123,8 @@ impl RemoteKeySet {
         Ok(keys)
     }
 
+    /// Returns the URL of the key set from the OpenID `discovery` document, which must be that of
+    /// `issuer`.
     fn key_set_url(&self, discovery: &Value, issuer: &str) -> Result<Url, RemoteError> {
         let text = |name: &str| discovery[name].as_str().unwrap_or_default();
         if text("issuer") != issuer {
@@ -131,9 +134,12 @@ impl RemoteKeySet {
             )));
         }
 
+        // A document that came over HTTPS must not lead to plain HTTP.
+        let own_scheme = self.client.address().scheme();
+        let is_no_downgrade = |url: &Url| url.scheme() == "https" || url.scheme() == own_scheme;
         parse_url(text("jwks_uri"))
             .ok()
-            .filter(|url| ["https", self.client.address().scheme()].contains(&url.scheme()))
+            .filter(is_no_downgrade)
             .ok_or_else(|| {
                 RemoteError::Malformed(
                     "its discovery document has no https:// URL in 'jwks_uri'".to_owned(),
@@ -165,6 +171,8 @@ mod tests {
 
     #[tokio::test]
     async fn another_server_gets_no_token_and_its_keys_expire() {
+        // Only the last key is usable. The others are symmetric, for encryption, or name an
+        // algorithm of another key type.
         let keys = FakeServer::start(|request| match request.header("authorization") {
             Some(_) => FakeResponse::empty(500),
             None => FakeResponse::json(

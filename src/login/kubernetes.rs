@@ -1,7 +1,10 @@
 //! The login method `kubernetes`: the API server reviews each JWT, and so rejects those of deleted
 //! pods.
+//!
+//! Any client can attempt a login, and each attempt costs the API server a request. Two rate limits
+//! therefore bound the reviews that fail: one for each client, and a stricter one for each JWT.
 
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -106,11 +109,10 @@ impl TokenReviewer {
             .map_err(|_| LoginError::rejected("the JWT is malformed"))?;
         role.admit(&unverified_claims)?;
 
-        // Count the review as a failure in advance, and refund it below if it succeeds.
-        let index = |hash: u64| usize::from(hash.to_le_bytes()[0]) % RATE_LIMITS;
-        let client_limit = &self.failures_of_clients[index(self.hasher.hash_one(client))];
-        let jwt_limit = &self.failures_of_jwts[index(self.hasher.hash_one(jwt))];
+        let client_limit = &self.failures_of_clients[self.limit_index(client)];
+        let jwt_limit = &self.failures_of_jwts[self.limit_index(jwt)];
 
+        // Count the review as a failure in advance, and refund it below if it succeeds.
         let _waiting = self.client.begin_waiting()?;
         if !jwt_limit.try_acquire() {
             return Err(LoginError::Unavailable(
@@ -127,11 +129,7 @@ impl TokenReviewer {
         let audiences = role.audience.as_slice();
         let status = self.client.record(self.review(jwt, audiences).await)?;
         if !status.authenticated {
-            // The reason may quote the JWT, which must not be logged. Very short parts are kept.
-            let reason = jwt
-                .split('.')
-                .filter(|part| part.len() > 8)
-                .fold(status.error, |reason, part| reason.replace(part, "…"));
+            let reason = redact_jwt(status.error, jwt);
             let reason = truncate(&reason, REASON_BYTES_MAX);
             return Err(LoginError::Rejected(format!(
                 "Kubernetes rejects the JWT: {reason}"
@@ -150,6 +148,12 @@ impl TokenReviewer {
         client_limit.refund();
         jwt_limit.refund();
         Ok(json!({ "sub": status.user["username"], "uid": status.user["uid"] }))
+    }
+
+    /// Returns which of the [`RATE_LIMITS`] applies to `key`. One byte of its hash covers them all.
+    fn limit_index(&self, key: impl Hash) -> usize {
+        let [lowest_byte, ..] = self.hasher.hash_one(key).to_le_bytes();
+        usize::from(lowest_byte) % RATE_LIMITS
     }
 
     /// Records whether reviews work, by requesting a review of this server's own token.
@@ -171,4 +175,17 @@ impl TokenReviewer {
             .await?;
         Ok(response.status)
     }
+}
+
+/// Removes the parts of `jwt` from the API server's `reason`, because a JWT must not be logged.
+fn redact_jwt(mut reason: String, jwt: &str) -> String {
+    /// A part of up to this length is no secret, and could match ordinary words of the reason.
+    const HARMLESS_PART_BYTES_MAX: usize = 8;
+
+    for part in jwt.split('.') {
+        if part.len() > HARMLESS_PART_BYTES_MAX {
+            reason = reason.replace(part, "…");
+        }
+    }
+    reason
 }

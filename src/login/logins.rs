@@ -1,4 +1,8 @@
 //! All login mounts of a server, and the secrets that sign their tokens.
+//!
+//! A *mount* is a login path that trusts one issuer of JWTs, and has named *roles*. A token has
+//! a digest of its role's settings. It is therefore rejected once its role is changed or removed,
+//! or the secret that has signed it is no longer configured.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::error::TokenError;
 use crate::mount::Mount;
+use crate::role::RoleDigest;
 use crate::settings::MountSettings;
 use crate::token::{LoginToken, signing_key};
 
@@ -53,7 +58,11 @@ impl Logins {
             }
         }
         let roles_digest = short_digest(hash.clone());
-        secret_ids.iter().for_each(|id| hash.update(id.0));
+
+        // The full digest covers the roles, and also the secrets.
+        for id in &secret_ids {
+            hash.update(id.0);
+        }
 
         Ok(Self {
             mounts,
@@ -92,11 +101,8 @@ impl Logins {
 
         for mount in &previous.mounts {
             for (name, (_, digest)) in &mount.roles {
-                let change = match self
-                    .mount(mount.name())
-                    .and_then(|mount| mount.roles.get(name))
-                {
-                    Some((_, current)) if current == digest => continue,
+                let change = match self.role_digest(mount.name(), name) {
+                    Some(current) if current == digest => continue,
                     Some(_) => {
                         "was changed, so its tokens end now; restart the agents and applications \
                          that keep such a token"
@@ -151,11 +157,18 @@ impl Logins {
     /// [`TokenError`] if the token is not authentic, or its role was removed or changed.
     pub fn verify(&self, text: &str) -> Result<LoginToken, TokenError> {
         let token = LoginToken::verify(text, &self.keys).ok_or(TokenError::NotAuthentic)?;
-        let role = token.identity.login_role();
-        match role.and_then(|(mount, role)| self.mount(mount)?.roles.get(role)) {
-            Some((_, digest)) if *digest == token.role => Ok(token),
-            _ => Err(TokenError::RoleChanged),
+        let (mount, role) = token.identity.login_role().ok_or(TokenError::RoleChanged)?;
+        if self.role_digest(mount, role) == Some(&token.role) {
+            Ok(token)
+        } else {
+            Err(TokenError::RoleChanged)
         }
+    }
+
+    /// Returns the digest of the settings of `role`, or `None` if `mount` has no such role.
+    fn role_digest(&self, mount: &str, role: &str) -> Option<&RoleDigest> {
+        let (_role, digest) = self.mount(mount)?.roles.get(role)?;
+        Some(digest)
     }
 
     /// Returns the lifetime of new tokens for the role of `identity` in seconds, or `None` if it
@@ -183,6 +196,7 @@ impl Logins {
     }
 }
 
+/// Returns the first eight bytes of the hash as a number.
 fn short_digest(hash: Sha256) -> u64 {
     let bytes = hash.finalize();
     u64::from_be_bytes(std::array::from_fn(|index| bytes[index]))

@@ -28,8 +28,8 @@ pub(crate) struct PublicKey {
 impl PublicKey {
     /// Returns whether the ID and the algorithm in the `header` of a JWT fit this key.
     pub(crate) fn fits(&self, header: &Header) -> bool {
-        (self.id.is_none() || header.kid.is_none() || self.id == header.kid)
-            && self.algorithms.contains(&header.alg)
+        let fits_id = self.id.is_none() || header.kid.is_none() || self.id == header.kid;
+        fits_id && self.algorithms.contains(&header.alg)
     }
 
     /// Converts a JSON Web Key. Returns `None` if it is malformed, symmetric, unsupported or not
@@ -46,6 +46,7 @@ impl PublicKey {
             algorithms.retain(|algorithm| declared_algorithm.parse().ok() == Some(*algorithm));
         }
 
+        // SPIFFE marks the keys that sign its JWTs with "jwt-svid" instead of "sig".
         let is_for_signatures = jwk
             .get("use")
             .is_none_or(|purpose| purpose == "sig" || purpose == "jwt-svid");

@@ -6,6 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A token bucket that allows `burst` requests at once, and then one request per `interval`.
+///
+/// Instead of counting tokens, it stores when the bucket will be full again. Each request moves
+/// that time one `interval` further, but never more than `burst` intervals into the future.
 pub(crate) struct RateLimit {
     burst: u32,
     interval: Duration,

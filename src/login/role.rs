@@ -95,31 +95,12 @@ impl Role {
         })?;
 
         let mismatch = match &self.binding {
-            Binding::ServiceAccounts { namespaces, names } => match service_account(subject) {
-                None => Some("it is not a service account".to_owned()),
-                Some((namespace, _)) if !namespaces.matches(namespace) => {
-                    Some(format!("its namespace is not in 'namespaces' {namespaces}"))
-                }
-                Some((_, name)) => (!names.matches(name))
-                    .then(|| format!("its name is not in 'service_accounts' {names}")),
-            },
-            Binding::Claims(required_claims) => {
-                required_claims.iter().find_map(|(name, patterns)| {
-                    let claim = if name.starts_with('/') {
-                        claims.pointer(name)
-                    } else {
-                        claims.get(name)
-                    };
-                    let matches = claim.is_some_and(|claim| patterns.matches_claim(claim));
-                    (!matches).then(|| {
-                        let value = claim.map_or_else(|| "missing".to_owned(), Value::to_string);
-                        format!(
-                            "its claim '{name}' is {}, and the role requires one of {patterns}",
-                            truncate(&value, LOGGED_BYTES_MAX)
-                        )
-                    })
-                })
+            Binding::ServiceAccounts { namespaces, names } => {
+                service_account_mismatch(subject, namespaces, names)
             }
+            Binding::Claims(required_claims) => required_claims
+                .iter()
+                .find_map(|(name, patterns)| claim_mismatch(claims, name, patterns)),
         };
 
         match mismatch {
@@ -151,6 +132,44 @@ impl Role {
         let hash = Sha256::digest(json!([issuer, self.audience, binding, self.policy]).to_string());
         std::array::from_fn(|index| hash[index])
     }
+}
+
+/// Returns why `subject` is not one of the accepted service accounts, or `None` if it is.
+fn service_account_mismatch(
+    subject: &str,
+    namespaces: &Patterns,
+    names: &Patterns,
+) -> Option<String> {
+    let Some((namespace, name)) = service_account(subject) else {
+        return Some("it is not a service account".to_owned());
+    };
+
+    if !namespaces.matches(namespace) {
+        Some(format!("its namespace is not in 'namespaces' {namespaces}"))
+    } else if !names.matches(name) {
+        Some(format!("its name is not in 'service_accounts' {names}"))
+    } else {
+        None
+    }
+}
+
+/// Returns why the claim `name` of a JWT doesn't match `patterns`, or `None` if it matches.
+fn claim_mismatch(claims: &Value, name: &str, patterns: &Patterns) -> Option<String> {
+    let claim = if name.starts_with('/') {
+        claims.pointer(name)
+    } else {
+        claims.get(name)
+    };
+
+    let value = match claim {
+        Some(claim) if patterns.matches_claim(claim) => return None,
+        Some(claim) => claim.to_string(),
+        None => "missing".to_owned(),
+    };
+    Some(format!(
+        "its claim '{name}' is {}, and the role requires one of {patterns}",
+        truncate(&value, LOGGED_BYTES_MAX)
+    ))
 }
 
 /// Returns the namespace and the name of a service account, or `None` if `subject` is another kind
