@@ -1,4 +1,9 @@
 //! Sets up a node's audit events and its audit log (configuration section `audit`).
+//!
+//! A node calls [`start`], then [`begin_run`] just before it serves keys, and [`close`] at
+//! shutdown. The last two update the *run marker*, a small file from which the next start learns
+//! whether the log has all records of this run. The marker is in the data directory, or next to the
+//! log on a server without one.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -65,8 +70,10 @@ pub(crate) fn check(
 
     let check_creatable = |operation, path: &Path| {
         let directory = parent_of(path);
-        // Creating a directory also creates its parents.
-        if !directory.exists() && created.iter().any(|path| path.starts_with(directory)) {
+        // The server creates each directory in `created` with all its parents.
+        let will_be_created =
+            !directory.exists() && created.iter().any(|new| new.starts_with(directory));
+        if will_be_created {
             return Ok(());
         }
         check_directory(directory).map_err(|source| AuditLogError::Io {
@@ -82,7 +89,8 @@ pub(crate) fn check(
 
     match check_creatable("write", &settings.file.path) {
         Err(error) if error.is_transient() => Ok(Some(error)),
-        result => Ok(result.map(|()| None)?),
+        Err(error) => Err(error.into()),
+        Ok(()) => Ok(None),
     }
 }
 
@@ -116,7 +124,8 @@ pub(crate) async fn start(
     let audit_metrics = metrics.enable_audit_metrics();
     let exit_guard = watch("audit log");
     let start_task = task::spawn_blocking(move || {
-        // Read the data directory now, because `begin_run` may change it before the log is open.
+        // Read what the last run has recorded in the data directory now. The log may open only
+        // later, when `begin_run` has already overwritten these files.
         if let Some(data) = &data {
             settings.previous_chain = AuditedRun::in_data_directory(data).previous_chain();
             settings.has_worked = audited_run::is_working_path(data, &settings.file.path);
@@ -141,10 +150,12 @@ fn locate(settings: &mut AuditLogSettings, data: Option<&Path>) -> LogLocation {
     }
 
     match data {
+        // If the log shares a disk with the data directory, it must leave free space for that.
         Some(data) => {
             let is_same_disk = device_of(data) == device_of(&location.path);
             settings.file.neighbor = is_same_disk.then(|| data.to_owned());
         }
+        // Without a data directory, the run marker is next to the log.
         None => settings.previous_chain = AuditedRun::next_to_log(&location.path).previous_chain(),
     }
     location

@@ -1,4 +1,9 @@
 //! Starts and stops the cluster components of this node.
+//!
+//! [`RunningCluster::start`] opens the data directory, *unseals* the node, and starts Raft. A node
+//! is sealed until it has the *root keys*, which encrypt the stored keys. It gets them from its
+//! configuration, from an unseal service, from other members, or from *key shares* that operators
+//! enter. The submodules add the key cache, the keystore, snapshots and reloads.
 
 mod cache;
 mod certificate_issuer;
@@ -193,10 +198,13 @@ impl RunningCluster {
         settings.level_age = level_age;
 
         let state = storage.handle.applied().load().state.clone();
-        let members = (&storage.handle, &settings);
-        let port = (&listener, listen);
-        let fetch_from_members =
-            fetch_root_keys_from_members(&path, members, &join_secrets, &key_holders, port);
+        let fetch_from_members = fetch_root_keys_from_members(
+            &path,
+            (&storage.handle, &settings),
+            &join_secrets,
+            &key_holders,
+            (&listener, listen),
+        );
         let seals = unseal(
             &configured_keys,
             &state,
@@ -207,12 +215,12 @@ impl RunningCluster {
 
         settings.former_directory = super::startup::former_directory::find_any(&path);
         // A node that expects an existing cluster, but has no data, doesn't bootstrap a new one.
-        let awaits_volume = settings.expects_cluster() && state.cluster_id().is_none();
-        let keys_elsewhere = external.is_some();
-        check_key_location(&state, keys_elsewhere, can_migrate)?;
+        let lacks_expected_data = settings.expects_cluster() && state.cluster_id().is_none();
+        let has_external_keystore = external.is_some();
+        check_key_location(&state, has_external_keystore, can_migrate)?;
 
         let sealer = Arc::clone(&seals);
-        let bootstrap_op = Arc::new(move || sealer.bootstrap_op(keys_elsewhere));
+        let bootstrap_op = Arc::new(move || sealer.bootstrap_op(has_external_keystore));
         let root_keys = Published::new(root_key_ids(&seals.keyring()));
         let published_can_migrate = Published::new(can_migrate);
 
@@ -242,7 +250,8 @@ impl RunningCluster {
             .map_err(|error| NodeError::ClusterComponent(error.into()))?;
         drop(notice);
 
-        if is_only_founder && !awaits_volume {
+        // The only founder needs no other node to bootstrap the cluster, so wait for that here.
+        if is_only_founder && !lacks_expected_data {
             let _notice = SlowStepNotice::new("a leader");
             node.until_bootstrapped().await;
         }

@@ -25,14 +25,16 @@ type Settings = Vec<(&'static str, String)>;
 /// Returns the summary of `config`, for a node that starts with it.
 pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
     let cluster = config.cluster.as_ref();
-    let shared = cluster.into_iter().flat_map(|cluster| {
-        [
+    // Only the members of a cluster have settings to compare.
+    let shared = match cluster {
+        Some(cluster) => [
             access_settings(config),
             login_settings(logins),
             startup_settings(cluster),
         ]
-        .concat()
-    });
+        .concat(),
+        None => Vec::new(),
+    };
 
     ConfigSummary {
         node: cluster
@@ -40,6 +42,7 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
             .unwrap_or_default(),
         host: host_name(),
         shared: shared
+            .into_iter()
             .map(|(name, value)| (name.to_owned(), redact_keys(&value).into_owned()))
             .collect(),
         listing: config.listing.clone(),

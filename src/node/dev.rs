@@ -83,6 +83,7 @@ pub fn local_addresses(address: SocketAddr) -> Result<Vec<IpAddr>, NodeError> {
     if addresses.is_empty() {
         addresses = candidates;
     }
+    // Put 127.0.0.1 first: `false` sorts before `true`.
     addresses.sort_by_key(|ip| (*ip != IpAddr::V4(Ipv4Addr::LOCALHOST), *ip));
     addresses.dedup();
 

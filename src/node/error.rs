@@ -172,10 +172,9 @@ impl NodeError {
         let text = match self {
             Self::Config(error) => error.without_values(),
             Self::KeystoreNotReloaded(cause) => {
-                return Self::KeystoreNotReloaded(Box::new(Self::OpenStore(
-                    cause.without_secrets(),
-                )))
-                .to_string();
+                // `OpenStore` displays its text unchanged, so it can carry the redacted cause.
+                let redacted_cause = Self::OpenStore(cause.without_secrets());
+                return Self::KeystoreNotReloaded(Box::new(redacted_cause)).to_string();
             }
             error => error.to_string(),
         };

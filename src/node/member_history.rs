@@ -95,7 +95,8 @@ async fn store(path: &Path, history: &MemberHistory) -> bool {
 fn serving_nodes(raft: &RaftHandle) -> Option<BTreeMap<String, String>> {
     let view = raft.local().view();
 
-    // A former member has stopped if its replacement listens at its address.
+    // A removed member may still be running and serving keys, unless a current member has taken
+    // over its address.
     let mut former = raft.local().serving_former_members();
     former.retain(|record| {
         view.members
@@ -116,6 +117,8 @@ fn serving_nodes(raft: &RaftHandle) -> Option<BTreeMap<String, String>> {
 
 /// Records the `serving` nodes in `history`, and marks all other members as having left by `now`.
 fn update(history: &mut MemberHistory, serving: BTreeMap<String, String>, now: i64) {
+    // Mark every member as having left, unless it left earlier. Then undo that for those that
+    // still serve.
     let members = &mut history.members;
     for member in members.values_mut() {
         member.until.get_or_insert(now);
@@ -124,6 +127,7 @@ fn update(history: &mut MemberHistory, serving: BTreeMap<String, String>, now: i
         members.insert(id, SeenMember { name, until: None });
     }
 
+    // If the history is too long, drop the member that left first.
     let departures = members
         .iter()
         .filter_map(|(id, member)| Some((member.until?, id.clone())));

@@ -130,16 +130,18 @@ pub(crate) async fn follow(
     mut watch: ActorExitGuard,
 ) -> Result<watch::Receiver<u64>, NodeError> {
     // Catch up first, so that changes made while this node was down apply from its first request.
-    // Without a quorum, use the local policies. A node that has never been in the cluster has
-    // missed nothing.
+    // Without a quorum, use the local policies.
     let has_history = raft
         .local()
         .with_state(|state| state.cluster_id().is_some());
-    if let Err(error) = catch_up(&raft).await
-        && (has_history || !matches!(error, ClusterError::NotMember))
-    {
-        tracing::warn!(%error, "failed to confirm the cluster policies with a quorum; they may be \
-                                stale");
+    match catch_up(&raft).await {
+        Ok(()) => {}
+        // A node that has never been in the cluster has missed nothing.
+        Err(ClusterError::NotMember) if !has_history => {}
+        Err(error) => tracing::warn!(
+            %error,
+            "failed to confirm the cluster policies with a quorum; they may be stale"
+        ),
     }
 
     let mut changes = raft.local().watch_policies();

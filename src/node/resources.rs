@@ -1,7 +1,6 @@
 //! Lists and watches the certificate files and folders of a configuration, with the free space that
 //! each folder should have.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,26 +27,28 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// This is shorter than the timeout of a diagnosis.
 const FOLDER_WAIT: Duration = Duration::from_millis(500);
 
+const MIB: u64 = 1 << 20;
+
+const SECONDS_PER_DAY: i64 = 86_400;
+
 /// Returns the resources of a server with `config`. Accesses no folder, because it may hang.
 pub(crate) fn from_config(config: &Config) -> Resources {
-    let folder = |kind, path: &Path, mib_min: u64, mib_enough: u64| Folder {
-        kind,
-        path: path.to_owned(),
-        free_bytes_min: mib_min << 20,
-        data_directory: None,
-        free_bytes_enough: mib_enough << 20,
-    };
-
     // The audit log reserves 24 MiB at a time.
-    let audit = config
-        .audit
-        .as_ref()
-        .map(|audit| folder(FolderFacts::AUDIT, parent_of(&audit.file.path), 72, 2048));
+    let audit = config.audit.as_ref().map(|audit| Folder {
+        kind: FolderFacts::AUDIT,
+        path: parent_of(&audit.file.path).to_owned(),
+        free_bytes_min: 72 * MIB,
+        free_bytes_enough: 2048 * MIB,
+        data_directory: None,
+    });
 
-    let keystore = config
-        .keystore
-        .directory()
-        .map(|path| folder(FolderFacts::KEYSTORE, path, 0, 64));
+    let keystore = config.keystore.directory().map(|path| Folder {
+        kind: FolderFacts::KEYSTORE,
+        path: path.to_owned(),
+        free_bytes_min: 0,
+        free_bytes_enough: 64 * MIB,
+        data_directory: None,
+    });
 
     let snapshots = config.cluster.as_ref().and_then(|cluster| {
         let SnapshotPlace::Directory(path) = &cluster.snapshots.as_ref()?.place else {
@@ -55,8 +56,11 @@ pub(crate) fn from_config(config: &Config) -> Resources {
         };
 
         Some(Folder {
+            kind: FolderFacts::SNAPSHOTS,
+            path: path.clone(),
+            free_bytes_min: 0,
+            free_bytes_enough: 1024 * MIB,
             data_directory: Some(cluster.path.clone()),
-            ..folder(FolderFacts::SNAPSHOTS, path, 0, 1024)
         })
     });
 
@@ -113,7 +117,7 @@ pub(crate) async fn monitor(
             check.report(FOLDER_WAIT, &mut facts).await;
         }
 
-        let day = now / 86_400;
+        let day = now / SECONDS_PER_DAY;
         let warnings = facts.warnings(now);
         if day != logged_day || warnings.len() > logged_count {
             logged_day = day;

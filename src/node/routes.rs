@@ -32,16 +32,6 @@ pub(crate) fn table(config: &Config) -> RouteSettingsTable {
     RouteSettingsTable::new(&overrides.collect::<Vec<_>>(), transit, aws)
 }
 
-/// Yields the listen address of each enabled compatibility API (Vault transit, AWS KMS). Yields
-/// `None` for an API that shares the main port.
-fn addresses(config: &Config) -> impl Iterator<Item = Option<&String>> {
-    let transit = config.transit.as_ref();
-    let transit = transit.map(|transit| transit.address.as_ref());
-    let aws_kms = &config.aws_kms;
-    let aws_kms = aws_kms.is_enabled.then_some(aws_kms.address.as_ref());
-    transit.into_iter().chain(aws_kms)
-}
-
 /// Validates and returns the [`other_addresses`], each with the APIs that listen on it.
 ///
 /// # Errors
@@ -49,6 +39,7 @@ fn addresses(config: &Config) -> impl Iterator<Item = Option<&String>> {
 /// [`NodeError::Address`] if an address is invalid, or equals that of the KES API or the cluster.
 pub(crate) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis)>, NodeError> {
     let others = other_addresses(config);
+    // Port 0 lets the system choose a free port, so such addresses never collide.
     if let Some(cluster) = &config.cluster
         && others.contains(&cluster.address)
         && !cluster.address.ends_with(":0")
@@ -84,7 +75,14 @@ pub(crate) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis
 
 /// Returns the separate listen addresses of the Vault transit and AWS KMS APIs, without duplicates.
 pub(crate) fn other_addresses(config: &Config) -> Vec<String> {
-    let mut addresses: Vec<String> = addresses(config).flatten().cloned().collect();
+    let mut addresses = Vec::new();
+    if let Some(transit) = &config.transit {
+        addresses.extend(transit.address.clone());
+    }
+    if config.aws_kms.is_enabled {
+        addresses.extend(config.aws_kms.address.clone());
+    }
+
     addresses.sort();
     addresses.dedup();
     addresses
@@ -92,7 +90,13 @@ pub(crate) fn other_addresses(config: &Config) -> Vec<String> {
 
 /// Returns whether the main KES API port serves any route to clients without a certificate.
 pub(crate) fn main_port_allows_anonymous(config: &Config) -> bool {
-    table(config).is_any_open() || addresses(config).any(|address| address.is_none())
+    // An API without an address of its own shares the main port.
+    let serves_transit = config
+        .transit
+        .as_ref()
+        .is_some_and(|transit| transit.address.is_none());
+    let serves_aws_kms = config.aws_kms.is_enabled && config.aws_kms.address.is_none();
+    table(config).is_any_open() || serves_transit || serves_aws_kms
 }
 
 /// Returns a warning for each mount and each kind of token that works with the `previous` routes,

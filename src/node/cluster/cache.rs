@@ -1,4 +1,8 @@
 //! Keeps a node's key cache consistent with the cluster.
+//!
+//! Two background tasks do that. [`follow_changes`] drops the keys that a log entry has changed.
+//! [`follow_staleness`] drops all keys when this node may be missing log entries. Both drop all
+//! keys by starting a new *generation* of the keystore gateway, which makes the cache reload them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,7 +30,7 @@ impl RunningCluster {
         let raft = self.node.handle().clone();
         let node = raft.clone();
         // Keys from an external keystore need no quorum. Cache expiry limits how stale they can
-        // get.
+        // get. A node that was removed from the cluster must not use its cached keys either way.
         let is_external = |state: &State| state.key_location() == KeyLocation::Elsewhere;
         let is_outdated = move || {
             node.reads().has_lost_contact()
@@ -74,17 +78,8 @@ impl RunningCluster {
 ///
 /// `progress_sender` receives the index of the last log entry that the cache reflects.
 async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watch::Sender<u64>) {
-    let delete_epoch_and_is_external = || {
-        raft.local().with_state(|state| {
-            (
-                state.delete_epoch(),
-                state.key_location() == KeyLocation::Elsewhere,
-            )
-        })
-    };
-
     let mut index = raft.local().applied_index();
-    let (mut epoch, mut was_external) = delete_epoch_and_is_external();
+    let mut deletions = raft.local().with_state(Deletions::of);
     let mut revision = raft.local().version_changes().revision();
     loop {
         progress_sender.send_replace(index);
@@ -96,24 +91,48 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watc
         let versions = raft.local().version_changes();
         let changed_keys = versions.keys_changed_since(revision);
         revision = versions.revision();
-        let (new_epoch, is_external) = delete_epoch_and_is_external();
+        let deletions_now = raft.local().with_state(Deletions::of);
 
-        // The delete epoch counts deletions. With an external keystore, each deletion also appears
-        // in `changed_keys`, because it releases the lock (claim) on the name. Drop only those keys
-        // then: the keystore may be unreachable, so that the others couldn't be reloaded.
-        let covers_all_deletions = |count: usize| {
-            new_epoch == epoch
-                || (was_external && is_external && new_epoch.wrapping_sub(epoch) <= count as u64)
-        };
+        // Drop only the changed keys if possible: an external keystore may be unreachable, so that
+        // the other keys couldn't be reloaded.
         match changed_keys {
-            Some(names) if covers_all_deletions(names.len()) => {
+            Some(names) if deletions_now.are_all_among_changed_keys(deletions, names.len()) => {
                 names.iter().for_each(|name| cache.invalidate(name));
             }
             _ => cache.gateway().start_new_generation(),
         }
+        deletions = deletions_now;
+    }
+}
 
-        epoch = new_epoch;
-        was_external = is_external;
+/// What one version of the cluster's state shows about deleted keys.
+#[derive(Clone, Copy)]
+struct Deletions {
+    /// Counter that each deletion increments.
+    epoch: u64,
+    /// Whether the keys are in an external keystore.
+    is_external: bool,
+}
+
+impl Deletions {
+    fn of(state: &State) -> Self {
+        Self {
+            epoch: state.delete_epoch(),
+            is_external: state.key_location() == KeyLocation::Elsewhere,
+        }
+    }
+
+    /// Returns whether every key that was deleted since `earlier` is among the `changed_count` keys
+    /// that are known to have changed in that time.
+    fn are_all_among_changed_keys(self, earlier: Self, changed_count: usize) -> bool {
+        let deleted_count = self.epoch.wrapping_sub(earlier.epoch);
+        if deleted_count == 0 {
+            return true;
+        }
+
+        // In an external keystore, a deletion takes and releases a cluster-wide lock on the name,
+        // which counts as a change of that key.
+        earlier.is_external && self.is_external && deleted_count <= changed_count as u64
     }
 }
 
@@ -122,15 +141,20 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watc
 fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
     const LOGGED_AFTER: Duration = Duration::from_secs(5);
 
-    let warning = raft
-        .reads()
-        .read_deadline_warning()
-        .filter(|_| raft.local().contact_age() > Some(LOGGED_AFTER));
-    *checks = warning.as_ref().map_or(0, |_| checks.saturating_add(1));
+    let Some(warning) = raft.reads().read_deadline_warning() else {
+        *checks = 0;
+        return;
+    };
+    let contact_age = raft.local().contact_age();
+    if contact_age.is_none_or(|age| age <= LOGGED_AFTER) {
+        *checks = 0;
+        return;
+    }
 
-    // Wait for the second check: a leader's first contact with a quorum dates from its start until
-    // a read barrier confirms it.
-    if let Some(warning) = warning.filter(|_| *checks == 2) {
+    // Log at the second check, because the first can be a false alarm: until a read barrier has
+    // confirmed a leader's quorum, the age of its last contact is counted from its start.
+    *checks = checks.saturating_add(1);
+    if *checks == 2 {
         tracing::warn!("{warning}; run 'kes cluster diagnose'");
     }
 }
@@ -156,11 +180,9 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
 
         let is_stale = raft.reads().is_stale();
         let is_refusing = raft.recovery().refuses_leader();
-        if is_stale
-            && !was_stale
-            && !is_refusing
-            && !raft.local().settings().decrypts_without_quorum
-        {
+        let has_become_stale = is_stale && !was_stale;
+        let has_just_lost_quorum = has_become_stale && !is_refusing;
+        if has_just_lost_quorum && !raft.local().settings().decrypts_without_quorum {
             tracing::error!(
                 "quorum lost for longer than cluster.stale_reads; no longer serving cached keys"
             );
@@ -168,8 +190,8 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
 
         let keys_elsewhere = raft.local().with_state(State::keys_elsewhere);
         let is_reload_due = keys_elsewhere && invalidated_at.elapsed() >= reload_interval;
-        let has_just_begun = !was_stale || (is_refusing && !was_refusing);
-        if is_stale && (is_reload_due || has_just_begun) {
+        let has_begun_refusing = is_refusing && !was_refusing;
+        if is_stale && (has_become_stale || has_begun_refusing || is_reload_due) {
             gateway.start_new_generation();
             invalidated_at = Instant::now();
         }

@@ -92,18 +92,17 @@ impl CertificateIssuer {
     pub(super) fn apply(self: &Arc<Self>, plan: &Arc<AuthorityPlan>) -> Result<(), StartError> {
         let mut current = self.current();
         let mut seeds = plan.seeds.clone();
-        // Keep the current CA only if the plan still has it, but prefers another one that some
-        // member would reject.
-        let position = seeds
+        let position_of_current = seeds
             .iter()
             .position(|seed| Some(seed) == current.seed.as_ref());
-        let Some(position) =
-            position.filter(|position| *position > 0 && !plan.members_lacking_key.is_empty())
-        else {
-            return self.use_preferred(&mut current, plan);
-        };
+        let is_accepted_by_all = plan.members_lacking_key.is_empty();
+        match position_of_current {
+            // The plan prefers a CA that some member would reject, but still has the current one.
+            // The first CA issues the certificate, so move the current one to the front for now.
+            Some(position) if position > 0 && !is_accepted_by_all => seeds.swap(0, position),
+            _ => return self.use_preferred(&mut current, plan),
+        }
 
-        seeds.swap(0, position);
         self.authorities.replace(&seeds)?;
         tracing::warn!(
             "root key {} is not loaded on: {}; this node keeps authenticating with its previous \
@@ -132,7 +131,8 @@ impl CertificateIssuer {
         let mut members_lacking_key = plan.members_lacking_key.clone();
         loop {
             tokio::time::sleep(QUERY_INTERVAL).await;
-            // A rotation begins only if all members have the key.
+            // A root key rotation begins only if all members have the new key. Once the cluster
+            // uses the key, there is therefore no need to query them.
             members_lacking_key = if self.raft.local().with_state(is_current_root_key) {
                 Vec::new()
             } else {
@@ -141,18 +141,20 @@ impl CertificateIssuer {
             };
 
             let mut current = self.current();
-            if !current
+            let is_still_postponed = current
                 .postponed
                 .as_ref()
-                .is_some_and(|postponed| Arc::ptr_eq(postponed, &plan))
-            {
+                .is_some_and(|postponed| Arc::ptr_eq(postponed, &plan));
+            if !is_still_postponed {
                 return;
             }
 
+            // A successful switch clears `postponed`, which ends the loop in its next round.
             if members_lacking_key.is_empty()
                 && let Err(error) = self.use_preferred(&mut current, &plan)
             {
-                return tracing::error!("{error}; reload this node");
+                tracing::error!("{error}; reload this node");
+                return;
             }
         }
     }
@@ -172,14 +174,15 @@ impl CertificateIssuer {
 
     /// Returns the names of the other members that lack `root_key`.
     ///
-    /// A member that doesn't respond counts only if it is in `known_to_lack`. The others may be
-    /// rejecting this node's current certificate, in which case only the new one helps.
+    /// A member that doesn't respond counts only if it is in `known_to_lack`. Any other silent
+    /// member may be rejecting this node's current certificate, so that only the new one helps.
     async fn members_without(&self, root_key: RootKeyId, known_to_lack: &[String]) -> Vec<String> {
         let lacks_key = |member: &MemberRootKeys| match &member.loaded {
             Some(loaded) => !loaded.contains(&root_key),
             None => known_to_lack.contains(&member.name),
         };
 
+        // The first entry is this node, which is skipped.
         self.raft
             .root_keys()
             .root_keys_of_members()

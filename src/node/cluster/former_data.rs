@@ -1,8 +1,13 @@
-//! Compares the snapshots that `kes cluster site rejoin` has saved beside the data directory with
-//! the cluster.
+//! Finds out whether data that this node held earlier has keys that the cluster lacks.
 //!
-//! During a takeover, the newest scheduled file is compared too. It may be from the lost site, and
-//! is marked as having lost keys only when the next file is written.
+//! In a *takeover*, one site of a cluster continues without the other, lost site. A node of the
+//! lost site later runs `kes cluster site rejoin`, which saves its *former data* as a snapshot
+//! beside the data directory. A background task compares these snapshots with the cluster, and
+//! publishes the result for the diagnosis.
+//!
+//! Until the takeover is ended, the newest scheduled snapshot is compared too, because the lost
+//! site may have written it. The snapshot scheduler makes a similar comparison, but only when it
+//! writes the next snapshot.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,7 +42,11 @@ pub(super) async fn watch(
     published: Published<FormerData>,
 ) {
     let local = raft.local();
-    while !local.settings().site.is_empty() {
+    if local.settings().site.is_empty() {
+        return;
+    }
+
+    loop {
         let started_at = Instant::now();
         let applied = local.applied_index();
         let state = local.state();
@@ -46,6 +55,7 @@ pub(super) async fn watch(
         let seals = Arc::clone(&seals);
         let previous = published.load_full();
 
+        // `overview` is `None` until the scheduler has first tried to list its snapshots.
         let listing = overview.load_full();
         let awaits_listing = listing.is_none() && schedule.load().is_some();
         let newest = match &*listing {
@@ -76,7 +86,7 @@ fn newest_file(snapshots: &ScheduledSnapshots) -> Option<PathBuf> {
 }
 
 /// Looks for the former data of the node `name`. Reuses the `previous` results that still hold.
-/// Blocks.
+/// `applied` is the index of the last log entry in `state`. Blocks.
 fn inspect(
     data: &Path,
     name: &str,
@@ -95,16 +105,18 @@ fn inspect(
         .filter(|directory| !is_saved(directory));
 
     let compare = |file: &PathBuf| {
+        let is_cluster_unchanged = previous.applied == applied;
         let reusable = previous.snapshots.iter().find(|result| {
-            previous.applied == applied && result.error.is_none() && Path::new(&result.file) == file
+            is_cluster_unchanged && result.error.is_none() && Path::new(&result.file) == file
         });
         reusable
             .cloned()
             .unwrap_or_else(|| compare_former_snapshot(file, state, seals))
     };
 
-    // Skip a scheduled file that is in a bucket. Report only its missing keys and errors, not its
-    // conflicts and differences, because this site may have written the file itself.
+    // A scheduled snapshot in a bucket is no local file, and is skipped. Of a local one, report
+    // only the missing keys and errors: if this site has written it, later changes explain the
+    // conflicts and differences.
     let scheduled = newest_scheduled
         .filter(|file| file.is_file())
         .map(|file| FormerSnapshot {

@@ -1,5 +1,9 @@
 //! Fetches root keys from other members after a restart, and passes key shares on to sealed
 //! members.
+//!
+//! A node is *sealed* while it lacks a root key. Operators unseal it by entering enough *key
+//! shares*, from which the root key is rebuilt. The shares are then *spent*, but the node keeps
+//! them for a while, so that the operators don't have to enter them on every member.
 
 use std::convert::Infallible;
 use std::future::pending;

@@ -63,13 +63,13 @@ impl RunningCluster {
         }
         raft.local().with_state(check_state)?;
 
-        if root_key_ids(&current_keyring)
+        let removes_root_key = root_key_ids(&current_keyring)
             .iter()
-            .any(|id| next.keyring().get(*id).is_none())
-        {
+            .any(|id| next.keyring().get(*id).is_none());
+        if removes_root_key {
             self.check_former_keys_unused(&next).await?;
-            // A start checks the root keys against the stored state, which may still use the key
-            // that is removed.
+            // The next start checks the root keys against the state on disk, which may still use
+            // the removed key. Write the current state to disk, so that this check passes.
             raft.local()
                 .make_state_durable()
                 .await

@@ -1,4 +1,8 @@
 //! Carries out a prepared takeover when the node starts.
+//!
+//! In a *takeover*, one site of a cluster continues without the other, lost site. An operator
+//! prepares it on a stopped node. At its next start, the node confirms that the takeover is still
+//! safe, makes itself the only voter in a copy of its data, and replaces its data with that copy.
 
 use keswick_base::secret::Key256;
 use keswick_base::tasks::task::spawn_blocking;
@@ -53,7 +57,8 @@ pub(super) async fn take_over_if_prepared(
         .map_err(failed)?;
 
     tracing::warn!("this node has taken over from the other site");
-    Ok(open_storage(path).await?.0)
+    let (storage, _level_age) = open_storage(path).await?;
+    Ok(storage)
 }
 
 fn failed(error: impl std::fmt::Display) -> NodeError {

@@ -121,11 +121,19 @@ impl CurrentMigration {
         };
 
         let is_old_keystore = fingerprints.has_same_authoritative_store(&running.fingerprints);
-        match (is_old_keystore, running.store.is_cut_over()) {
-            (true, false) => return Ok(next),
-            (true, true) => return Err(CutOverError::Done.into()),
-            (false, true) => {}
-            (false, false) => running.store.cut_over(&*next).await?,
+        let is_cut_over = running.store.is_cut_over();
+        if is_old_keystore {
+            // Going back to the old keystore aborts the migration, which is safe only before the
+            // cut-over.
+            return if is_cut_over {
+                Err(CutOverError::Done.into())
+            } else {
+                Ok(next)
+            };
+        }
+
+        if !is_cut_over {
+            running.store.cut_over(&*next).await?;
         }
         Ok(running.store.store_after_cut_over(next))
     }

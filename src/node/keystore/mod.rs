@@ -1,4 +1,8 @@
 //! Sets up a node's keystore: a single keystore, two keystores in a migration, or the cluster.
+//!
+//! [`PreparedKeyLocation::open`] creates the configured keystores. A starting node then calls
+//! [`PreparedKeystore::start`]. A reload instead calls [`PreparedKeystore::ensure_no_keys_lost`]
+//! and [`PreparedKeystore::prepare_reload`].
 
 pub(crate) mod migration;
 pub mod open;
@@ -204,7 +208,43 @@ async fn connect_for_use(
     Ok(checked_for_use(keystore.store, allow_missing_keys).await?)
 }
 
-/// Connects to both keystores of a migration at startup, and returns them.
+/// Connects to the new keystore of a migration, and checks that it forms a valid pair with the old
+/// one. The check can be repeated, and clones share its results.
+#[derive(Clone)]
+struct PairCheck {
+    from: Arc<dyn KeyStore>,
+    to: UnconnectedKeystore,
+    allow_missing_keys: bool,
+    /// Error of the last attempt, or `None` if that has succeeded.
+    problem: Published<Option<String>>,
+    /// Whether the old keystore may serve its keys. Cleared if the pair turns out to be invalid.
+    is_old_usable: Published<bool>,
+}
+
+impl PairCheck {
+    /// Makes one attempt, and publishes its result.
+    async fn run(self) -> Result<(), NodeError> {
+        let result = self.connect_and_compare().await;
+
+        let is_invalid_pair =
+            matches!(&result, Err(error @ NodeError::NotBegun(_)) if !error.is_transient());
+        if is_invalid_pair {
+            self.is_old_usable.publish(false);
+        }
+        self.problem
+            .publish(result.as_ref().err().map(ToString::to_string));
+        result
+    }
+
+    async fn connect_and_compare(&self) -> Result<(), NodeError> {
+        self.to.connect().await?;
+        ensure_distinct(&*self.from, &self.to.store).await?;
+        ensure_pair(&*self.from, &*self.to.store, self.allow_missing_keys).await?;
+        Ok(())
+    }
+}
+
+/// Connects to both keystores of a migration at startup, and returns the old and the new one.
 ///
 /// If only the new keystore is unavailable, and nothing indicates that it was in use, the node
 /// starts with the old one. Until the two have been compared, the old keystore only serves the keys
@@ -218,31 +258,16 @@ async fn connect_pair(
         .await
         .map_err(|error| error.in_section(MIGRATE_FROM))?;
 
-    let problem = Published::new(None);
-    let is_old_usable = Published::new(true);
-    let shared = (
-        Arc::clone(&from.store),
-        to.clone(),
-        problem.clone(),
-        is_old_usable.clone(),
-    );
-    let connect = move || {
-        let (from, to, problem, is_old_usable) = shared.clone();
-        async move {
-            let checks = async {
-                to.connect().await?;
-                ensure_distinct(&*from, &to.store).await?;
-                Ok::<_, NodeError>(ensure_pair(&*from, &*to.store, allow_missing_keys).await?)
-            };
-            let result = checks.await;
-
-            if matches!(&result, Err(error @ NodeError::NotBegun(_)) if !error.is_transient()) {
-                is_old_usable.publish(false);
-            }
-            problem.publish(result.as_ref().err().map(ToString::to_string));
-            result
-        }
+    let check = PairCheck {
+        from: Arc::clone(&from.store),
+        to: to.clone(),
+        allow_missing_keys,
+        problem: Published::new(None),
+        is_old_usable: Published::new(true),
     };
+    let problem = check.problem.clone();
+    let is_old_usable = check.is_old_usable.clone();
+    let connect = move || check.clone().run();
 
     let old = Arc::clone(&from.store);
     let new = Arc::clone(&to.store);
@@ -318,12 +343,17 @@ impl PreparedKeystore {
             }
             PreparedKeyLocation::Cluster(cluster) => {
                 let (cluster, store) = RunningCluster::start(*cluster, key_holders, watch).await?;
-                let has_predefined_keys = cluster.is_ready_single_node()
-                    && match create_predefined_keys(&*store, names, creator).await {
-                        Err(error) if error.is_transient() => false,
+
+                // Only a single node can create keys without waiting for other nodes. Keys that are
+                // not created now are created in the background later.
+                let mut has_predefined_keys = false;
+                if cluster.is_ready_single_node() {
+                    match create_predefined_keys(&*store, names, creator).await {
+                        Ok(()) => has_predefined_keys = true,
+                        Err(error) if error.is_transient() => {}
                         Err(error) => return Err(error),
-                        Ok(()) => true,
-                    };
+                    }
+                }
                 return Ok(StartedKeystore {
                     store,
                     cluster: Some(cluster),

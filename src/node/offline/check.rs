@@ -58,15 +58,7 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         audit_log: audit_log::settings(&config).map(|audit| audit.file.path),
     };
 
-    let copy_warning = config
-        .cluster
-        .as_ref()
-        .map(|cluster| &cluster.root_keys)
-        .and_then(|source| {
-            // A pipe can be read only once.
-            let file = source.file().filter(|file| file.is_file())?;
-            plain_copy_warning(file, &read_protections(source).ok()?)
-        });
+    let copy_warning = plain_root_key_warning(&config);
 
     let mut findings = match check_config(config, address).await {
         Ok(findings) => findings,
@@ -78,6 +70,17 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
     findings.warnings.extend(files.warnings());
     findings.warnings.extend(copy_warning);
     Ok(findings)
+}
+
+/// Returns a warning if a file beside the root key file has a protected root key in plain text.
+fn plain_root_key_warning(config: &Config) -> Option<String> {
+    let source = &config.cluster.as_ref()?.root_keys;
+    let file = source.file()?;
+    // Leave a pipe alone: it can be read only once, and a later check needs its content.
+    if !file.is_file() {
+        return None;
+    }
+    plain_copy_warning(file, &read_protections(source).ok()?)
 }
 
 /// Removes the audit log and the snapshots from `config` if their `folders` hang. A server starts
@@ -158,6 +161,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         }));
     }
 
+    // Collect the opened keystores, so that they are closed even if a check fails.
     let is_migrating = config.migrate.is_some();
     let mut open_stores = Vec::new();
     let keystore_checks = async {
@@ -180,20 +184,8 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         )
         .await?;
 
-        match open_stores.as_slice() {
-            _ if config.allow_missing_keys => {}
-            [from, to] => check_pair(&**from, &**to).await?,
-            // In a migration this is the old keystore, because the directory of the new one doesn't
-            // exist yet.
-            [store] => match check_in_use(&**store).await {
-                Err(error) if error.is_access_denied() => findings.unchecked.push(
-                    "whether a migration is unfinished, because the keystore denies access to its \
-                     markers"
-                        .to_owned(),
-                ),
-                result => result?,
-            },
-            _ => {}
+        if !config.allow_missing_keys {
+            check_migration_state(&open_stores, &mut findings).await?;
         }
         Ok::<_, NodeError>(())
     };
@@ -211,6 +203,28 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
     }
 
     result.map(|()| findings)
+}
+
+/// Checks that no unfinished or finished migration forbids serving the `open_stores`. These are the
+/// configured keystores that exist, with the old keystore of a migration first.
+async fn check_migration_state(
+    open_stores: &[Arc<dyn KeyStore>],
+    findings: &mut Findings,
+) -> Result<(), NodeError> {
+    match open_stores {
+        [from, to] => check_pair(&**from, &**to).await?,
+        // There is no migration, or the directory of its new keystore doesn't exist yet.
+        [store] => match check_in_use(&**store).await {
+            Err(error) if error.is_access_denied() => findings.unchecked.push(
+                "whether a migration is unfinished, because the keystore denies access to its \
+                 markers"
+                    .to_owned(),
+            ),
+            result => result?,
+        },
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Adds a warning if scheduled snapshots can't be written. The server starts anyway.
@@ -257,12 +271,12 @@ fn check_data_directory(path: &Path) -> Result<(), DirError> {
 
 /// Opens the keystore configured in `section`, and checks this server's permissions on it.
 ///
-/// Adds the keystore to `open_stores`, unless a start would have to create it. With `clients`, also
-/// checks the key used for AWS KMS clients.
+/// Adds the keystore to `open_stores`, unless a start would have to create it. With `creator`, also
+/// checks the predefined key that is used for AWS KMS clients.
 async fn check_keystore(
     section: &str,
     config: KeystoreConfig,
-    clients: Option<&KeyCreationSettings>,
+    creator: Option<&KeyCreationSettings>,
     open_stores: &mut Vec<Arc<dyn KeyStore>>,
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
@@ -279,7 +293,7 @@ async fn check_keystore(
 
         if !directory.exists() && section == MIGRATE_FROM {
             // A missing source directory is an error, because the server doesn't create it for a
-            // migration.
+            // migration. `open_existing` fails with the message that a start would show.
             return open::open_existing(config)
                 .await
                 .map(drop)
@@ -314,7 +328,7 @@ async fn check_keystore(
     let store = open::open(config).await?;
     open_stores.push(Arc::clone(&store));
     check_keystore_access(section, &*store, findings).await?;
-    if let Some(creator) = clients {
+    if let Some(creator) = creator {
         let warning = clients_key_warning(&*store, creator).await;
         findings.warnings.extend(warning);
     }
@@ -331,7 +345,7 @@ async fn check_keystore_access(
     if let Some(central) = store.central() {
         central.check_servers().await;
         central.server_problems().into_iter().for_each(&mut warn);
-        // The application of a sidecar may not need the permissions that are checked below.
+        // A sidecar has the rights of its application, which may not need those checked below.
         if central.is_sidecar() {
             return Ok(());
         }

@@ -1,4 +1,7 @@
 //! Inspects the data directory of a stopped node, and moves that of a former member aside.
+//!
+//! A directory `data` is moved to `data.removed`. Later ones become `data.removed-2`,
+//! `data.removed-3`, and so on.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -80,7 +83,8 @@ impl LockedDirectory {
         self,
         cluster_id: &str,
     ) -> Result<Result<PathBuf, ForeignData>, DataDirectoryError> {
-        // The database takes the lock itself while it is open.
+        // `check_cluster` opens the database, which takes the lock itself. Release the lock for
+        // that time.
         let Self { path, lock } = self;
         drop(lock);
         let cluster_check = check_cluster(&path, cluster_id).await;
@@ -146,6 +150,8 @@ fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
     let mut paths = BTreeMap::new();
     for entry in std::fs::read_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)? {
         let other = entry?.path();
+        // Guess the number from the end of the name, where the first path has none. Then rebuild
+        // the path from that number, to rule out unrelated entries.
         let number = other
             .to_string_lossy()
             .rsplit('-')

@@ -1,4 +1,7 @@
 //! `kes cluster recover`: inspects a stopped node, or makes it the only voter of its cluster.
+//!
+//! Every mode copies the data directory, and recovers the copy. The modes differ in their safety
+//! checks, and in what happens to the copy afterwards, see [`CopyOutcome`].
 
 use std::collections::BTreeSet;
 use std::io::BufWriter;
@@ -16,7 +19,7 @@ use keswick_raft::{
     recover_node,
 };
 use keswick_state_machine::State;
-use keswick_storage::{DataDirCopy, NodeId, OpenError, Storage};
+use keswick_storage::{DataDirCopy, NodeId, OpenError, PreparedTakeover, Storage};
 
 use crate::cluster::PreparedCluster;
 use crate::error::NodeError;
@@ -45,6 +48,49 @@ pub enum RecoveryMode {
         /// Whether to stop after the checks.
         is_dry_run: bool,
     },
+}
+
+impl RecoveryMode {
+    /// Returns the members that stay in the cluster.
+    fn survivors(&self) -> Survivors {
+        match self {
+            Self::Takeover { site, .. } => Survivors::Site(site.clone()),
+            Self::Inspect | Self::SingleNode | Self::ForceSingleNode => Survivors::Alone,
+        }
+    }
+
+    /// Returns whether the data directory must stay unchanged.
+    fn is_read_only(&self) -> bool {
+        match self {
+            Self::Inspect => true,
+            Self::Takeover { is_dry_run, .. } => *is_dry_run,
+            Self::SingleNode | Self::ForceSingleNode => false,
+        }
+    }
+}
+
+/// What happens to the recovered copy of the data directory.
+enum CopyOutcome {
+    /// The copy is removed, and the node stays as it was.
+    Discard,
+    /// The copy replaces the node's data.
+    ReplaceOriginal,
+    /// The copy is removed, and the node carries out this takeover at its next start.
+    PrepareTakeover(PreparedTakeover),
+}
+
+impl CopyOutcome {
+    /// Returns the new path of the original database, if the copy has replaced it. Blocks.
+    fn apply(self, copy: DataDirCopy) -> Result<Option<PathBuf>, NodeError> {
+        match self {
+            Self::Discard => copy.discard().map(|()| None).map_err(recovery_error),
+            Self::ReplaceOriginal => copy.replace_original().map(Some).map_err(recovery_error),
+            Self::PrepareTakeover(takeover) => copy
+                .prepare(&takeover)
+                .map(|()| None)
+                .map_err(recovery_error),
+        }
+    }
 }
 
 /// A stopped node and the state that it has (or would have) after being recovered as the only
@@ -116,12 +162,8 @@ pub async fn recover(
         .await?;
     let seeds = join_secrets.authority_seeds(&keyring);
 
-    let (survivors, is_read_only) = match &recovery {
-        RecoveryMode::Takeover {
-            site, is_dry_run, ..
-        } => (Survivors::Site(site.clone()), *is_dry_run),
-        other => (Survivors::Alone, *other == RecoveryMode::Inspect),
-    };
+    let survivors = recovery.survivors();
+    let is_read_only = recovery.is_read_only();
     let (copy, file_damage) = blocking(move || {
         let result = if is_read_only {
             DataDirCopy::create_for_reading(&data_directory)
@@ -166,6 +208,7 @@ pub async fn recover(
         }
 
         if let RecoveryMode::Takeover { site, force, .. } = &recovery {
+            // The outer error is a failure, and the inner one an objection to the takeover.
             let takeover = remains
                 .prepare_takeover(site.clone(), *force, &access)
                 .await
@@ -180,27 +223,31 @@ pub async fn recover(
     // Keep an error for later, because the copy must be discarded first.
     let recovery_result = recover_copy.await;
 
-    let other_database = copy.renewal_database().filter(|_| !damage.is_empty());
-    damage.extend(other_database.as_deref().map(describe_other_database));
+    // If the database is damaged, point to a second one that may be intact.
+    if let Some(other_database) = copy.renewal_database()
+        && !damage.is_empty()
+    {
+        damage.push(describe_other_database(&other_database));
+    }
     let written = copy.original_modified_time().map(Timestamp::from);
 
+    // A recovery leaves a node without other members, which has excluded the former ones.
+    let is_already_recovered = recovery_result
+        .as_ref()
+        .is_ok_and(|(_, remains, state)| remains.others.is_empty() && state.excludes_any());
     let is_repeated = recovery == RecoveryMode::SingleNode
         && !copy.has_left_cluster()
         && damage.is_empty()
-        && recovery_result
-            .as_ref()
-            .is_ok_and(|(_, remains, state)| remains.others.is_empty() && state.excludes_any());
-    let changes_node = recovery_result.is_ok() && !is_read_only && !is_repeated;
+        && is_already_recovered;
 
-    let replaced_database = blocking(move || match (changes_node, prepared_takeover) {
-        (true, Some(takeover)) => copy
-            .prepare(&takeover)
-            .map(|()| None)
-            .map_err(recovery_error),
-        (true, None) => copy.replace_original().map(Some).map_err(recovery_error),
-        (false, _) => copy.discard().map(|()| None).map_err(recovery_error),
-    })
-    .await;
+    let outcome = if recovery_result.is_err() || is_read_only || is_repeated {
+        CopyOutcome::Discard
+    } else if let Some(takeover) = prepared_takeover {
+        CopyOutcome::PrepareTakeover(takeover)
+    } else {
+        CopyOutcome::ReplaceOriginal
+    };
+    let replaced_database = blocking(move || outcome.apply(copy)).await;
 
     let (id, remains, state) = recovery_result?;
     Ok(RecoveryPreview {

@@ -146,6 +146,7 @@ impl RootKeySettings {
             wrapped = wrapped.with_shares(shares.clone());
         }
 
+        // Warn of services that had wrapped the key or are configured, but are not in the result.
         let configured = self.services.names();
         let mut omitted_services = lines_of_key
             .iter()
@@ -164,9 +165,9 @@ impl RootKeySettings {
             ));
         }
 
-        if let Some(current) = installed_keys
-            .first()
-            .filter(|line| line.shares().is_some() && wrapped.shares().is_none())
+        if let Some(current) = installed_keys.first()
+            && current.shares().is_some()
+            && wrapped.shares().is_none()
         {
             warnings.push(format!(
                 "the node's root key {} has key shares, but root key {id} has none; to keep that \

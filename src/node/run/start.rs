@@ -1,4 +1,12 @@
 //! Starts the actors of a node, layer by layer.
+//!
+//! [`Node::start`] brings up the keystore or cluster, the audit log, authorization, the keystore
+//! gateway, the key cache, and last the HTTPS server. The first step can be *blocked* for a long
+//! time, such as by an unavailable keystore or by missing key shares. A temporary server without
+//! keys then responds to clients until the keystore is ready.
+//!
+//! A parameter `watch` creates the guard for a named component. The guard stops the node if that
+//! component dies.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -123,6 +131,7 @@ struct StartupWait {
     key_holders: KeyShareCollector,
     /// Last error of an unavailable keystore.
     problem: Published<Option<String>>,
+    /// Notified each time that the keystore is found to be unavailable.
     is_waiting: Notify,
 }
 

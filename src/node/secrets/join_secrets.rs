@@ -122,10 +122,12 @@ pub(crate) async fn monitor(
             kind: SharedSecretKind::JoinSecret,
             place: SharedSecretLocation::File(path),
         });
-        let check = move || {
-            JoinSecrets::read(&source?)
+        let check = move || match source {
+            Some(source) => JoinSecrets::read(&source)
                 .err()
-                .map(|error| error.to_string())
+                .map(|error| error.to_string()),
+            // The secrets are not in a file.
+            None => None,
         };
         // This fails when the runtime shuts down.
         let Ok(problem) = task::spawn_blocking(check).await else {
@@ -133,8 +135,10 @@ pub(crate) async fn monitor(
         };
 
         // Report only the second failure, because the file may be in the middle of being rewritten.
-        let is_repeated = std::mem::replace(&mut has_failed_before, problem.is_some());
-        availability.record_join_secret_problem(problem.filter(|_| is_repeated));
+        let has_failed = problem.is_some();
+        let reported_problem = if has_failed_before { problem } else { None };
+        availability.record_join_secret_problem(reported_problem);
+        has_failed_before = has_failed;
     }
 }
 

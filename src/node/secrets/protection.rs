@@ -1,5 +1,6 @@
 //! Describes what opens a root key: the file alone, unseal services, or key shares.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use keswick_crypto::at_rest::{RootKeyId, ShareSetMetadata, WrappedRootKey};
@@ -88,11 +89,8 @@ impl KeyProtection {
 
 /// Returns a warning if a root key has several lines in `keys`.
 pub(crate) fn repeated_key_warning(keys: &[KeyProtection]) -> Option<String> {
-    let (_, key) = keys.iter().enumerate().find(|(index, key)| {
-        keys[..*index]
-            .iter()
-            .any(|earlier| earlier.id() == key.id())
-    })?;
+    let mut seen_ids = BTreeSet::new();
+    let key = keys.iter().find(|key| !seen_ids.insert(key.id()))?;
     Some(format!(
         "root key {} has several lines in `cluster.root_key`: a start needs all of them, only the \
          last key shares count, and a plain line reveals the key",

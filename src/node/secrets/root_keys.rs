@@ -1,4 +1,8 @@
 //! Opens a node's configured root keys, with unseal services or key shares if necessary.
+//!
+//! A line of the configuration is either a plain root key or a *wrapped* one. A wrapped key is
+//! opened by an *unseal service*, which is an external service that has encrypted it, or rebuilt
+//! from *key shares*, which operators enter on the node.
 
 use std::path::PathBuf;
 
@@ -91,19 +95,7 @@ impl ConfiguredRootKeys {
                         UnwrapRetry::Once
                     };
 
-                    let result = match wrapped.shares() {
-                        Some(shares) => self.unlock(wrapped, shares, holders, retry_policy).await,
-                        None if retry_policy == UnwrapRetry::Once => {
-                            self.services.unwrap(wrapped).await
-                        }
-                        None => {
-                            let on_wait =
-                                || holders.record_wait_for("a service that unwraps the root key");
-                            self.services.unwrap_with_retries(wrapped, on_wait).await
-                        }
-                    };
-
-                    match result {
+                    match self.open_wrapped(wrapped, holders, retry_policy).await {
                         Ok(key) => keys.push(key),
                         Err(error) if is_needed => return Err(error),
                         Err(NodeError::SharesNeeded(problem)) => tracing::warn!(
@@ -113,6 +105,7 @@ impl ConfiguredRootKeys {
                         Err(error) => tracing::warn!("{error}; the cluster does not use this key"),
                     }
                 }
+                // This placeholder stands for the keys in memory that no other line names.
                 RootKeyLine::InMemory => {
                     let unconfigured = loaded_keys
                         .iter()
@@ -138,6 +131,26 @@ impl ConfiguredRootKeys {
         })
     }
 
+    /// Opens a wrapped root key in any way that it supports.
+    async fn open_wrapped(
+        &self,
+        wrapped: &WrappedRootKey,
+        holders: &KeyShareCollector,
+        retry_policy: UnwrapRetry,
+    ) -> Result<RootKey, NodeError> {
+        if let Some(shares) = wrapped.shares() {
+            return self.unlock(wrapped, shares, holders, retry_policy).await;
+        }
+
+        match retry_policy {
+            UnwrapRetry::Once => self.services.unwrap(wrapped).await,
+            UnwrapRetry::UntilSuccess => {
+                let on_wait = || holders.record_wait_for("a service that unwraps the root key");
+                self.services.unwrap_with_retries(wrapped, on_wait).await
+            }
+        }
+    }
+
     /// Unlocks a wrapped root key with an unseal service or with key shares, whichever succeeds
     /// first.
     async fn unlock(
@@ -153,7 +166,8 @@ impl ConfiguredRootKeys {
         }
 
         let has_service = self.services.has_service_for(wrapped);
-        let problem = if has_service {
+        // The start of the message "… needs 2 of its 3 key shares".
+        let subject = if has_service {
             match self.services.unwrap(wrapped).await {
                 Ok(key) => {
                     holders.mark_available(&key);
@@ -167,7 +181,7 @@ impl ConfiguredRootKeys {
 
         let required = shares.threshold();
         let count = shares.count();
-        let problem = format!("{problem} needs {required} of its {count} key shares");
+        let problem = format!("{subject} needs {required} of its {count} key shares");
         if retry_policy == UnwrapRetry::Once {
             return Err(NodeError::SharesNeeded(problem));
         }

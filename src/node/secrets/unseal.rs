@@ -255,20 +255,22 @@ impl UnsealServices {
     /// Returns the IDs of the root keys without which no service can unwrap `wrapped`, as far as
     /// the services have reported them.
     pub(crate) fn required_root_keys(&self, wrapped: &WrappedRootKey) -> Vec<RootKeyId> {
+        // Holders of key shares can unseal the node without any service.
+        if wrapped.shares().is_some() {
+            return Vec::new();
+        }
+
+        // One service is enough to unwrap the key, so a root key is required only if all need it.
         let services = self.all();
         let usable = services
             .iter()
             .filter(|(name, _)| wrapped.ciphertext_for(name).is_some());
-        let common = usable
+        usable
             .map(|(_, service)| service.required_root_keys())
             .reduce(|mut common, ids| {
                 common.retain(|id| ids.contains(id));
                 common
-            });
-
-        // Holders of key shares can unseal the node without any service.
-        common
-            .filter(|_| wrapped.shares().is_none())
+            })
             .unwrap_or_default()
     }
 

@@ -17,6 +17,12 @@ use crate::error::NodeError;
 /// part.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Levels of subdirectories that are searched in the data directory.
+const DATA_DIRECTORY_DEPTH: usize = 2;
+
+/// Search depth that skips all subdirectories.
+const NO_SUBDIRECTORIES: usize = 0;
+
 /// The files that a server opens for writing when it starts.
 pub(crate) struct WrittenFiles {
     /// The data directory of a cluster node.
@@ -32,7 +38,7 @@ impl WrittenFiles {
         let data = self.data.as_deref().and_then(|path| {
             denied_files_warning(
                 path,
-                &denied_files(path, system::check_writable, 2),
+                &denied_files(path, system::check_writable, DATA_DIRECTORY_DEPTH),
                 "write",
             )
         });
@@ -57,7 +63,7 @@ impl WrittenFiles {
         let path = self.audit_log.as_deref()?;
         let prefix = path.file_name()?.as_encoded_bytes();
         let has_prefix = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix);
-        let first = denied_files(parent_of(path), system::check_writable, 0)
+        let first = denied_files(parent_of(path), system::check_writable, NO_SUBDIRECTORIES)
             .into_iter()
             .find(|file| file.file_name().is_some_and(has_prefix))?;
 
@@ -75,7 +81,7 @@ impl WrittenFiles {
 pub(crate) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
     denied_files_warning(
         directory,
-        &denied_files(directory, system::check_readable, 0),
+        &denied_files(directory, system::check_readable, NO_SUBDIRECTORIES),
         "read",
     )
 }

@@ -1,5 +1,8 @@
-//! Tracks how long this node has supported its feature level, across restarts. The cluster raises
-//! its level only after a minimum time, see `raft::levels`.
+//! Tracks how long this node has supported its feature level, across restarts.
+//!
+//! Each release supports the features up to a numbered *feature level*. Once the cluster has raised
+//! its level, older releases can't be used anymore. The cluster therefore raises it only after a
+//! minimum time, in which an upgrade can still be rolled back, see `raft::levels`.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -52,8 +55,9 @@ fn read_at(path: &Path, now: SystemTime, directory: DirectoryState) -> Result<Du
     let level_since_creation = format!("{level}{SINCE_CREATION}");
     let stored = std::fs::read_to_string(path).ok();
     let is_since_creation = stored.as_ref() == Some(&level_since_creation);
+    let has_current_level = is_since_creation || stored.as_ref() == Some(&level);
 
-    if (is_since_creation || stored.as_ref() == Some(&level)) && !directory.was_downgraded {
+    if has_current_level && !directory.was_downgraded {
         if is_since_creation && directory.is_initial_member {
             return Ok(Duration::MAX);
         }
@@ -64,7 +68,10 @@ fn read_at(path: &Path, now: SystemTime, directory: DirectoryState) -> Result<Du
         return Ok(age.unwrap_or_default());
     }
 
-    let text = if directory.is_empty && (stored.is_none() || is_since_creation) {
+    // An empty database alone doesn't prove a new directory, because it may have been rebuilt after
+    // an upgrade. The file must also show no earlier use.
+    let is_new_directory = directory.is_empty && (stored.is_none() || is_since_creation);
+    let text = if is_new_directory {
         level_since_creation
     } else {
         level
@@ -113,10 +120,15 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join(FILE);
         let restart = || hours_after(&path, &[FOUNDER]);
+
+        // The first start writes the file, and later starts report its age.
         assert_eq!([restart(), restart(), restart()], [0, 1, 1].map(Some));
+
+        // Another level in the file resets the age, and so does a downgrade.
         std::fs::write(&path, "level 0\n").expect("written");
         assert_eq!([restart(), restart()], [0, 1].map(Some));
         assert_eq!(hours_after(&path, &[DOWNGRADED_FOUNDER]), Some(0));
+
         let unwritable = folder.path().join("none/file");
         assert!(read_at(&unwritable, SystemTime::now(), FOUNDER).is_err());
     }
@@ -124,9 +136,13 @@ mod tests {
     #[test]
     fn only_a_founder_that_never_ran_another_level_has_nothing_to_wait_for() {
         let joined = DirectoryState::default();
+        // Each case has the content of the file before the first start, the states at successive
+        // starts, and the expected result of `hours_after`.
         for (stored, starts, expected) in [
+            // A founder has nothing to wait for, even if it restarts before and after founding.
             (None, &[NEW, FOUNDER][..], None),
             (None, &[NEW, NEW, FOUNDER, FOUNDER], None),
+            // A node that has joined later waits, and so does a founder that was downgraded.
             (None, &[NEW, joined], Some(1)),
             (None, &[NEW, DOWNGRADED_FOUNDER, FOUNDER], Some(1)),
             // A database that was rebuilt after an upgrade is empty until the log is applied again.
@@ -135,6 +151,7 @@ mod tests {
                 &[NEW, FOUNDER],
                 Some(1),
             ),
+            // The cluster was founded with an older release.
             (
                 Some(format!("level 0\n{SINCE_CREATION}")),
                 &[FOUNDER, FOUNDER],
