@@ -1,5 +1,9 @@
 //! Validates a configuration and loads its resources before anything is changed, so that a mistake
 //! in it has no effect on a running node. A node also starts from such a prepared configuration.
+//!
+//! [`PreparedConfig`] is the result. It is built in two steps: [`NonKeystoreConfig`] loads what
+//! needs only local files, and then the keystore is opened. For a reload, [`AppliedSettings`]
+//! describes the running node.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -165,25 +169,8 @@ impl NonKeystoreConfig {
             );
         }
 
-        if let Some(cluster) = &config.cluster {
-            if cluster.migrate {
-                warnings.push(
-                    "remove `cluster.migrate` when the migration has ended: with it, a node that \
-                     has had no quorum for `cluster.stale_reads` reads no keys from the external \
-                     keystore"
-                        .to_owned(),
-                );
-            }
-
-            let has_external_keystore = !matches!(config.keystore, KeystoreConfig::Cluster);
-            if cluster.decrypts_without_quorum && has_external_keystore && !cluster.migrate {
-                warnings.push(
-                    "`cluster.without_quorum` has no effect with an external keystore, whose keys \
-                     need no quorum"
-                        .to_owned(),
-                );
-            }
-
+        warnings.extend(cluster_setting_warning(config).map(str::to_owned));
+        if config.cluster.is_some() {
             warnings.extend(policies::implied_rights_warnings(
                 policies.configured_policies(),
             ));
@@ -249,12 +236,15 @@ impl PreparedConfig {
         started_at: Timestamp,
         applied: Option<&AppliedSettings>,
     ) -> Result<Self, NodeError> {
+        // At startup, a notice logs what the node waits for if the notice isn't dropped in time.
         let notice_at_start = |awaited| applied.is_none().then(|| SlowStepNotice::new(awaited));
         let notice =
             notice_at_start("the TLS files, the root key or another file of the configuration");
 
         let mut tls_settings = TlsSettings::from_config(&config);
         let other_addresses = routes::checked_addresses(&config)?;
+        // A reload can't change the listen addresses. If they differ, the ports in use must keep
+        // admitting the clients without a certificate that they admit now.
         if let Some(applied) = applied
             && applied.other_addresses != other_addresses
             && let Some(applied_tls) = &applied.tls
@@ -272,6 +262,8 @@ impl PreparedConfig {
             warnings,
             sidecar_identity,
         } = NonKeystoreConfig::from_config(&config, &tls_settings, started_at)?;
+
+        // A reload must not switch a sidecar to another identity.
         let served_identity = applied.and_then(|applied| applied.sidecar_identity.as_ref());
         if let (Some(old), Some(new)) = (served_identity, &sidecar_identity)
             && old != new
@@ -313,8 +305,11 @@ impl PreparedConfig {
             allow_missing_keys,
             opening,
         );
+        let is_keystore_unchanged = applied.is_some_and(|applied| applied.keystore == fingerprints);
         let store = match store.await {
-            Err(error) if applied.is_some_and(|applied| applied.keystore == fingerprints) => {
+            // The node already uses this keystore, so the error doesn't make the configuration
+            // invalid. Keep the error for the step of the reload that switches the keystore.
+            Err(error) if is_keystore_unchanged => {
                 PreparedKeyLocation::Unavailable(Box::new(error))
             }
             store => store?,
@@ -417,6 +412,25 @@ impl PreparedConfig {
     /// Returns the kind and location of the keystore, for the startup banner.
     pub fn store_description(&self) -> StoreDescription {
         self.keystore.store.describe()
+    }
+}
+
+/// Returns a warning if the `cluster` section has a setting that should be removed.
+fn cluster_setting_warning(config: &Config) -> Option<&'static str> {
+    let cluster = config.cluster.as_ref()?;
+    let has_external_keystore = !matches!(config.keystore, KeystoreConfig::Cluster);
+    if cluster.migrate {
+        Some(
+            "remove `cluster.migrate` when the migration has ended: with it, a node that has had \
+             no quorum for `cluster.stale_reads` reads no keys from the external keystore",
+        )
+    } else if cluster.decrypts_without_quorum && has_external_keystore {
+        Some(
+            "`cluster.without_quorum` has no effect with an external keystore, whose keys need no \
+             quorum",
+        )
+    } else {
+        None
     }
 }
 

@@ -26,7 +26,7 @@ use crate::{logins, policies, routes};
 /// How often a server looks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of checks after which a server looks for plain copies of its root key again.
+/// Number of checks between two searches for an unprotected (plain) copy of a protected root key.
 const CHECKS_PER_SEARCH: u32 = 60;
 
 const INVALID_CONFIG: &str = "its configuration file is missing or invalid";
@@ -35,6 +35,7 @@ const INVALID_CONFIG: &str = "its configuration file is missing or invalid";
 struct FileCheck {
     /// The configuration file, and the files that it names.
     files: Vec<WatchedFiles>,
+    /// Why the server would not start with these files, or `None` if they are valid.
     problem: Option<&'static str>,
     /// The configured root keys, or `None` if they were not read.
     root_keys: Option<Vec<KeyProtection>>,
@@ -53,23 +54,24 @@ struct FileCheck {
 /// Keeps `health` up to date for the configuration file at `path`. `raft` is `None` for a
 /// standalone server.
 pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc<ConfigHealth>) {
-    let mut last: Option<FileCheck> = None;
+    let mut previous: Option<FileCheck> = None;
     for round in (0..CHECKS_PER_SEARCH).cycle() {
+        // Wait for the next interval, unless a diagnosis requests a check before that.
         let request = tokio::time::timeout(CHECK_INTERVAL, health.until_check_is_requested());
-        let is_search_due = request.await.is_ok() || round == 0;
+        let was_requested = request.await.is_ok();
+        let is_search_due = was_requested || round == 0;
 
         let path = path.clone();
-        let check = move || {
-            let unchanged = last.take_if(FileCheck::is_current);
-            let mut check = unchanged.unwrap_or_else(|| FileCheck::run(&path));
+        let run_check = move || {
+            let still_valid = previous.take_if(FileCheck::is_current);
+            let mut check = still_valid.unwrap_or_else(|| FileCheck::run(&path));
             if is_search_due {
-                let keys = check.root_key_file.as_ref().zip(check.root_keys.as_ref());
-                check.plain_copy = keys.and_then(|(file, keys)| plain_copy_warning(file, keys));
+                check.plain_copy = check.search_plain_copy();
             }
             check
         };
         // This fails when the runtime shuts down.
-        let Ok(check) = task::spawn_blocking(check).await else {
+        let Ok(check) = task::spawn_blocking(run_check).await else {
             return;
         };
 
@@ -77,13 +79,16 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
         let used_ids = raft.as_ref().map(used_root_keys).unwrap_or_default();
         let problem = problem.or_else(|| check.unavailable_root_key(&used_ids));
         health.update(|facts| {
-            facts.secrets = check.secrets(&used_ids).filter(|_| problem.is_none());
+            facts.secrets = match problem {
+                None => check.secrets(&used_ids),
+                Some(_) => None,
+            };
             facts.restart_problem = problem;
             facts.cluster_id = check.cluster_id.clone();
             facts.grants_key_access = check.grants_key_access;
         });
 
-        last = Some(check);
+        previous = Some(check);
     }
 }
 
@@ -110,8 +115,13 @@ impl FileCheck {
         !self.files.iter_mut().any(WatchedFiles::take_change)
     }
 
-    /// Starts watching `paths`, and returns whether they can be read again. Reading a pipe could
-    /// block forever.
+    /// Returns a warning if a protected root key also exists as a plain copy. Blocks.
+    fn search_plain_copy(&self) -> Option<String> {
+        plain_copy_warning(self.root_key_file.as_deref()?, self.root_keys.as_deref()?)
+    }
+
+    /// Starts watching `paths`, and returns whether they can be read again. That is false if one of
+    /// them is a special file such as a pipe, whose read could block forever.
     fn watch(&mut self, paths: Vec<PathBuf>) -> bool {
         let can_read_again = paths
             .iter()
@@ -121,8 +131,11 @@ impl FileCheck {
         can_read_again
     }
 
+    /// Loads the files as a start would, and records their contents in `self`. Fails with the first
+    /// problem. Stops without a problem at files that can't be read again.
     fn read_files(&mut self, path: &Path) -> Result<(), &'static str> {
-        if !self.watch(vec![path.to_owned()]) {
+        let can_read_config = self.watch(vec![path.to_owned()]);
+        if !can_read_config {
             return Ok(());
         }
 
@@ -135,7 +148,8 @@ impl FileCheck {
         policies::from_config(&config, Timestamp::now()).map_err(|_| INVALID_CONFIG)?;
         routes::checked_addresses(&config).map_err(|_| INVALID_CONFIG)?;
 
-        if !self.watch(named_files(&config)) {
+        let can_read_named_files = self.watch(named_files(&config));
+        if !can_read_named_files {
             return Ok(());
         }
 
@@ -175,8 +189,8 @@ impl FileCheck {
         Ok(())
     }
 
-    /// Returns a message if the files lack one of the root keys `used_ids`, or any way to open a
-    /// key that a start needs.
+    /// Returns a message if a start would lack a root key: either one of `used_ids` is not
+    /// configured, or a key that the start needs can't be opened with the unseal services.
     fn unavailable_root_key(&self, used_ids: &[RootKeyId]) -> Option<String> {
         let configured = self.root_keys.as_ref()?;
         if let Some(missing) = used_ids
@@ -188,6 +202,7 @@ impl FileCheck {
             ));
         }
 
+        // A start needs the keys that the cluster uses, and the first configured key.
         let unusable = configured
             .iter()
             .filter(|key| used_ids.contains(&key.id()))

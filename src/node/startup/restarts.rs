@@ -29,26 +29,13 @@ impl RestartRecord {
     pub(crate) async fn record_start(data: &Path) -> Self {
         let path = data.join(FILE);
         let stored = tokio::fs::read(&path).await.unwrap_or_default();
-        let history = serde_json::from_slice(&stored).map(|mut history: RestartHistory| {
-            let now = Timestamp::now().seconds;
-            history.times.push(now);
-            if !history.crashed {
-                history.after_shutdown.push(now);
-            }
-
-            history
-                .times
-                .drain(..history.times.len().saturating_sub(RESTARTS_MAX));
-            history
-                .after_shutdown
-                .retain(|at| history.times.contains(at));
-            history
-        });
-
-        let record = Self {
-            path,
-            history: history.unwrap_or_default(),
+        let history = match serde_json::from_slice(&stored) {
+            Ok(history) => with_restart(history, Timestamp::now().seconds),
+            // This is the first start, which is not a restart.
+            Err(_) => RestartHistory::default(),
         };
+
+        let record = Self { path, history };
         if record.history.crashed {
             tracing::warn!(
                 "the previous run of this node ended without a shutdown: it was killed, failed or \
@@ -66,6 +53,7 @@ impl RestartRecord {
         self.write(false).await;
     }
 
+    /// Stores the history. The next start reads `crashed` as the way in which this run has ended.
     async fn write(&self, crashed: bool) {
         let path = self.path.clone();
         let history = RestartHistory {
@@ -78,4 +66,20 @@ impl RestartRecord {
         // Ignore errors: the storage reports a full or failing disk.
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, write).await;
     }
+}
+
+/// Adds a restart at the Unix time `now` to `history`, and drops the restarts before the latest
+/// [`RESTARTS_MAX`].
+fn with_restart(mut history: RestartHistory, now: i64) -> RestartHistory {
+    history.times.push(now);
+    if !history.crashed {
+        history.after_shutdown.push(now);
+    }
+
+    let excess = history.times.len().saturating_sub(RESTARTS_MAX);
+    history.times.drain(..excess);
+    history
+        .after_shutdown
+        .retain(|at| history.times.contains(at));
+    history
 }

@@ -1,4 +1,7 @@
 //! Keeps a sidecar from using the files of two identities.
+//!
+//! A sidecar is a server that runs next to one application, and uses a central server as its
+//! keystore. The identity with which it logs in there must be the one that its policy admits.
 
 use keswick_base::identity::Identity;
 use keswick_config::{Config, KeystoreConfig};
@@ -21,9 +24,10 @@ pub(super) fn identity(config: &Config) -> Result<Option<Identity>, NodeError> {
         .policies
         .iter()
         .find(|policy| policy.name == APPLICATION_POLICY);
-    if policy.is_none_or(|policy| policy.identities.contains(&identity)) {
-        Ok(Some(identity))
-    } else {
-        Err(NodeError::MixedSidecarFiles)
+    if let Some(policy) = policy
+        && !policy.identities.contains(&identity)
+    {
+        return Err(NodeError::MixedSidecarFiles);
     }
+    Ok(Some(identity))
 }
