@@ -77,6 +77,7 @@ async fn run_with_timeout<T>(
              hand"
         );
     }
+    // Let the SDK collect the exit status of the killed process.
     drop(timeout(EXIT_TIMEOUT, lookup).await);
 
     Err(RemoteError::TimedOut {
@@ -93,8 +94,10 @@ async fn look_up(region: Region) -> Result<Credentials, RemoteError> {
     let has_endpoint = variable("AWS_ENDPOINT_URL")
         .or(variable("AWS_ENDPOINT_URL_STS"))
         .is_some();
-    let endpoint_flag =
-        |name| variable(name).map(|value| !has_endpoint && value.eq_ignore_ascii_case("true"));
+    let endpoint_flag = |name| {
+        let is_requested = variable(name)?.eq_ignore_ascii_case("true");
+        Some(is_requested && !has_endpoint)
+    };
     let config = ProviderConfig::default()
         .with_http_client(http.clone())
         .with_region(Some(region))
@@ -199,19 +202,17 @@ fn lookup_error(
             CredentialsError::CredentialsNotLoaded(_) | CredentialsError::InvalidConfiguration(_),
             _,
         ) => RemoteError::Unusable(format!("no AWS credentials: {reason}")),
-        (_, Some(Ok(status @ 400..))) => RemoteError::Refused {
-            what: "failed to get AWS credentials".to_owned(),
-            // STS reports these temporary errors with status 400.
-            status: if ["Throttling", "IDPCommunicationError"]
-                .iter()
-                .any(|code| reason.contains(code))
-            {
-                429
-            } else {
-                *status
-            },
-            message: reason,
-        },
+        (_, Some(Ok(status @ 400..))) => {
+            // STS reports these temporary errors with status 400. Report them as 429, which counts
+            // as an outage instead of a denial.
+            let is_temporary =
+                reason.contains("Throttling") || reason.contains("IDPCommunicationError");
+            RemoteError::Refused {
+                what: "failed to get AWS credentials".to_owned(),
+                status: if is_temporary { 429 } else { *status },
+                message: reason,
+            }
+        }
         _ => RemoteError::Connect {
             origin,
             reason: Cause {
@@ -265,23 +266,22 @@ mod tests {
     fn a_process_that_hangs_is_killed_and_those_of_other_threads_are_not() {
         let sleep = || Command::new("sleep").arg("60").spawn().expect("a process");
         let mut other = sleep();
+
+        // This thread stands for a lookup whose `credential_process` hangs.
         let lookup = std::thread::spawn(move || {
-            let (mut hanging, runtime) = (
-                sleep(),
-                tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .build(),
-            );
-            let result = runtime.expect("a runtime").block_on(run_with_timeout(
-                Duration::ZERO,
-                std::future::pending::<Result<(), _>>(),
-            ));
-            (result.is_err(), hanging.wait().expect("a status").signal())
+            let mut hanging = sleep();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .expect("a runtime");
+            let endless_lookup = std::future::pending::<Result<(), _>>();
+            let result = runtime.block_on(run_with_timeout(Duration::ZERO, endless_lookup));
+            (result, hanging.wait().expect("a status"))
         });
-        assert_eq!(
-            lookup.join().expect("a result"),
-            (true, Some(Signal::KILL.as_raw()))
-        );
+        let (result, exit_status) = lookup.join().expect("a result");
+        assert!(result.is_err());
+        assert_eq!(exit_status.signal(), Some(Signal::KILL.as_raw()));
+
         assert!(other.try_wait().expect("a process").is_none());
         other.kill().and_then(|()| other.wait()).expect("killed");
     }

@@ -275,11 +275,13 @@ impl RemoteStore for AwsStore {
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        // Read first, because a forced deletion also succeeds for a secret that doesn't exist.
-        // Delete in any case, because the read may be denied, or miss a new secret.
+        // A forced deletion also succeeds for a secret that doesn't exist, so only a read shows
+        // whether to report `NotFound`. Send the deletion even if the read finds nothing or is
+        // denied: a read may miss a new secret, and a deletion needs no permission to read.
         let is_absent = match self.value(name).await {
             Err(error) if error.is_transient() => return Err(error),
-            result => matches!(result, Err(StoreError::NotFound)),
+            Err(StoreError::NotFound) => true,
+            Ok(_) | Err(_) => false,
         };
 
         let body = DeleteSecret {

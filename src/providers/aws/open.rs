@@ -15,8 +15,8 @@ use super::{AwsSettings, AwsStore};
 
 /// How long key creation waits for AWS to finish deleting an earlier key with the same name.
 ///
-/// The deletion can take two minutes. The wait must still be shorter than `CLAIM_LEASE`, or the
-/// lock on the key name would expire and another node would take over.
+/// The deletion can take two minutes. The wait must still be shorter than `CLAIM_LEASE`, the time
+/// for which a cluster node may lock a key name, or another node would take over the name.
 const AWS_DELETION_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Pause before a missing key is requested again, because another node may have just created it.

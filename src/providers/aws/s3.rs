@@ -1,4 +1,6 @@
-//! A folder in an S3 bucket. Requests use path-style URLs.
+//! Lists, reads, writes and deletes the objects in one folder of an S3 bucket, which holds
+//! snapshots. Requests use path-style URLs. The signing and parsing helpers at the end are shared
+//! with the `inspection` module.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +39,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 /// `kes cluster snapshot save` to continue its download.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// Pause after the client's own quick retries have failed. Each further pause is twice as long.
-const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Delay after the HTTP client's own quick retries have failed. It doubles with each retry.
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Maximum number of pages in a listing. A page has up to 1,000 objects.
 const PAGES_MAX: usize = 100;
@@ -53,7 +55,8 @@ pub(super) const ENCRYPTION_KEY: HeaderName =
 pub struct S3Bucket {
     settings: AwsSettings,
     endpoint: Url,
-    /// Whether the endpoint belongs to AWS, whose keys never come from this KMS.
+    /// Whether the endpoint belongs to AWS. Unlike other stores, AWS never encrypts objects with a
+    /// key from this key management server.
     is_aws: bool,
     bucket: String,
     /// Prefix of all keys. It is empty, or ends with a slash.
@@ -151,18 +154,19 @@ impl S3Bucket {
         };
 
         let deadline = Instant::now() + RETRY_TIME_MAX;
-        let mut pause = FIRST_RETRY_PAUSE;
+        let mut backoff = FIRST_BACKOFF;
+        let mut has_retried = false;
         loop {
             let response = session.call(send).await?;
-            // Always repeat once, because a store may take all of the time to report a timeout.
-            let has_retried = pause > FIRST_RETRY_PAUSE;
-            let is_out_of_time = has_retried && Instant::now() + pause > deadline;
+            // Always retry once, because a store may need until the deadline to report a timeout.
+            let is_out_of_time = has_retried && Instant::now() + backoff > deadline;
             if !is_temporary_error(&response) || is_out_of_time {
                 return Ok(response);
             }
 
-            sleep(with_jitter(pause, 0.25)).await;
-            pause = next_pause(pause, RETRY_TIME_MAX);
+            sleep(with_jitter(backoff, 0.25)).await;
+            backoff = next_pause(backoff, RETRY_TIME_MAX);
+            has_retried = true;
         }
     }
 
@@ -182,11 +186,13 @@ impl S3Bucket {
         check_success(response.await?, "write an object")
     }
 
+    /// Returns whether the object in `response` may depend on a key of this key management server.
     fn encryption_of(&self, response: &RemoteResponse) -> ObjectEncryption {
+        if self.is_aws || !response.headers.contains_key(ENCRYPTION) {
+            return ObjectEncryption::Independent;
+        }
+
         match header(response, &ENCRYPTION_KEY) {
-            _ if self.is_aws || !response.headers.contains_key(ENCRYPTION) => {
-                ObjectEncryption::Independent
-            }
             Some(id) => ObjectEncryption::Key(key_name(id)),
             None => ObjectEncryption::UnknownKey,
         }
@@ -244,6 +250,7 @@ impl Bucket for S3Bucket {
             let object_bytes = match response.status {
                 404 if code.as_deref() == Some("NoSuchKey") => return Ok(None),
                 200 if offset == 0 => response.body.len() as u64,
+                // The header has the form `bytes FIRST-LAST/TOTAL`.
                 206 => header(&response, &CONTENT_RANGE)
                     .and_then(|range| range.strip_prefix(&format!("bytes {offset}-")))
                     .and_then(|rest| rest.split_once('/')?.1.parse().ok())
@@ -405,10 +412,14 @@ fn explain(response: &RemoteResponse) -> Option<String> {
     let message = xml::field(&response.body, "Error", "Message");
 
     // Garage names the region only in the body, and Google gives the cause in `Details`.
-    let region = header(response, &BUCKET_REGION)
-        .map(str::to_owned)
-        .or_else(|| xml::field(&response.body, "Error", "Region"))
-        .filter(|_| matches!(response.status, 301 | 307 | 400));
+    let may_be_wrong_region = matches!(response.status, 301 | 307 | 400);
+    let region = if may_be_wrong_region {
+        header(response, &BUCKET_REGION)
+            .map(str::to_owned)
+            .or_else(|| xml::field(&response.body, "Error", "Region"))
+    } else {
+        None
+    };
     let region = region.map(|region| format!(" (the bucket is in the region {region})"));
     let details = xml::field(&response.body, "Error", "Details").map(|text| format!(" ({text})"));
 

@@ -47,6 +47,7 @@ pub(super) struct State {
     read_quota: Quota,
     /// Time until listings show a new secret.
     listing_lag: Delay,
+    /// Names of all secrets that `DeleteSecret` has been called for.
     deleted: Vec<String>,
 }
 
@@ -123,12 +124,13 @@ impl State {
     }
 
     fn handle_request(&mut self, request: &FakeRequest) -> FakeResponse {
-        let Some(target) = request
-            .header("x-amz-target")
-            .filter(|_| request.has_content_type("application/x-amz-json-1.1"))
-        else {
+        let Some(target) = request.header("x-amz-target") else {
             return FakeResponse::empty(404);
         };
+        if !request.has_content_type("application/x-amz-json-1.1") {
+            return FakeResponse::empty(404);
+        }
+
         if request.header("x-amz-security-token") != self.session_token {
             return error(
                 400,
@@ -139,6 +141,7 @@ impl State {
         if let Err(refusal) = check_signature(request) {
             return refusal;
         }
+
         let operation = target.trim_start_matches("secretsmanager.");
         if self.forbidden.contains(&operation) {
             let message = format!("User is not authorized to perform: secretsmanager:{operation}");
@@ -152,6 +155,7 @@ impl State {
         if quota_result.is_err() {
             return error(400, "ThrottlingException", "Rate exceeded");
         }
+
         let body = request.json();
         match operation {
             "CreateSecret" => self.create(&body),
@@ -197,15 +201,19 @@ impl State {
     /// Returns an error response if the named secret is being deleted. AWS uses two messages for
     /// this, so the fake alternates between `message` and the other one.
     fn being_deleted_response(&mut self, name: &str, message: &str) -> Option<FakeResponse> {
-        let has = |names: &[String]| names.iter().any(|other| other == name);
-        let is_slow = has(&self.deleted) && self.slow_deletions > 0;
-        self.slow_deletions -= usize::from(is_slow);
+        let contains_name = |names: &[String]| names.iter().any(|other| other == name);
+        let is_in_progress = contains_name(&self.deleted) && self.slow_deletions > 0;
+        if is_in_progress {
+            self.slow_deletions -= 1;
+        } else if !contains_name(&self.scheduled) {
+            return None;
+        }
+
         let message = match self.slow_deletions % 2 {
             0 => message,
             _ => "You can't perform this operation on the secret because it was deleted.",
         };
-        let is_being_deleted = is_slow || has(&self.scheduled);
-        is_being_deleted.then(|| error(400, "InvalidRequestException", message))
+        Some(error(400, "InvalidRequestException", message))
     }
 
     fn get(&mut self, name: &str) -> FakeResponse {
@@ -215,7 +223,7 @@ impl State {
             return refusal;
         }
         let misses_secret = self.missed_reads > 0;
-        self.missed_reads -= usize::from(misses_secret);
+        self.missed_reads = self.missed_reads.saturating_sub(1);
         match self.secrets.get(name) {
             Some(secret) if !misses_secret => FakeResponse::json(200, secret),
             _ => error(
@@ -246,12 +254,17 @@ impl State {
             .as_u64()
             .map_or(100, |max_results| max_results.min(100));
         let count = usize::try_from(count).expect("small");
+
         let is_listed = |name: &&String| {
             !self.unlisted.contains(&name.as_str()) && !self.listing_lag.is_pending(name)
         };
-        let being_deleted = self.deleted.iter().filter(|_| self.slow_deletions > 0);
-        let all_names: BTreeSet<&String> = self.secrets.keys().chain(being_deleted).collect();
+        let mut all_names: BTreeSet<&String> = self.secrets.keys().collect();
+        if self.slow_deletions > 0 {
+            // A secret is listed until its deletion has finished.
+            all_names.extend(&self.deleted);
+        }
         let listed: Vec<&String> = all_names.into_iter().filter(is_listed).collect();
+
         let names: Vec<&String> = listed.iter().copied().skip(start).take(count).collect();
         let description = "x".repeat(self.listed_bytes);
         let entries: Vec<Value> = names
@@ -284,6 +297,8 @@ fn check_signature(request: &FakeRequest) -> Result<(), FakeResponse> {
     let Some(scope) = scope.strip_prefix(&format!("{ACCESS}/")) else {
         return Err(refused("UnrecognizedClientException"));
     };
+
+    // Build the canonical request, and from it the string to sign.
     let headers: String = signed
         .split(';')
         .map(|name| format!("{name}:{}\n", request.header(name).unwrap_or_default()))
@@ -293,6 +308,8 @@ fn check_signature(request: &FakeRequest) -> Result<(), FakeResponse> {
     let date = request.header("x-amz-date").unwrap_or_default();
     let digest = hex::encode(Sha256::digest(canonical.as_bytes()));
     let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{digest}");
+
+    // Derive the signing key from the parts of the scope. The date starts with `YYYYMMDD`.
     let day = &date[..8];
     let parts = [day, REGION, "secretsmanager", "aws4_request"];
     let key = parts
@@ -300,6 +317,7 @@ fn check_signature(request: &FakeRequest) -> Result<(), FakeResponse> {
         .fold(format!("AWS4{SECRET}").into_bytes(), |key, part| {
             mac(&key, part)
         });
+
     if hex::encode(mac(&key, &to_sign)) == signature
         && scope == parts.join("/")
         && request.signs_aws_headers()

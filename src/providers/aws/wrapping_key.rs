@@ -20,6 +20,8 @@ pub struct AwsWrappingKey {
     api: Api,
     /// Key ID, ARN or alias.
     key: String,
+    /// The root keys that the service needs in order to start, if it is a Keswick cluster that
+    /// serves the AWS KMS API. A node uses them to detect that it depends on its own cluster.
     required: RequiredRootKeys,
 }
 

@@ -36,10 +36,15 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// Returns whether at least `count` items are not metadata entries.
+    /// Returns whether at least `count` items are keys, rather than this program's metadata.
     fn has_keys(&self, count: usize) -> bool {
+        // Skip parsing the IDs if there are too few items anyway.
+        if self.items.len() < count {
+            return false;
+        }
+
         let names = self.items.iter().filter_map(|item| name_in(&item.id));
-        self.items.len() >= count && names.filter(|name| !is_metadata_entry(name)).count() >= count
+        names.filter(|name| !is_metadata_entry(name)).count() >= count
     }
 }
 

@@ -52,6 +52,7 @@ impl Api {
         let now = listing.server_time.unwrap_or_else(Timestamp::now);
         tags.insert(DELETION_TAG.to_owned(), now.seconds.to_string());
 
+        // The empty last segment selects the latest version.
         let request = Request::new(Method::PATCH, path(["secrets", name.as_str(), ""]))
             .json(&SecretUpdate { tags })
             .map_err(|error| error.into_store(STORE))?;

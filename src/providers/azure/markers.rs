@@ -1,5 +1,6 @@
 //! Stores the markers of migrations, which must be written and removed repeatedly even if the vault
-//! has purge protection.
+//! has purge protection. A marker is an entry that says that the keys of a keystore are incomplete,
+//! or have moved to another keystore.
 //!
 //! A marker is normally a secret like a key. If a deleted marker can't be purged, its name stays
 //! reserved. The marker is then stored in a *spare* secret, which is never deleted: its newest
@@ -26,7 +27,8 @@ pub(super) fn is_marker(name: KeyName<'_>) -> bool {
     name == KeyName::INCOMPLETE || name == KeyName::MOVED
 }
 
-/// Returns the name of the spare secret of the marker `name`. Listings omit it, like the marker.
+/// Returns the name of the spare secret of the marker `name`. Like the marker's name, it ends in
+/// `-`, so that listings omit it and it can't collide with a key.
 fn spare_name(name: KeyName<'_>) -> String {
     format!("{name}spare-")
 }
@@ -58,6 +60,7 @@ impl AzureStore {
         }
 
         match self.create_first(name, value.clone()).await {
+            // Purge protection shows as a denied purge of the deleted marker.
             Err(error) if error.is_access_denied() => {
                 self.write_spare(name, rest::text_of(STORE, &value)?).await
             }
@@ -89,12 +92,15 @@ impl AzureStore {
             return Ok(None);
         };
 
-        let mut newest = None;
+        let mut newest: Option<(i64, &str)> = None;
         for item in &listing.items {
             let (Some(created), Some(id)) = (item.attributes.created, version_in(&item.id)) else {
                 return Err(failed("unexpected item in the listing of versions"));
             };
-            newest = newest.max(Some((created, id)));
+            // Compare the creation times first. The IDs only break a tie.
+            if newest.is_none_or(|newest| (created, id) > newest) {
+                newest = Some((created, id));
+            }
         }
 
         Ok(newest.map(|(created, id)| SpareVersion {

@@ -9,6 +9,9 @@
 //! version is the oldest. Readers of a new key wait in the same way, so they never get a version
 //! that later loses the race. Within this process, creates of the same name are serialized.
 //!
+//! The *markers* that a migration leaves in a keystore are secrets too, but take their own code
+//! path (see `markers`).
+//!
 //! Two risks remain. Key Vault's internal clocks may differ by more than a second, and a MinIO KES
 //! server that shares the vault doesn't check its writes.
 
@@ -67,31 +70,39 @@ pub struct AzureStore {
     locks: NameLocks,
     /// Wait after a write, so that no later write can get the same creation time.
     settle_time: Duration,
+    /// How long to wait for the service to finish a deletion.
     deletion_timeout: Duration,
     purges: Purges,
 }
 
+/// The version that is currently the oldest one of a secret.
+struct FirstVersionLookup {
+    first: FirstVersion,
+    /// Whether the version is so recent that a concurrent write could still take its place.
+    is_young: bool,
+}
+
 impl AzureStore {
     /// Looks up the oldest version of the secret `name`, or returns `None` if it has no versions.
-    /// The flag is true if the version is so recent that a concurrent write could still take its
-    /// place.
     async fn find_first_version(
         &self,
         name: KeyName<'_>,
-    ) -> Result<Option<(FirstVersion, bool)>, StoreError> {
+    ) -> Result<Option<FirstVersionLookup>, StoreError> {
         let listing = self.api.listing(versions_path(name), usize::MAX).await?;
         Ok(listing.and_then(|listing| {
             let first = oldest_version(&listing)?;
             let is_young =
                 is_within_race_window(&first, listing.server_time, self.settle_time.as_secs());
-            Some((first, is_young))
+            Some(FirstVersionLookup { first, is_young })
         }))
     }
 
     /// Reads the first version of the secret `name`, once no concurrent write can take its place.
     async fn first_value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         for _ in 0..READ_ATTEMPTS_MAX {
-            let Some((first, is_young)) = self.find_first_version(name).await? else {
+            let Some(FirstVersionLookup { first, is_young }) =
+                self.find_first_version(name).await?
+            else {
                 return Err(self.absence_error(name).await);
             };
             if is_young {
@@ -113,7 +124,8 @@ impl AzureStore {
         })
     }
 
-    /// Returns the error for the secret `name`, which has no versions.
+    /// Returns the error for the secret `name`, which has no versions. That is `NotFound`, unless
+    /// another program has deleted a key that an operator can still recover.
     async fn absence_error(&self, name: KeyName<'_>) -> StoreError {
         if is_metadata_entry(name.as_str()) {
             return StoreError::NotFound;

@@ -1,4 +1,8 @@
 //! Deletes a key permanently. Key Vault keeps a deleted secret until it is purged.
+//!
+//! A deletion has three steps. It tags the secret, which allows other servers to purge it, then
+//! deletes it, and then purges it. Azure may take long to finish the second step, so a purge that
+//! can't be done in time continues in the background.
 
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ use super::wire::KeyVaultError;
 use super::write::is_deletion_conflict;
 
 /// How long a deletion waits until it can purge the secret. In a cluster, the whole deletion must
-/// fit into `CLAIM_LEASE`.
+/// fit into `CLAIM_LEASE`, the time for which a node may lock a key name.
 const AZURE_PURGE_WAIT_MAX: Duration = Duration::from_millis(1500);
 
 /// Outcome of one attempt to purge a secret.
@@ -39,8 +43,8 @@ impl AzureStore {
         &self,
         name: KeyName<'_>,
     ) -> Result<ChangeOutcome, StoreError> {
-        // A metadata entry has no secret content, so any create may purge it, and it may also stay
-        // recoverable.
+        // Only keys need the tag. A metadata entry, such as a migration marker, holds nothing
+        // secret: any create may purge it, and it does no harm if it stays recoverable.
         let is_key = !is_metadata_entry(name.as_str());
         if is_key {
             match self.api.announce_deletion(name).await {
@@ -51,6 +55,8 @@ impl AzureStore {
             }
         }
 
+        // When this guard is dropped, it starts a background purge unless `is_needed` is false.
+        // It must stay true whenever the secret may be deleted but not purged.
         let mut pending_purge = self.purges.pending(&self.api, name);
         let request = Request::new(Method::DELETE, path(["secrets", name.as_str()]));
         let response = self.api.call(request).await.map_err(|error| {
@@ -60,6 +66,7 @@ impl AzureStore {
 
         let existed = match response.status {
             200 => true,
+            // An earlier attempt of this request may have deleted the secret.
             404 if is_key_vault_error(&response) => response.may_have_been_done,
             409 if is_deletion_conflict(&response) => true,
             status => {
@@ -68,16 +75,24 @@ impl AzureStore {
             }
         };
 
+        // Purge even if there was nothing to delete: an earlier deletion may be incomplete.
         let purge_result = self.purge_with_retries(name).await;
         pending_purge.is_needed = match &purge_result {
             Ok(outcome) => *outcome == PurgeOutcome::BeingDeleted,
             Err(error) => error.is_transient(),
         };
 
+        if !existed {
+            // The call succeeds only if the purge has found a deleted secret.
+            return match purge_result {
+                Ok(PurgeOutcome::Done | PurgeOutcome::BeingDeleted) => Ok(ChangeOutcome::default()),
+                Ok(PurgeOutcome::Absent) => Err(StoreError::NotFound),
+                Err(error) if error.is_access_denied() => Err(StoreError::NotFound),
+                Err(error) => Err(error),
+            };
+        }
+
         match purge_result {
-            Ok(PurgeOutcome::Absent) if !existed => Err(StoreError::NotFound),
-            Err(error) if !existed && error.is_access_denied() => Err(StoreError::NotFound),
-            Err(error) if !existed => Err(error),
             Err(error) if is_key && !error.is_transient() => {
                 let warning = not_purged_message(name);
                 tracing::warn!(store = STORE, %error, "{warning}");

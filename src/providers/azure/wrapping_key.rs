@@ -102,14 +102,18 @@ impl AzureWrappingKey {
 
     /// Fetches the current version of the key.
     async fn current_version(&self) -> Result<String, StoreError> {
+        // The empty last segment selects the current version.
         let request = Request::new(Method::GET, path(["keys", &self.key, ""]));
         let response = self.call(request, "read").await?;
         let key_info: Key = response.json().map_err(|error| error.into_store(STORE))?;
 
+        // The key ID has the form `https://VAULT/keys/NAME/VERSION`, with a hexadecimal version. If
+        // the version is missing, the last segment is the name.
         let version = key_info.key.kid.rsplit('/').next().unwrap_or_default();
-        let is_version =
-            version != self.key && version.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if !is_version || version.is_empty() {
+        let is_version = !version.is_empty()
+            && version != self.key
+            && version.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !is_version {
             return Err(failed(
                 "the response of the vault names no version of the key",
             ));

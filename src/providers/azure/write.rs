@@ -1,4 +1,8 @@
 //! Emulates an atomic create as far as possible. Key Vault itself can only add versions.
+//!
+//! A create checks that the secret has no version, and writes one. It then waits until no other
+//! write can get the same creation time, and succeeds only if its version is the oldest. If a
+//! deleted secret still occupies the name, the create tries to purge (permanently remove) it.
 
 use http::Method;
 use keswick_base::name::{KeyName, is_metadata_entry};
@@ -82,10 +86,11 @@ impl AzureStore {
     ) -> Result<(), StoreError> {
         let deleted_meanwhile_error =
             || failed(format!("the key '{name}' was deleted while being created"));
-        let (first, _) = self
+        let first = self
             .find_first_version(name)
             .await?
-            .ok_or_else(deleted_meanwhile_error)?;
+            .ok_or_else(deleted_meanwhile_error)?
+            .first;
         if first.version.as_deref() == Some(version) {
             return Ok(());
         }
@@ -150,11 +155,13 @@ impl AzureStore {
     /// Tries to purge the deleted secret `name`. Fails instead if an operator may want to recover
     /// that secret.
     async fn purge_if_requested(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        // A metadata entry holds no key, so it is never worth recovering.
         if is_metadata_entry(name.as_str()) {
             return self.api.purge(name.as_str()).await.map(drop);
         }
 
         match self.api.deletion_origin(name).await? {
+            // There is nothing to purge at the moment. The caller retries its write.
             None => Ok(()),
             Some(DeletionOrigin::Unknown) => Err(recoverable_error(name)),
             Some(DeletionOrigin::Keswick) => match self.api.purge(name.as_str()).await {

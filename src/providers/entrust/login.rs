@@ -86,6 +86,8 @@ impl Authenticator for EntrustAuthenticator {
                 password: self.password.expose(),
             })?;
 
+            // Don't send credentials that KeyControl has recently rejected: that could lock the
+            // user. The record identifies them by server, vault, user and password.
             let parts = self
                 .client
                 .addresses()

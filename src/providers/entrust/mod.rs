@@ -3,6 +3,9 @@
 //!
 //! The layout matches MinIO KES: each secret is named after its key, and holds the encoded key in
 //! base64. KeyControl refuses to create a name that already exists.
+//!
+//! A box can give its secrets an expiry time, after which they can't be read. A create therefore
+//! deletes its secret again if that has an expiry time, and a read warns about such a secret.
 
 mod login;
 mod open;
@@ -198,12 +201,11 @@ impl EntrustStore {
         let mut expired = expired.lock().await;
         let mut names = Vec::new();
         for secret in page.secrets {
-            let list = if secret.expired {
-                &mut *expired
+            if secret.expired {
+                expired.push(secret.name);
             } else {
-                &mut names
-            };
-            list.push(secret.name);
+                names.push(secret.name);
+            }
         }
         Ok((names, page.next_token.filter(|token| !token.is_empty())))
     }
@@ -247,6 +249,7 @@ impl RemoteStore for EntrustStore {
         };
         let result = self.call("CreateSecret", &secret).await;
 
+        // The secret may have an expiry time although the request asks for none.
         let mut expiry = result
             .as_ref()
             .ok()
@@ -256,7 +259,8 @@ impl RemoteStore for EntrustStore {
 
         let is_conflict = |response: &RemoteResponse| is_error_response(response, 409, EXISTS);
         let outcome = CreateOutcome::from_response(result, 200, is_conflict, extract_error_message);
-        // If the response was lost, the secret is read back, and has the expiry time too.
+        // `into_final_result` awaits this future only if the outcome is uncertain, for example
+        // after a lost response. The expiry time then comes from the stored secret.
         let read_back = async {
             let secret = self.check_out(name).await?;
             expiry = secret.expires_at.time();
@@ -292,6 +296,7 @@ impl RemoteStore for EntrustStore {
             .await?;
         match response.status {
             200 => Ok(()),
+            // An earlier attempt of this request deleted the key.
             404 if is_error_response(&response, 404, ABSENT) && response.may_have_been_done => {
                 Ok(())
             }

@@ -111,8 +111,7 @@ impl FortanixStore {
 
         let objects: Vec<Object> = response.json().map_err(|error| error.into_store(STORE))?;
         let is_full = objects.len() >= PAGE_SIZE;
-        // Objects may have no name. Each page repeats the last name of the previous page, and
-        // `all_pages` stops a listing that makes no progress.
+        // Skip the objects that have no name.
         let names: Vec<String> = objects
             .into_iter()
             .filter_map(|object| object.name)
@@ -122,6 +121,8 @@ impl FortanixStore {
             return Ok((names, None));
         }
 
+        // The next page starts at the last name of this page, and so repeats that name. `all_pages`
+        // stops a listing that makes no progress.
         match names.last().cloned() {
             None => Err(StoreError::Failed {
                 store: STORE,
@@ -194,6 +195,7 @@ impl RemoteStore for FortanixStore {
 
         match response.status {
             204 => Ok(()),
+            // An earlier attempt of this request deleted the key.
             404 if is_error_response(&response, 404, ABSENT) && response.may_have_been_done => {
                 Ok(())
             }

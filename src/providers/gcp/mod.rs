@@ -118,14 +118,23 @@ const UNFINISHED_NAMES_MAX: usize = 10_000;
 /// created.
 const VERSION_READS_MAX: usize = 5;
 
-/// Pause between two of those reads.
-const VERSION_READ_PAUSE: Duration = Duration::from_millis(250);
+/// Interval at which a create looks for the version of another client's new secret.
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Number of secrets per listing page. GCP allows more.
 const PAGE_MAX: u32 = 1000;
 
 /// Field mask for listings. It omits the annotations, which can take 16 KiB per secret.
 const LIST_FIELD_MASK: &str = "secrets.name,nextPageToken";
+
+/// Origin of the secret to which a create adds the first version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SecretOrigin {
+    /// This create has just created the secret, and deletes it again if the version is refused.
+    JustCreated,
+    /// An earlier attempt or another create has left the secret without a version.
+    LeftOver,
+}
 
 impl GcpStore {
     async fn call(&self, request: Request) -> Result<RemoteResponse, StoreError> {
@@ -175,20 +184,24 @@ impl GcpStore {
     ) -> Result<(), StoreError> {
         for attempt in 0..VERSION_READS_MAX {
             if attempt > 0 {
-                sleep(VERSION_READ_PAUSE).await;
+                sleep(VERSION_POLL_INTERVAL).await;
             }
 
             match self.value(name).await {
-                // No other client is going to add the version.
-                Err(StoreError::NotFound)
-                    if is_own || (attempt == 0 && self.is_abandoned(name).await) =>
-                {
-                    return self.complete_create(name, value, false).await;
+                // The secret has no version. If another client has created it recently, that client
+                // may be about to add the version, so keep polling.
+                Err(StoreError::NotFound) => {
+                    let is_first_attempt = attempt == 0;
+                    if is_own || (is_first_attempt && self.is_abandoned(name).await) {
+                        return self
+                            .complete_create(name, value, SecretOrigin::LeftOver)
+                            .await;
+                    }
                 }
-                // Another client has created the secret, and may be about to add the version.
-                Err(StoreError::NotFound) => {}
+                // The secret may still lack its version, so don't report an existing key.
                 Err(error) if is_own || error.is_transient() => return Err(error),
-                _ => {
+                // The secret has a version, or it belongs to another client and can't be read.
+                Ok(_) | Err(_) => {
                     self.unfinished().remove(name.as_str());
                     return Err(StoreError::Exists);
                 }
@@ -206,12 +219,13 @@ impl GcpStore {
         &self,
         name: KeyName<'_>,
         value: &SecretBytes,
-        is_new: bool,
+        origin: SecretOrigin,
     ) -> Result<(), StoreError> {
-        let result = self.add_first_version(name, value, is_new).await;
+        let result = self.add_first_version(name, value, origin).await;
 
         let mut unfinished = self.unfinished();
         if result.as_ref().is_err_and(StoreError::is_transient) {
+            // Bound the memory. A dropped name only makes its create wait for `ABANDONED_AFTER`.
             if unfinished.len() >= UNFINISHED_NAMES_MAX {
                 unfinished.clear();
             }
@@ -223,13 +237,12 @@ impl GcpStore {
         result
     }
 
-    /// Adds version 1 to an empty secret. `is_new` is true if the current request created the
-    /// secret.
+    /// Adds version 1 to an empty secret.
     async fn add_first_version(
         &self,
         name: KeyName<'_>,
         value: &SecretBytes,
-        is_new: bool,
+        origin: SecretOrigin,
     ) -> Result<(), StoreError> {
         let path = format!("{}:addVersion", self.secret_path(name));
         // The request is safe to retry: a duplicate adds a second version, and only the first is
@@ -244,25 +257,28 @@ impl GcpStore {
             Err(error) => return self.resolve_add_version(name, value, error).await,
         };
 
-        match response.json::<AddedVersion>() {
-            Ok(added) if response.status == 200 && added.is_first() => Ok(()),
+        if response.status == 200 {
+            let added = response.json::<AddedVersion>();
+            if added.is_ok_and(|added| added.is_first()) {
+                return Ok(());
+            }
             // Version 1 was added by another client, or by an earlier attempt of this request.
-            _ if response.status == 200 => {
-                resolve_uncertain_create(value.expose(), StoreError::Exists, self.value(name)).await
-            }
-            _ if response.status >= 500 || response.may_have_been_done => {
-                let error = response.refused("create a key", wire::extract_error_message);
-                self.resolve_add_version(name, value, error).await
-            }
-            _ => {
-                // A deletion counts against the same quota, so keep the secret for a retry after
-                // status 429.
-                if is_new && response.status != 429 {
-                    self.roll_back_create(name).await;
-                }
-                Err(error_from_response(&response, "create a key"))
-            }
+            return resolve_uncertain_create(value.expose(), StoreError::Exists, self.value(name))
+                .await;
         }
+
+        if response.status >= 500 || response.may_have_been_done {
+            let error = response.refused("create a key", wire::extract_error_message);
+            return self.resolve_add_version(name, value, error).await;
+        }
+
+        // GCP has refused the version. If the write quota is exhausted, keep the empty secret for a
+        // retry, because its deletion would count against the same quota.
+        let is_quota_exhausted = response.status == 429;
+        if origin == SecretOrigin::JustCreated && !is_quota_exhausted {
+            self.roll_back_create(name).await;
+        }
+        Err(error_from_response(&response, "create a key"))
     }
 
     /// Reads the key back to determine whether a failed `addVersion` call took effect anyway.
@@ -320,7 +336,10 @@ impl RemoteStore for GcpStore {
         let response = self.call(request).await?;
 
         match (response.status, status(&response)) {
-            (200, _) => self.complete_create(name, &value, true).await,
+            (200, _) => {
+                self.complete_create(name, &value, SecretOrigin::JustCreated)
+                    .await
+            }
             (_, Some(Status::AlreadyExists)) => {
                 // An earlier attempt of this request may have created the secret and lost the
                 // response.

@@ -140,15 +140,16 @@ impl KeySecureStore {
     /// listing: that shifts the offsets of later secrets, so some names may have been skipped.
     async fn all_names(&self, enough: usize) -> Result<Option<Vec<String>>, StoreError> {
         let mut names = Vec::new();
-        let mut total = None;
+        let mut previous_total = None;
         let mut skip = 0;
 
         for _ in 0..REMOTE_PAGES_MAX {
             let page = self.page(skip, "").await?;
-            if total.is_some_and(|total| page.total < total) {
+            let has_shrunk = previous_total.is_some_and(|previous| page.total < previous);
+            if has_shrunk {
                 return Ok(None);
             }
-            total = Some(page.total);
+            previous_total = Some(page.total);
 
             let secrets = match page.resources {
                 Some(secrets) => secrets,

@@ -55,8 +55,9 @@ pub(super) struct ActiveNode<'a> {
 }
 
 impl ActiveNode<'_> {
-    /// Returns the address of the active node, or `None` if the configured address has the newest
-    /// data too.
+    /// Returns the address of the active node, or `None` if the request can go to the configured
+    /// address. That is the case for a single node. It is also the fallback if the active node
+    /// can't be reached directly, unless the configured address leads to a standby with stale data.
     pub(super) async fn find(&self) -> Result<Option<Url>, RemoteError> {
         let leader = match self.leader().await {
             // A proxy may allow only the paths that MinIO KES needs, which exclude `sys/leader`.
@@ -137,7 +138,9 @@ impl ActiveNode<'_> {
             let address = self.client.preferred_address();
             let health = self.health(address).await?;
             match health.role() {
+                // Probe again, because a load balancer may pick a standby next time.
                 NodeRole::Active => {}
+                // This standby forwards all requests instead of serving its own data.
                 NodeRole::ForwardingStandby => return Ok(()),
                 NodeRole::ReadingStandby => {
                     return Err(no_active_node(&format!(

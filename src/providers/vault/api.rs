@@ -41,13 +41,15 @@ impl Api {
         &self,
         request: Request,
     ) -> Result<RemoteResponse, RemoteError> {
-        let is_read = request.is_read();
-        match self.progress.cluster() {
-            None if is_read => self.send_to_active_node(request).await,
-            // A standby forwards all writes to the active node, as well as reads that require newer
-            // data than it has.
-            _ => self.send(request, Freshness::Newest).await,
+        let reports_index = self.progress.cluster().is_some();
+        if request.is_read() && !reports_index {
+            // Without a replication index, a read can't demand recent data from a standby.
+            return self.send_to_active_node(request).await;
         }
+
+        // A standby forwards all writes to the active node, as well as reads that require newer
+        // data than it has.
+        self.send(request, Freshness::Newest).await
     }
 
     async fn send(

@@ -19,6 +19,7 @@ use super::wire::{Mount, Reply, extract_error_message};
 pub(super) struct Engine {
     /// Mount path as configured.
     name: String,
+    /// API path that looks up the mount.
     path: String,
     version: KvVersion,
     /// Unique ID that the engine had when the keystore was opened. Recreating the engine at the
@@ -29,12 +30,12 @@ pub(super) struct Engine {
 /// Result of looking up the engine's mount.
 #[derive(Debug)]
 enum MountLookup {
-    Found {
-        id: String,
-    },
+    /// The engine is as configured. `id` is empty if Vault reports no ID.
+    Found { id: String },
     /// Vault returned no information about the engine. Any misconfiguration will surface in later
     /// requests.
     Unknown,
+    /// The engine is inaccessible or doesn't match the `setting` of `keystore.vault`.
     Wrong {
         setting: &'static str,
         problem: String,
@@ -64,11 +65,13 @@ impl Engine {
         })?;
         api.progress.record_index(&response.headers);
 
+        // A 403 may come from a lagging standby that doesn't know the token yet. A replication
+        // index rules that out. Without one, repeat the lookup on the active node.
+        let reports_index = api.progress.cluster().is_some();
         if response.status == 403
-            && api.progress.cluster().is_none()
+            && !reports_index
             && let Ok(newest) = api.call_newest(self.mount_request()).await
         {
-            // The 403 may have come from a lagging standby that doesn't know the token yet.
             response = newest;
         }
 
@@ -102,6 +105,8 @@ impl Engine {
         }
 
         let original_id = self.original_id.get().map_or("", String::as_str);
+        let is_replacement =
+            |id: &str| !id.is_empty() && !original_id.is_empty() && id != original_id;
         match self.parse_mount_response(&response) {
             MountLookup::Wrong {
                 setting: "version",
@@ -111,16 +116,12 @@ impl Engine {
                  its keys were deleted; restore them from a backup of Vault"
             ))),
             MountLookup::Wrong { problem, .. } => Err(failed(problem)),
-            MountLookup::Found { id }
-                if !id.is_empty() && !original_id.is_empty() && id != original_id =>
-            {
-                Err(failed(format!(
-                    "the engine '{}' is not the one that was opened: it was disabled and enabled \
+            MountLookup::Found { id } if is_replacement(&id) => Err(failed(format!(
+                "the engine '{}' is not the one that was opened: it was disabled and enabled \
                      again, which deleted its keys; restore them from a backup of Vault, or \
                      restart the server to use the new engine without them",
-                    self.name
-                )))
-            }
+                self.name
+            ))),
             MountLookup::Found { id } => {
                 // Ignore the error: the ID is already set, unless the lookup failed when the
                 // keystore was opened.

@@ -110,7 +110,8 @@ impl KvSource {
         let operation = format!("read version {number}");
         let response = self.get("data", path, &query, &operation).await?;
 
-        // Drop the parser's message, because it may quote the value.
+        // The secret is at `data.data` in the response. Drop the parser's message, because it may
+        // quote the value.
         let json = serde_json::from_slice::<Wrapper<Wrapper<&RawValue>>>(&response.body)
             .ok()
             .map(|outer| outer.data.data.get());

@@ -70,16 +70,20 @@ impl Listing {
     /// Adds `page`. The listing is complete if the page has no new entry, or if it repeats earlier
     /// entries, which shows that the server ignores `after` and has sent everything.
     fn with_page(mut self, page: Vec<String>) -> Self {
-        let after = std::mem::replace(&mut self.last, page.last().cloned());
+        // The request for this page asked for the entries after the last one of the previous page.
+        let requested_after = self.last.take();
+        self.last = page.last().cloned();
         let known_count = self.entries.len();
 
         let mut ignores_after = false;
         for entry in page {
-            if self.entries.contains(&entry) {
-                ignores_after |= Some(&entry) != after.as_ref();
-            } else {
-                self.key_count += usize::from(!entry.ends_with('/') && !is_metadata_entry(&entry));
+            if !self.entries.contains(&entry) {
+                let is_key = !entry.ends_with('/') && !is_metadata_entry(&entry);
+                self.key_count += usize::from(is_key);
                 self.entries.insert(entry);
+            } else if requested_after.as_ref() != Some(&entry) {
+                // The page repeats an entry other than the one named in `after`.
+                ignores_after = true;
             }
         }
 
@@ -116,12 +120,14 @@ mod tests {
         });
         assert_eq!(listing.await.expect("a listing"), ENTRIES);
 
+        // The third key is on the last page, because folders don't count as keys.
         let sample = all_entries(3, identity, |query| ready(Ok(limited_page(&query))));
         assert_eq!(sample.await.expect("a sample"), ENTRIES);
     }
 
     #[tokio::test]
     async fn a_server_without_pages_is_queried_twice_although_keys_are_created() {
+        // Two keys are created before each request, so four names mean two requests.
         let mut stored = Vec::new();
         let listing = all_entries(usize::MAX, identity, |_| {
             stored.extend([0, 1].map(|offset| format!("key-{}", stored.len() + offset)));

@@ -448,6 +448,7 @@ fn jwt(name: &str) -> String {
             .replace('+', "-")
             .replace('/', "_")
     };
+    // `c2ln` is the dummy signature: "sig" in base64.
     format!(
         "{}.{}.c2ln",
         part(&json!({ "alg": "RS256", "typ": "JWT" })),

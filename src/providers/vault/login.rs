@@ -1,4 +1,8 @@
 //! Logs in to Vault and renews the token.
+//!
+//! Vault locks an AppRole for all servers after five rejected logins. Rejected credentials are
+//! therefore not sent again for a while. The rejection is recorded on disk if possible (see
+//! [`CredentialRecord`]), so that it outlasts a restart. Otherwise the session suspends its logins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,31 +152,16 @@ impl VaultAuthenticator {
     }
 
     /// Adds an explanation of Vault's role lockout to the error of a rejected AppRole login.
-    fn with_lockout_hint(&self, error: RemoteError) -> RemoteError {
-        let hint = match (&self.login, &error) {
-            (VaultAuthMethod::AppRole { .. }, RemoteError::Refused { status: 400, .. }) => {
-                "after 5 rejected logins Vault locks the role for 15 minutes, for all servers that \
-                 use it"
-            }
-            (VaultAuthMethod::AppRole { .. }, RemoteError::Refused { status: 403, .. }) => {
-                "Vault also responds like this while the role is locked: for 15 minutes after 5 \
-                 rejected logins"
-            }
-            _ => return error,
-        };
-
-        match error {
-            RemoteError::Refused {
-                what,
-                status,
-                message,
-            } => RemoteError::Refused {
-                what,
-                status,
-                message: format!("{message} ({hint})"),
-            },
-            other => other,
+    fn with_lockout_hint(&self, mut error: RemoteError) -> RemoteError {
+        if matches!(self.login, VaultAuthMethod::AppRole { .. })
+            && let RemoteError::Refused {
+                status, message, ..
+            } = &mut error
+            && let Some(hint) = lockout_hint(*status)
+        {
+            *message = format!("{message} ({hint})");
         }
+        error
     }
 
     /// Returns whether the responding node is a standby that serves reads from its own, possibly
@@ -241,8 +230,8 @@ impl Authenticator for VaultAuthenticator {
                 .await
                 .map_err(|error| self.with_lockout_hint(error));
 
-            if let (Some(record), Err(error @ RemoteError::Refused { status: 400, .. })) =
-                (record, &result)
+            if let Some(record) = record
+                && let Err(error @ RemoteError::Refused { status: 400, .. }) = &result
             {
                 record.record_rejection(&error.to_string());
             }
@@ -250,9 +239,11 @@ impl Authenticator for VaultAuthenticator {
         })
     }
 
-    /// Suspends logins after a 400, the only status that counts toward Vault's role lockout. A 403
-    /// for an already locked role doesn't extend the lockout. A rejection that is recorded on disk
-    /// blocks logins by itself. It gets no suspension, so that deleting the record unblocks them.
+    /// Returns how long the session suspends logins after `error`.
+    ///
+    /// Only a 400 counts toward Vault's role lockout; a 403 for a locked role doesn't extend it. If
+    /// the rejection is recorded on disk, `log_in` already refuses to send the credentials. Logins
+    /// are then not suspended, so that an operator can unblock them by deleting the record.
     fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
         if !matches!(error, RemoteError::Refused { status: 400, .. }) {
             return None;
@@ -301,6 +292,21 @@ impl Authenticator for VaultAuthenticator {
     /// Vault rejects invalid tokens with 403, never with 401.
     fn is_token_rejection(&self, response: &RemoteResponse) -> bool {
         response.status == 403
+    }
+}
+
+/// Explains how an AppRole login that was rejected with `status` relates to the role lockout.
+fn lockout_hint(status: u16) -> Option<&'static str> {
+    match status {
+        400 => Some(
+            "after 5 rejected logins Vault locks the role for 15 minutes, for all servers that use \
+             it",
+        ),
+        403 => Some(
+            "Vault also responds like this while the role is locked: for 15 minutes after 5 \
+             rejected logins",
+        ),
+        _ => None,
     }
 }
 

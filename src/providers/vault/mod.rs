@@ -140,7 +140,8 @@ impl VaultStore {
             return Err(refused(&response, "list keys"));
         }
 
-        // A name takes about 32 bytes.
+        // `process_names` needs the number of names to decide where to run the parser. Estimate it
+        // at 32 bytes per name. The closure owns the response, and hands it back.
         let count = response.body.len() / 32;
         let parse = move || (response.json::<Reply<Names>>(), response);
         let (reply, response) = keswick_keystore::remote::process_names(count, parse).await;
@@ -154,16 +155,27 @@ impl VaultStore {
     }
 }
 
-/// Checks a health response. Fails with `Some(reason)` if the server is sealed or not initialized,
-/// and with `None` for other problems.
-fn check_health_response(response: &RemoteResponse) -> Result<(), Option<&'static str>> {
-    match response.json::<Health>() {
-        Ok(Health {
-            initialized: false, ..
-        }) => Err(Some("the server is not initialized")),
-        Ok(Health { sealed: true, .. }) => Err(Some("the server is sealed")),
-        Ok(_) if matches!(response.status, 200..=299) => Ok(()),
-        Ok(_) | Err(_) => Err(None),
+/// Why a health check has failed.
+enum HealthProblem {
+    /// Vault reports that it can't serve requests, for this reason.
+    NotServing(&'static str),
+    /// The response has an error status, or is not a health report.
+    UnexpectedResponse,
+}
+
+fn check_health_response(response: &RemoteResponse) -> Result<(), HealthProblem> {
+    let Ok(health) = response.json::<Health>() else {
+        return Err(HealthProblem::UnexpectedResponse);
+    };
+
+    if !health.initialized {
+        Err(HealthProblem::NotServing("the server is not initialized"))
+    } else if health.sealed {
+        Err(HealthProblem::NotServing("the server is sealed"))
+    } else if matches!(response.status, 200..=299) {
+        Ok(())
+    } else {
+        Err(HealthProblem::UnexpectedResponse)
     }
 }
 
@@ -209,8 +221,8 @@ impl RemoteStore for VaultStore {
     }
 
     async fn names(&self, enough: usize) -> Result<Vec<String>, StoreError> {
-        // Wait for a quota between pages, because each new attempt at a long listing would use it
-        // up again.
+        // If a later page hits Vault's rate limit, wait and retry that page instead of failing. A
+        // caller that restarts a long listing would only hit the limit again.
         let waiter = &QuotaWaiter::default();
         let fetch = |query: String| async move {
             let is_later_page = || query != FIRST_PAGE;
@@ -218,8 +230,8 @@ impl RemoteStore for VaultStore {
         };
         let listing = all_entries(enough, |error| error.into_store(STORE), fetch).await;
 
-        // Verify the engine if Vault has responded, because callers treat unlisted keys as
-        // nonexistent.
+        // Callers treat unlisted keys as nonexistent, so check that the engine was not replaced by
+        // an empty one. Skip that if the listing has failed because of an outage or a denial.
         let is_inconclusive = listing
             .as_ref()
             .is_err_and(|error| error.is_transient() || error.is_access_denied());
@@ -250,8 +262,8 @@ impl RemoteStore for VaultStore {
             .map_err(|error| error.into_store(STORE))?;
 
         check_health_response(&response).map_err(|problem| match problem {
-            Some(problem) => unreachable(problem.to_owned()),
-            None => refused(&response, "health check"),
+            HealthProblem::NotServing(reason) => unreachable(reason.to_owned()),
+            HealthProblem::UnexpectedResponse => refused(&response, "health check"),
         })?;
         Ok(began.elapsed())
     }

@@ -142,6 +142,7 @@ fn client(config: &VaultConfig) -> Result<HttpClient, RestOpenError> {
     let settings = ClientSettings {
         tls: TlsOptions {
             roots,
+            // The settings have the key first, and the HTTP client takes the certificate first.
             client_certificate: client_certificate.map(|(key, chain)| (chain, key)),
         },
         // A standby may redirect to the active node.

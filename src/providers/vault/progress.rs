@@ -53,6 +53,8 @@ impl ReplicationProgress {
             return;
         };
 
+        // Keep the higher index. Indexes of different clusters can't be compared, so an index from
+        // another cluster always replaces the old one.
         let index = Arc::new(index);
         self.newest.rcu(|newest| match newest {
             Some(newest) if newest.cluster == index.cluster && newest.value >= index.value => {
@@ -142,7 +144,7 @@ mod tests {
     fn requests_require_the_highest_index_seen() {
         let progress = ReplicationProgress::default();
         assert_eq!(required_index(&progress, Freshness::Newest), None);
-        // A header as OpenBao 2.7.2 sends it.
+        // A header as OpenBao 2.7.2 sends it, with the index 39 and the ID in `cluster`.
         let real =
             "eyJjbHVzdGVyIjoiYWQxMzYzM2QtYTg5OC00OTY0LTQyM2ItMmFjMTkyZjZhYTg1IiwidmFsdWUiOiIzOSJ9";
         record_index(&progress, real);

@@ -3,6 +3,10 @@
 //! Any node can confirm that a key exists, but only the active node can confirm that it doesn't.
 //! Before a key is reported as missing, the engine is also verified, because a recreated engine has
 //! none of the original keys.
+//!
+//! A read starts with `read_once`, which any node may serve. If that finds no key, the caller
+//! confirms the result with `read_authoritative`. In K/V version 2, the key is version 1 of its
+//! entry, and later versions are never used.
 
 use http::Method;
 use keswick_base::name::KeyName;
@@ -41,8 +45,11 @@ pub(super) struct StoredText {
 
 /// Result of reading one version of an entry.
 enum VersionLookup {
+    /// The value field and the metadata of the version.
     Text(SecretString, Version),
+    /// Vault has no such version.
     Nothing,
+    /// The version is soft-deleted: Vault has its metadata, but returns no data.
     Deleted,
 }
 
@@ -59,7 +66,7 @@ impl VaultStore {
             KvVersion::V2 => self.layout.first_version(name),
         };
 
-        let cluster = self.api.progress.cluster();
+        let cluster_before = self.api.progress.cluster();
         let request = Request::new(Method::GET, path);
         let response = match freshness {
             Freshness::AsBefore => self.api.call(request).await,
@@ -73,10 +80,10 @@ impl VaultStore {
             VersionLookup::Deleted => EntryState::Deleted,
         };
 
-        match freshness {
-            Freshness::AsBefore => Ok(state),
-            Freshness::Newest => self.check_cluster(cluster).map(|()| state),
+        if freshness == Freshness::Newest {
+            self.check_cluster(cluster_before)?;
         }
+        Ok(state)
     }
 
     /// Checks that responses still come from the expected Vault cluster. A different cluster would
@@ -97,27 +104,25 @@ impl VaultStore {
         &self,
         name: KeyName<'_>,
     ) -> Result<EntryState, StoreError> {
-        let cluster = self.api.progress.cluster();
+        let cluster_before = self.api.progress.cluster();
         let state = match self.layout.version {
             KvVersion::V1 => self.read_v1_entry(name).await,
             KvVersion::V2 => self.read_v2_entry(name).await,
         };
 
-        // Verify the engine only if Vault responded.
-        if let Ok(_) | Err(StoreError::Failed { .. }) = &state {
+        let has_vault_responded = matches!(state, Ok(_) | Err(StoreError::Failed { .. }));
+        if has_vault_responded {
             self.engine.check(&self.api).await?;
         }
-        self.check_cluster(cluster)?;
+        self.check_cluster(cluster_before)?;
         state
     }
 
     async fn read_v1_entry(&self, name: KeyName<'_>) -> Result<EntryState, StoreError> {
-        Ok(
-            match self.read_newest(self.layout.item(name), name).await? {
-                VersionLookup::Text(text, version) => EntryState::key(text, version),
-                VersionLookup::Nothing | VersionLookup::Deleted => EntryState::Absent,
-            },
-        )
+        match self.read_newest(self.layout.item(name), name).await? {
+            VersionLookup::Text(text, version) => Ok(EntryState::key(text, version)),
+            VersionLookup::Nothing | VersionLookup::Deleted => Ok(EntryState::Absent),
+        }
     }
 
     /// Reads a key from K/V version 2, where it is stored as the entry's first version. If only
@@ -127,25 +132,20 @@ impl VaultStore {
             return Ok(EntryState::Absent);
         };
         let latest = newest.metadata.version.unwrap_or(1);
+        // An entry is foreign if it belongs to another program.
         let is_foreign = newest
             .data
             .is_some_and(|fields| !may_hold_key(&fields, name));
 
-        Ok(
-            match self
-                .read_newest(self.layout.first_version(name), name)
-                .await?
-            {
-                VersionLookup::Text(text, version) => EntryState::key(text, version),
-                VersionLookup::Deleted => EntryState::Deleted,
-                VersionLookup::Nothing if latest > 1 && is_foreign => {
-                    return Err(foreign_error(name));
-                }
-                VersionLookup::Nothing if latest > 1 => EntryState::Pruned { latest },
-                // The entry was deleted between the two reads.
-                VersionLookup::Nothing => EntryState::Absent,
-            },
-        )
+        let path = self.layout.first_version(name);
+        match self.read_newest(path, name).await? {
+            VersionLookup::Text(text, version) => Ok(EntryState::key(text, version)),
+            VersionLookup::Deleted => Ok(EntryState::Deleted),
+            // The entry had only version 1, and was deleted between the two reads.
+            VersionLookup::Nothing if latest <= 1 => Ok(EntryState::Absent),
+            VersionLookup::Nothing if is_foreign => Err(foreign_error(name)),
+            VersionLookup::Nothing => Ok(EntryState::Pruned { latest }),
+        }
     }
 
     /// Returns the entry's latest version, even if that version is soft-deleted.
@@ -174,6 +174,7 @@ impl VaultStore {
         }
     }
 
+    /// Reads the version at `path` from the active node.
     async fn read_newest(
         &self,
         path: String,
@@ -199,30 +200,35 @@ impl VaultStore {
         }
 
         let parse_error = |error: RemoteError| error.into_store(STORE);
-        let (fields, metadata, has_no_messages) = match self.layout.version {
+        let is_not_found = response.status == 404;
+        let found = |mut fields: Fields, metadata: Version| match fields.remove(name.as_str()) {
+            Some(Field::Text(text)) => Ok(VersionLookup::Text(text, metadata)),
+            _ => Err(foreign_error(name)),
+        };
+
+        match self.layout.version {
             KvVersion::V1 => {
                 let reply: Reply<Fields> = response.json().map_err(parse_error)?;
-                let has_no_messages = has_no_errors_or_warnings(&reply);
-                (reply.data, Version::default(), has_no_messages)
+                let is_absent = is_not_found && has_no_errors_or_warnings(&reply);
+                match reply.data {
+                    Some(fields) if !is_not_found => found(fields, Version::default()),
+                    None if is_absent => Ok(VersionLookup::Nothing),
+                    _ => Err(refused(response, "read a key")),
+                }
             }
             KvVersion::V2 => {
                 let reply: Reply<VersionedEntry> = response.json().map_err(parse_error)?;
-                let has_no_messages = has_no_errors_or_warnings(&reply);
+                let is_absent = is_not_found && has_no_errors_or_warnings(&reply);
                 match reply.data {
-                    Some(VersionedEntry { data: None, .. }) => return Ok(VersionLookup::Deleted),
-                    Some(VersionedEntry { data, metadata }) => (data, metadata, has_no_messages),
-                    None => (None, Version::default(), has_no_messages),
+                    Some(VersionedEntry { data: None, .. }) => Ok(VersionLookup::Deleted),
+                    Some(VersionedEntry {
+                        data: Some(fields),
+                        metadata,
+                    }) if !is_not_found => found(fields, metadata),
+                    None if is_absent => Ok(VersionLookup::Nothing),
+                    _ => Err(refused(response, "read a key")),
                 }
             }
-        };
-
-        match fields {
-            Some(mut fields) if response.status == 200 => match fields.remove(name.as_str()) {
-                Some(Field::Text(text)) => Ok(VersionLookup::Text(text, metadata)),
-                _ => Err(foreign_error(name)),
-            },
-            None if response.status == 404 && has_no_messages => Ok(VersionLookup::Nothing),
-            _ => Err(refused(response, "read a key")),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The connection to an engine of Vault or OpenBao, for the commands that import from it.
 //!
 //! Every request goes to the active node. A standby that is cut off still responds, but without the
-//! newest keys.
+//! newest keys. If the servers report a replication index, a request demands the newest data, which
+//! makes a standby forward it. Otherwise the request is sent to the active node's own address.
 
 use std::convert::identity;
 use std::sync::OnceLock;
@@ -87,6 +88,8 @@ impl SourceEngine {
         )
     }
 
+    /// Sends `request` to the active node, and waits while a rate limit rejects it. Fails unless
+    /// the response has a 2xx status. `what` names the operation in errors.
     pub(super) async fn send(
         &self,
         request: Request,
@@ -99,15 +102,14 @@ impl SourceEngine {
         let request = with_token(request, self.token.expose())?;
         let what = format!("failed to {what}");
 
-        // Only a 429 goes into the outer `Result`, so that the waiter repeats the attempt.
+        // The waiter repeats an attempt that fails because of a rate limit. So an attempt fails
+        // only for status 429, and wraps every other result, even an error, in `Ok`.
         let attempt = || async {
-            let result =
-                self.send_to_active_node(&request)
-                    .await
-                    .and_then(|response| match response.status {
-                        200..300 => Ok(response),
-                        _ => Err(refusal(&response, &what)),
-                    });
+            let result = match self.send_to_active_node(&request).await {
+                Ok(response) if matches!(response.status, 200..300) => Ok(response),
+                Ok(response) => Err(refusal(&response, &what)),
+                Err(error) => Err(error),
+            };
 
             match result {
                 Err(error @ RemoteError::Refused { status: 429, .. }) => {
@@ -118,14 +120,14 @@ impl SourceEngine {
             }
         };
 
-        self.quota
-            .run(attempt)
-            .await
-            .map_err(|_| RemoteError::Refused {
+        let Ok(result) = self.quota.run(attempt).await else {
+            return Err(RemoteError::Refused {
                 what,
                 status: 429,
                 message: "the rate limit does not end".to_owned(),
-            })?
+            });
+        };
+        result
     }
 
     /// Returns all entries of the folder at the URL path `folder`. A missing folder has none.
@@ -141,7 +143,8 @@ impl SourceEngine {
     }
 
     async fn send_to_active_node(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
-        // Send the first read twice, because its response shows how to reach the active node.
+        // Send the very first read as a probe, to learn whether the servers report a replication
+        // index. The response may be stale, so the read is repeated below unless it has failed.
         if request.is_read() && self.has_responded.get().is_none() {
             let response = self.client.send(request).await?;
             if !matches!(response.status, 200..300 | 404) {
@@ -155,9 +158,8 @@ impl SourceEngine {
             client: &self.client,
             setting: "--from",
         };
-        let response = if self.progress.cluster().is_none()
-            && let Some(address) = active.find().await?
-        {
+        let reports_index = self.progress.cluster().is_some();
+        let response = if !reports_index && let Some(address) = active.find().await? {
             let response = self.client.send_once_to(request, &address).await?;
             active.confirm(&address).await?;
             response
@@ -174,6 +176,7 @@ impl SourceEngine {
     }
 }
 
+/// Parses the `data` field of a Vault response.
 pub(super) fn data<T: DeserializeOwned>(response: &RemoteResponse) -> Result<T, RemoteError> {
     response
         .json::<Reply<T>>()?

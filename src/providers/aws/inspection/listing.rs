@@ -162,10 +162,14 @@ impl InspectedStore {
         let owner = ["ListVersionsResult", "Version", "Owner", "ID"];
         self.recognize_minio(&response.body, &owner);
 
+        let malformed = || Gap::malformed("is not a listing of versions");
+        let page = version_page(&response.body).ok_or_else(malformed)?;
+
         // A page that continues where it began would be listed forever.
-        version_page(&response.body)
-            .filter(|page| page.next.is_none() || page.next.as_ref() != start)
-            .ok_or_else(|| Gap::malformed("is not a listing of versions"))
+        if page.next.is_some() && page.next.as_ref() == start {
+            return Err(malformed());
+        }
+        Ok(page)
     }
 
     /// Records that the store is MinIO if `listing` names MinIO's owner at `path`.
@@ -233,32 +237,45 @@ fn version_page(body: &[u8]) -> Option<VersionPage> {
     let mut last_name = String::new();
     while let Some(mut child) = root.next_tag() {
         let is_version = child.start_el().local() == "Version";
-        if is_version || child.start_el().local() == "DeleteMarker" {
-            let version = object_version(&mut child)?;
-            last_name = decode(&version.name)?;
-            if is_version {
-                versions.push(ObjectVersion {
-                    name: last_name.clone(),
-                    ..version
-                });
-            }
+        let is_delete_marker = child.start_el().local() == "DeleteMarker";
+        if !is_version && !is_delete_marker {
+            continue;
+        }
+
+        // A delete marker is not returned, but its name may be the last one of the page.
+        let mut version = object_version(&mut child)?;
+        version.name = decode(&version.name)?;
+        last_name.clone_from(&version.name);
+        if is_version {
+            versions.push(version);
         }
     }
 
-    let next = match field(body, ROOT, "IsTruncated")?.as_str() {
-        "false" => None,
-        _ => Some(PageMarker {
-            key: match field(body, ROOT, "NextKeyMarker")? {
-                // Ceph encodes the names, but not this marker.
-                key if key == last_name => key,
-                key => decode(&key)?,
-            },
-            version: field(body, ROOT, "NextVersionIdMarker").unwrap_or_default(),
-        }),
+    let is_last_page = field(body, ROOT, "IsTruncated")? == "false";
+    if is_last_page {
+        return Some(VersionPage {
+            versions,
+            next: None,
+        });
+    }
+
+    // Ceph encodes the names, but not the marker of the next page. A marker that equals the last
+    // decoded name must therefore not be decoded again.
+    let marker = field(body, ROOT, "NextKeyMarker")?;
+    let key = if marker == last_name {
+        marker
+    } else {
+        decode(&marker)?
     };
-    Some(VersionPage { versions, next })
+    let version = field(body, ROOT, "NextVersionIdMarker").unwrap_or_default();
+    Some(VersionPage {
+        versions,
+        next: Some(PageMarker { key, version }),
+    })
 }
 
+/// Parses a `Version` or `DeleteMarker` element, without decoding the name. Returns `None` if the
+/// element is malformed or has no name.
 fn object_version(element: &mut ScopedDecoder<'_, '_>) -> Option<ObjectVersion> {
     let mut version = ObjectVersion::default();
     let mut is_latest = false;
@@ -291,6 +308,8 @@ mod tests {
 
     #[test]
     fn names_and_markers_are_decoded_only_if_the_store_has_encoded_them() {
+        // Each case has the `EncodingType` and the `NextKeyMarker` of the response, and then the
+        // expected name of the object and key of the next page.
         for (encoding, marker, name, key) in [
             ("url", "a+b%2B%5Bcache%5D", "a b+", "a b+[cache]"),
             ("url", "a b+", "a b+", "a b+"),

@@ -1,8 +1,10 @@
-//! Reads the log of MinIO, and finds the servers that have one.
+//! Reads the log of MinIO, which shows whether a server has failed to decrypt its settings when it
+//! started. Also finds the servers of a distributed MinIO.
 //!
-//! A server responds with its own latest entries, and with all entries of each other server. The
-//! entries name no server, and a server with more than [`LOG_ENTRIES_MAX`] of them sends none to
-//! the others. Only a request to each server therefore shows that no log is missing.
+//! A server responds with its own latest entries, and with all entries of the other servers. But
+//! the entries don't name their server, and a server with more than [`LOG_ENTRIES_MAX`] entries
+//! contributes none to the responses of other servers. A single response may therefore lack a log
+//! without showing it, and the caller has to query each server.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -124,25 +126,17 @@ impl InspectedStore {
     }
 }
 
-/// Parses a log. Returns `None` if `text` is something else, or lacks entries that could matter.
+/// Parses a log, which has one JSON object per line. Returns `None` if `text` is something else, or
+/// if it ends early and shows no start failure so far.
 fn log_view(text: &str) -> Option<LogView> {
-    let has_message = |text: &str, prefix: &str| text.contains(&format!("\"message\":\"{prefix}"));
-    // The read of an object can fail with the same message as the start.
-    let lacks_tiers = text.lines().any(|line| {
-        line.contains("\"name\":\"SYSTEM.bootstrap\"") && has_message(line, TIERS_FAILURE)
-    });
-    let mut start_failure = START_FAILURES
-        .into_iter()
-        .find(|prefix| has_message(text, prefix));
-    if start_failure.is_none() && lacks_tiers {
-        start_failure = Some(TIERS_FAILURE);
-    }
-
-    // MinIO sends a space whenever it has no entry to send. The last line may be cut off.
-    let has_caught_up = text.lines().any(|line| line.starts_with(' '));
+    // Check only the start of each line, because the last line may be cut off.
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let is_log = lines.clone().all(|line| line.starts_with('{'));
 
+    // MinIO sends a space whenever it has no entry to send. A line that starts with a space thus
+    // shows that all stored entries have arrived.
+    let has_caught_up = text.lines().any(|line| line.starts_with(' '));
+    let start_failure = find_start_failure(text);
     let is_conclusive = has_caught_up || start_failure.is_some();
     if !is_log || !is_conclusive {
         return None;
@@ -153,6 +147,22 @@ fn log_view(text: &str) -> Option<LogView> {
         entries: lines.map(|line| hasher.hash_one(line)).collect(),
         start_failure,
     })
+}
+
+/// Returns the message in `log` that reports a failed decryption during a start, if there is one.
+fn find_start_failure(log: &str) -> Option<&'static str> {
+    let has_message = |text: &str, prefix: &str| text.contains(&format!("\"message\":\"{prefix}"));
+    for prefix in START_FAILURES {
+        if has_message(log, prefix) {
+            return Some(prefix);
+        }
+    }
+
+    // The read of an object can also fail with `TIERS_FAILURE`, so only entries of the start count.
+    log.lines()
+        .filter(|line| line.contains("\"name\":\"SYSTEM.bootstrap\""))
+        .any(|line| has_message(line, TIERS_FAILURE))
+        .then_some(TIERS_FAILURE)
 }
 
 #[cfg(test)]

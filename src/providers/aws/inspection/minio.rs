@@ -79,23 +79,30 @@ impl InspectedStore {
             }));
         }
 
-        // A store other than MinIO treats the path as an object name, and responds with XML.
-        let has_minio_error = response.json::<StoreError>().is_ok();
-        let has_xml_error = !has_minio_error && !StoreError::of(&response).code.is_empty();
         let gap = StoreError::refusal(&response, "query the key server");
-        let is_object_error = matches!(
-            (gap.obstacle, response.status),
-            (
-                Obstacle::NotFound | Obstacle::Denied | Obstacle::Unexpected,
-                400..
-            ) | (_, 501)
-        );
 
-        match response.status {
-            501 if has_minio_error => Ok(KmsStatus::NotConfigured),
-            500.. if has_minio_error => Ok(self.status_from_default_key(gap.cause).await),
-            _ if has_xml_error && is_object_error => Ok(KmsStatus::OtherStore),
-            _ => Err(gap),
+        // MinIO's own routes report errors as JSON.
+        let has_minio_error = response.json::<StoreError>().is_ok();
+        if has_minio_error {
+            return match response.status {
+                501 => Ok(KmsStatus::NotConfigured),
+                500.. => Ok(self.status_from_default_key(gap.cause).await),
+                _ => Err(gap),
+            };
+        }
+
+        // Any other store treats the path as the name of an object. It responds with an XML error
+        // that rejects this object, or with 501 (not implemented).
+        let has_xml_error = !StoreError::of(&response).code.is_empty();
+        let rejects_object = response.status >= 400
+            && matches!(
+                gap.obstacle,
+                Obstacle::NotFound | Obstacle::Denied | Obstacle::Unexpected
+            );
+        if has_xml_error && (rejects_object || response.status == 501) {
+            Ok(KmsStatus::OtherStore)
+        } else {
+            Err(gap)
         }
     }
 

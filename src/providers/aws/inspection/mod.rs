@@ -38,8 +38,8 @@ use super::{StaticCredentials, xml};
 /// Timeout for one request. A listing of MinIO may decrypt each of its objects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Pauses before a request is repeated, after a broken connection or if the store is busy.
-const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
+/// Delays before the first and the second retry, after a broken connection or if the store is busy.
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 
 /// Maximum size of the part of an error message that is kept.
 const MESSAGE_BYTES_MAX: usize = 300;
@@ -106,9 +106,14 @@ impl StoreError {
 
     /// Classifies this error, which came with the HTTP status `status`.
     fn obstacle(&self, status: u16) -> Obstacle {
+        if self.is_about_keys() {
+            return Obstacle::UnreadableObject;
+        }
+        if self.message.contains("must be made to API port") {
+            return Obstacle::Console;
+        }
+
         match (status, &*self.code) {
-            _ if self.is_about_keys() => Obstacle::UnreadableObject,
-            _ if self.message.contains("must be made to API port") => Obstacle::Console,
             (429, _) | (_, "SlowDown") => Obstacle::Overload,
             (500.., _) => Obstacle::ServerError,
             (_, "InvalidAccessKeyId" | "InvalidToken" | "InvalidTokenId" | "ExpiredToken") => {
@@ -191,7 +196,8 @@ impl InspectedStore {
         self.send_with_range(method, request, None).await
     }
 
-    /// Sends `request` like [`Self::send`], and asks only for the bytes in `range`, if any.
+    /// Sends `request` like [`Self::send`], and asks only for the bytes in `range`, if any. Retries
+    /// after a broken connection, throttling or a signature for the wrong region.
     async fn send_with_range(
         &self,
         method: &Method,
@@ -199,7 +205,7 @@ impl InspectedStore {
         range: Option<&str>,
     ) -> Result<RemoteResponse, RemoteError> {
         let request = request.retry_policy(RetryPolicy::IfNoEffect);
-        let mut pauses = RETRY_PAUSES.into_iter();
+        let mut delays = RETRY_DELAYS.into_iter();
 
         loop {
             let mut attempt = request.clone();
@@ -213,39 +219,48 @@ impl InspectedStore {
             }
 
             let result = self.client.send(&attempt).await;
-            let server = result
-                .as_ref()
-                .ok()
-                .and_then(|response| header(response, &SERVER));
-            if server.is_some_and(|server| server.starts_with("MinIO")) {
+            if let Ok(response) = &result
+                && header(response, &SERVER).is_some_and(|server| server.starts_with("MinIO"))
+            {
                 self.is_minio.store(true, Ordering::Relaxed);
             }
 
             let may_succeed_later = match &result {
-                Ok(response) if response.status == 400 => self.adopt_region(response, region),
-                Ok(response) if response.status == 503 => {
-                    StoreError::of(response).code == "SlowDown"
-                }
-                Ok(response) => response.status == 429,
+                Ok(response) => match response.status {
+                    400 => self.adopt_region(response, region),
+                    429 => true,
+                    503 => StoreError::of(response).code == "SlowDown",
+                    _ => false,
+                },
                 Err(error) => matches!(error, RemoteError::Broken { .. }),
             };
-            match pauses.next() {
-                Some(pause) if may_succeed_later => {
-                    tokio::time::sleep(with_jitter(pause, 0.25)).await;
+            match delays.next() {
+                Some(delay) if may_succeed_later => {
+                    tokio::time::sleep(with_jitter(delay, 0.25)).await;
                 }
                 _ => return result,
             }
         }
     }
 
-    /// Switches to the region that `response` demands, if that is not `used_region`. Returns
-    /// whether to retry. The first region may be wrong, because an alias of `mc` names none.
+    /// Switches to the region that `response` demands. Returns whether a retry would be signed for
+    /// a region other than `used_region`.
+    ///
+    /// The configured region may be wrong, because the settings can come from an alias of MinIO's
+    /// client `mc`, which has no region.
     fn adopt_region(&self, response: &RemoteResponse, used_region: &str) -> bool {
         let region_in_header = || header(response, &BUCKET_REGION).map(str::to_owned);
-        xml::field(&response.body, "Error", "Region")
-            .or_else(region_in_header)
-            .filter(|region| !region.is_empty() && region != used_region)
-            .is_some_and(|region| self.demanded_region.get_or_init(|| region) != used_region)
+        let region_in_body = xml::field(&response.body, "Error", "Region");
+        let Some(demanded) = region_in_body.or_else(region_in_header) else {
+            return false;
+        };
+        if demanded.is_empty() || demanded == used_region {
+            return false;
+        }
+
+        // The region changes only once: an earlier demand takes precedence over this one.
+        let next_region = self.demanded_region.get_or_init(|| demanded);
+        next_region != used_region
     }
 }
 

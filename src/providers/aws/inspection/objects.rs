@@ -1,4 +1,7 @@
 //! Reads the first byte of an object, to learn whether it is encrypted and readable.
+//!
+//! A store may have moved an object's content to a *remote tier*, which is another storage service.
+//! Such content is only read if the caller allows it.
 
 use std::time::Duration;
 
@@ -90,6 +93,8 @@ impl InspectedStore {
         reading.unwrap_or_else(|gap| Some(ObjectState::NotChecked(gap).into()))
     }
 
+    /// Reads only the headers of a version in a remote tier. They can show that it is not
+    /// encrypted, but not that the store can decrypt it, so an encrypted version stays unchecked.
     async fn read_headers(
         &self,
         bucket: &str,
@@ -158,32 +163,42 @@ impl InspectedStore {
         response: &RemoteResponse,
     ) -> Result<Option<ObjectState>, Gap> {
         let error = StoreError::of(response);
-        let mut gap = StoreError::refusal(response, "read the object");
+        let unreadable = || ObjectState::Unreadable {
+            key: None,
+            // A message may contain the object's name, which would make each cause different.
+            cause: error.text().replace(&format!("/{}", version.name), "/..."),
+        };
+        if error.is_about_keys() {
+            return Ok(Some(unreadable()));
+        }
+
         let needs_customer_key = CUSTOMER_KEY_MESSAGES
             .iter()
             .any(|text| error.message.contains(text));
+        if response.status == 400 && needs_customer_key {
+            return Ok(Some(ObjectState::CustomerKey));
+        }
+
+        let may_be_deleted = matches!(response.status, 404 | 405);
+        if may_be_deleted && !self.is_listed(bucket, version).await? {
+            return Ok(None);
+        }
+
+        // Blame the object for an S3 error that has no other known cause, such as the credentials,
+        // an overload or the form of the request.
+        let mut gap = StoreError::refusal(response, "read the object");
         let is_about_object = matches!(gap.obstacle, Obstacle::ServerError | Obstacle::Unexpected)
             && !error.code.is_empty()
             && !REQUEST_ERRORS.contains(&&*error.code);
 
-        // The empty arms mean that the object is unreadable.
-        match response.status {
-            _ if error.is_about_keys() => {}
-            400 if needs_customer_key => return Ok(Some(ObjectState::CustomerKey)),
-            404 | 405 if !self.is_listed(bucket, version).await? => return Ok(None),
-            _ if version.is_remote && (is_about_object || error.code == "InvalidObjectState") => {
-                gap.obstacle = Obstacle::TierFailure;
-                return Err(gap);
-            }
-            400 | 500 | 501 if is_about_object => {}
-            _ => return Err(gap),
+        if version.is_remote && (is_about_object || error.code == "InvalidObjectState") {
+            gap.obstacle = Obstacle::TierFailure;
+            Err(gap)
+        } else if is_about_object && matches!(response.status, 400 | 500 | 501) {
+            Ok(Some(unreadable()))
+        } else {
+            Err(gap)
         }
-
-        Ok(Some(ObjectState::Unreadable {
-            key: None,
-            // A message may contain the object's name, which would make each cause different.
-            cause: error.text().replace(&format!("/{}", version.name), "/..."),
-        }))
     }
 
     /// Returns the name of the key of `version`, or `None` if the store names none. MinIO names it
@@ -199,6 +214,8 @@ impl InspectedStore {
         let page = self.versions(bucket, &version.name, None, 1000).await?;
 
         let is_same = |other: &ObjectVersion| other.name == version.name && other.id == version.id;
+        // The next page can have more versions of this object, unless this page has already reached
+        // another name.
         let has_more_versions = page.next.is_some()
             && page
                 .versions

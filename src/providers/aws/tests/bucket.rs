@@ -25,6 +25,8 @@ fn error(status: u16, code: &str) -> FakeResponse {
 #[tokio::test(start_paused = true)]
 async fn temporary_errors_are_retried_for_a_limited_time() {
     scale_time();
+    // The store responds `times` times with the error `status` and `code`, and then accepts the
+    // write.
     for (status, code, times, succeeds) in [
         (503, "SlowDown", 7, true),
         (400, "RequestTimeout", 2, true),

@@ -44,6 +44,8 @@ async fn a_retried_create_recognizes_its_own_earlier_success() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     let exists = error(400, "ResourceExistsException", "exists");
+    // Both secrets exist: the first with the value that the test creates, the second with another
+    // value. For each, the first attempt loses its connection, and the retry gets `exists`.
     for (key, value) in [("mine", "mine"), ("theirs", "another's")] {
         let secret = json!({ "Name": key, "SecretString": value });
         aws.state().secrets.insert(key.to_owned(), secret);

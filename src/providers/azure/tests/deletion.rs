@@ -1,4 +1,9 @@
 //! Tests of permanent deletion, and of creating a key whose name was deleted.
+//!
+//! Key Vault keeps a deleted secret recoverable until it is purged. In the state of the fake vault,
+//! `deleted` has the names of these secrets, and `deletion_timeout` is the number of purges or
+//! writes that fail after a deletion because the deletion is still in progress.
+//! The key `kes.eu` covers the names that are stored under an encoded secret name.
 
 use std::time::Duration;
 
@@ -45,6 +50,8 @@ async fn a_secret_that_another_program_deleted_is_purged_only_by_a_deletion() {
     }
 }
 
+/// The first server tags and deletes the secret, but may not purge it. The create on a second
+/// server purges it only if the time in the tag matches the time of the deletion.
 #[tokio::test]
 async fn another_server_completes_a_deletion_unless_the_secret_was_recovered_since() {
     for was_recovered in [false, true] {

@@ -1,5 +1,9 @@
 //! Tests of two servers that create the same keys concurrently. Each has its own keystore instance,
 //! like separate processes.
+//!
+//! The oldest version of a secret is the key. Among versions of the same second, the one that is
+//! listed first wins. The fake vault lists versions by ID, so a test lets a version win a tie by
+//! giving it a low ID in `vault.add(name, version_id, created, value)`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,6 +116,7 @@ async fn a_recent_version_is_not_served_until_it_is_known_to_be_the_first() {
     let now = Timestamp::now().seconds + 1;
     vault.add("key", "2", now, "first seen");
     let request_count = vault.server.log().len();
+    // Once the read has sent its first request, add a version that wins the tie.
     let displace = async {
         while vault.server.log().len() == request_count {
             polling::pause().await;
@@ -128,16 +133,15 @@ async fn a_retried_create_recognizes_its_own_earlier_success() {
     let vault = FakeVault::start();
     let store = vault.open().await;
 
-    for (index, (fault, times)) in [
+    // Each fault, and the number of write attempts that it affects.
+    let faults = [
         (Fault::ResetAfter, 1),
         (Fault::ResetAfter, 3),
         (Fault::Truncate, 1),
         (Fault::Reset, 1),
         (Fault::Delay(Duration::from_millis(50)), 1),
-    ]
-    .iter()
-    .enumerate()
-    {
+    ];
+    for (index, (fault, times)) in faults.iter().enumerate() {
         let key = format!("key-{index}");
         vault
             .server

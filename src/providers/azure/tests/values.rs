@@ -27,6 +27,7 @@ async fn stored_values_are_compatible_with_minio_kes() {
 #[tokio::test]
 async fn the_oldest_version_is_the_key_however_many_there_are() {
     let vault = FakeVault::start();
+    // The IDs descend while the creation times ascend, so the oldest version is listed last.
     for number in 0..60 {
         let value = format!("value-{number}");
         vault.add(

@@ -91,32 +91,34 @@ impl ExternalAccount {
             _ => None,
         };
 
-        let source = match (source.file, source.url, source.environment_id) {
-            (Some(path), ..) => SubjectSource::File(path),
-            (None, Some(url), None) => SubjectSource::Url(
-                Box::new(Endpoint::new(&url, false)?),
-                source
-                    .headers
-                    .iter()
-                    .map(|(name, value)| header(name, value))
-                    .collect::<Result<_, _>>()?,
-            ),
-            _ => {
-                return Err(unusable(
-                    "external accounts support only the sources 'file' and 'url'",
-                ));
-            }
+        // A source with an `environment_id`, such as AWS, needs a protocol of its own.
+        let source = if let Some(path) = source.file {
+            SubjectSource::File(path)
+        } else if let Some(url) = source.url
+            && source.environment_id.is_none()
+        {
+            let endpoint = Endpoint::without_proxy(&url)?;
+            let headers = source
+                .headers
+                .iter()
+                .map(|(name, value)| header(name, value))
+                .collect::<Result<_, _>>()?;
+            SubjectSource::Url(Box::new(endpoint), headers)
+        } else {
+            return Err(unusable(
+                "external accounts support only the sources 'file' and 'url'",
+            ));
         };
 
         let impersonation = file
             .service_account_impersonation_url
-            .map(|url| Endpoint::new(&url, true));
+            .map(|url| Endpoint::new(&url));
         Ok(Self {
             audience: file.audience,
             token_type: file.subject_token_type,
             source,
             token_field,
-            exchange: Endpoint::new(&file.token_url, true)?,
+            exchange: Endpoint::new(&file.token_url)?,
             impersonation: impersonation.transpose()?,
             scopes: scopes.iter().map(|scope| (*scope).to_owned()).collect(),
         })

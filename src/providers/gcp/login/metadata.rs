@@ -26,7 +26,7 @@ impl MetadataServer {
         );
 
         // Bypass any proxy, because it can't reach this machine's metadata server.
-        let endpoint = Endpoint::new(&url, false)?;
+        let endpoint = Endpoint::without_proxy(&url)?;
         Ok(Self { endpoint })
     }
 
@@ -39,13 +39,16 @@ impl MetadataServer {
         let operation = "get the token of this machine's service account";
         let response = self.endpoint.send(operation, &request).await;
         let response = response.map_err(|error| match error {
-            RemoteError::Connect { origin, reason } => RemoteError::Connect {
-                origin,
-                reason: Cause { text: format!(
+            // The metadata server is the last source of credentials. If it is unreachable, name the
+            // other sources too.
+            RemoteError::Connect { origin, reason } => {
+                let text = format!(
                     "{reason} (no other credentials found: neither in the configuration, nor in \
                      GOOGLE_APPLICATION_CREDENTIALS, nor those of gcloud)"
-                ), ..reason },
-            },
+                );
+                let reason = Cause { text, ..reason };
+                RemoteError::Connect { origin, reason }
+            }
             other => other,
         })?;
 

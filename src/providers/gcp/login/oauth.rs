@@ -28,7 +28,17 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn new(url: &str, uses_proxy: bool) -> Result<Self, CredentialsError> {
+    /// Creates a client that reaches `url` through the proxy, if one is configured.
+    pub(super) fn new(url: &str) -> Result<Self, CredentialsError> {
+        Self::build(url, true)
+    }
+
+    /// Creates a client that always connects to `url` directly.
+    pub(super) fn without_proxy(url: &str) -> Result<Self, CredentialsError> {
+        Self::build(url, false)
+    }
+
+    fn build(url: &str, uses_proxy: bool) -> Result<Self, CredentialsError> {
         let problem = || unusable(format!("'{url}' is not a valid token URL"));
         let parsed = Url::parse(url).map_err(|_| problem())?;
         if !matches!(parsed.scheme(), "http" | "https") || !parsed.has_host() {
@@ -155,7 +165,7 @@ impl UserAccount {
             client_id,
             client_secret,
             refresh_token,
-            endpoint: Endpoint::new(token_uri.unwrap_or(GOOGLE_TOKEN_URL), true)?,
+            endpoint: Endpoint::new(token_uri.unwrap_or(GOOGLE_TOKEN_URL))?,
         })
     }
 

@@ -83,6 +83,8 @@ async fn a_service_account_signs_its_own_tokens() {
         "universe_domain": "googleapis.com",
     });
 
+    // The second case escapes the line breaks of the key, and has its own scopes. Each case runs
+    // with the account in the settings, and with the account in a credentials file.
     for (pem, scopes) in [
         (pem.clone(), vec![]),
         (pem.replace('\n', "\\n"), vec!["scope-1", "scope-2"]),
@@ -266,7 +268,10 @@ async fn an_external_account_exchanges_its_token() {
                 .find(|request| request.path == "/v1/token")
                 .expect("a request");
             let body = String::from_utf8(exchange.body.clone()).expect("a form");
-            let expected = if source["file"].is_null() {
+            // The fake's `/token` URL issues `ya29.token…`, and the file has `a.b.c`. The form
+            // encodes a dot as `%2E`.
+            let is_url_source = source["file"].is_null();
+            let expected = if is_url_source {
                 "subject_token=ya29%2Etoken"
             } else {
                 "subject_token=a%2Eb%2Ec"
@@ -282,6 +287,7 @@ async fn an_external_account_exchanges_its_token() {
         }
     }
 
+    // The error names a missing token file.
     std::fs::remove_file(&subject).expect("removed");
     let mut file = json!({
         "type": "external_account", "audience": "a", "subject_token_type": "t",
@@ -290,6 +296,7 @@ async fn an_external_account_exchanges_its_token() {
     let text = open_error(with_file(&gcp, &folder, &file)).await;
     assert!(text.contains("subject.json"), "{text}");
 
+    // A token source of AWS is not supported.
     file["credential_source"] = json!({ "environment_id": "aws1", "url": "http://x" });
     let text = open_error(with_file(&gcp, &folder, &file)).await;
     assert!(text.contains("only the sources 'file' and 'url'"), "{text}");

@@ -86,6 +86,8 @@ async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
         .expect("created despite the lost responses");
     assert_eq!(get(&store, "mine").await.expect("a value"), "value");
     get(&store, "mine").await.expect("the circuit is closed");
+
+    // This time no attempt reaches the service.
     gcp.server.inject_for(adds_version, &Fault::Reset, 3);
     let unknown = create(&store, "nobody", "value").await;
     assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
@@ -113,6 +115,8 @@ async fn a_refused_version_leaves_no_secret_behind() {
     let text = failure(create(&store, "key", "mine").await);
     assert!(text.contains("PERMISSION_DENIED"), "{text}");
     assert!(gcp.state().secrets.is_empty());
+
+    // If the deletion is refused too, the empty secret stays, and counts as a missing key.
     gcp.state().forbidden = vec!["add", "delete"];
     failure(create(&store, "key", "mine").await);
     assert!(matches!(

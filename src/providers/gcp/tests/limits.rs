@@ -39,6 +39,8 @@ async fn a_create_that_reaches_the_quota_never_reports_a_missing_key_as_existing
     sleep(Duration::from_secs(10)).await;
     gcp.state().write_quota = Quota::default();
 
+    // Another server doesn't know that the empty secret is left over, and must retry later. The
+    // server that created the secret completes it at once.
     let other_create = create(&other_server, "key", "other").await;
     assert!(other_create.is_err_and(|error| error.is_throttled()));
     assert!(matches!(

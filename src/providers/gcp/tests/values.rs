@@ -103,6 +103,7 @@ async fn only_the_create_that_adds_version_1_succeeds() {
         made_at: LONG_AGO,
     };
     gcp.state().secrets.insert("key".to_owned(), abandoned);
+    // Another client adds this value as version 1 just before this create adds its own.
     gcp.state().races = Some("another's");
     let second = create(&store, "key", "mine").await;
     assert!(matches!(second, Err(StoreError::Exists)));

@@ -54,6 +54,7 @@ async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
         .create(name("key"), value("CiQKIA=="))
         .await
         .expect("created");
+    // Vault keeps ten versions by default, so ten more push version 1 out of the history.
     for _ in 0..10 {
         bao.put("kv2/data/key", &json!({ "data": { "key": "CiQKIA==" } }));
     }
