@@ -1,5 +1,8 @@
 //! Fake Vault for tests: AppRole and Kubernetes login, both K/V versions, transit, sealing and
 //! standbys.
+//!
+//! A test starts a [`FakeVault`], and changes or inspects its [`State`] between requests. A standby
+//! is a second server on the same state, which serves reads from `State::stale_entries`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,6 +20,25 @@ const SECRET: &str = "secret-id";
 
 /// Number of rejected logins after which the role is locked.
 const REFUSALS_MAX: usize = 5;
+
+/// Storage index that the fake reports in the header `X-Vault-Index`. It never advances.
+const STORAGE_INDEX: u64 = 7;
+
+/// The versions of a K/V version 2 entry.
+#[derive(Clone, Copy)]
+pub(super) struct History {
+    /// Number of the latest version.
+    pub(super) latest: u64,
+    /// Whether version 1 still exists. Vault prunes the oldest versions of a long history.
+    pub(super) has_first: bool,
+}
+
+impl History {
+    const ONE_VERSION: Self = Self {
+        latest: 1,
+        has_first: true,
+    };
+}
 
 /// Contents and settings of the fake.
 pub(super) struct State {
@@ -45,9 +67,8 @@ pub(super) struct State {
     /// Entry fields, keyed by full path. K/V version 2 entries hold their first version here.
     /// `None` marks a soft-deleted entry.
     pub(super) entries: BTreeMap<String, Option<Value>>,
-    /// For entries with several versions: the latest version number, and whether version 1 still
-    /// exists.
-    pub(super) histories: BTreeMap<String, (u64, bool)>,
+    /// History of each entry that has several versions, keyed by full path.
+    pub(super) histories: BTreeMap<String, History>,
     /// `deletion_time` that new versions get, as with `delete_version_after`.
     pub(super) deletion_time: String,
     /// Generation number in the engines' UUIDs. Incrementing it simulates recreating the engines.
@@ -163,30 +184,35 @@ fn data(data: &Value) -> FakeResponse {
     )
 }
 
+/// Returns the storage index in the request's `X-Vault-Index`, or `None` without that header.
+fn demanded_index(request: &FakeRequest) -> Option<u64> {
+    let header = request.header("x-vault-index")?;
+    let decoded = base64::decode(header.as_bytes()).expect("base64");
+    let index: Value = serde_json::from_slice(&decoded).expect("JSON");
+    let value = index["value"].as_str().expect("a text");
+    Some(value.parse().expect("a number"))
+}
+
 impl State {
     /// Revokes all tokens.
     pub(super) fn revoke(&mut self) {
         self.tokens.clear();
     }
 
+    /// Responds like a standby, which forwards writes to the active node and serves reads itself.
     fn respond_as_standby(&mut self, request: &FakeRequest) -> FakeResponse {
-        let must_forward = request.header("x-vault-index").is_some_and(|index| {
-            let index = base64::decode(index.as_bytes()).expect("base64");
-            let index: Value = serde_json::from_slice(&index).expect("JSON");
-            let value: u64 = index["value"]
-                .as_str()
-                .expect("a text")
-                .parse()
-                .expect("a number");
-            // The fake always reports the index 7.
-            value > 7 && request.header("x-vault-inconsistent") == Some("forward-active-node")
-        });
+        // A client can demand a minimum storage index, and ask a standby that is behind that index
+        // to forward the read.
+        let must_forward = demanded_index(request).is_some_and(|index| index > STORAGE_INDEX)
+            && request.header("x-vault-inconsistent") == Some("forward-active-node");
         if request.path == "/v1/sys/leader" {
             return self.active_node(false);
         }
         if request.method != "GET" || must_forward {
             return self.respond(request);
         }
+
+        // Swap the stale entries in for this one request.
         self.standby = true;
         std::mem::swap(&mut self.entries, &mut self.stale_entries);
         let response = self.respond(request);
@@ -195,6 +221,7 @@ impl State {
         response
     }
 
+    /// Responds to `sys/leader`. `is_self` is whether the responding server is the active node.
     fn active_node(&self, is_self: bool) -> FakeResponse {
         let leader = self.leader.clone().unwrap_or_default();
         let ha_enabled = self.leader.is_some();
@@ -210,8 +237,11 @@ impl State {
             && response.status < 300
             && !request.path.starts_with("/v1/sys/health")
         {
-            let index = base64::encode(br#"{"cluster":"c","value":"7"}"#);
-            response.header("X-Vault-Index", &index)
+            let index = json!({ "cluster": "c", "value": STORAGE_INDEX.to_string() });
+            response.header(
+                "X-Vault-Index",
+                &base64::encode(index.to_string().as_bytes()),
+            )
         } else {
             response
         }
@@ -265,13 +295,20 @@ impl State {
         if in_namespace {
             return error(400, "operation unavailable in namespaces");
         }
-        let (code, default_status) = match (self.initialized, self.sealed, self.standby) {
-            (false, ..) => ("uninitcode", 501),
-            (_, true, _) => ("sealedcode", 503),
-            (_, _, true) => ("standbycode", 429),
-            _ => ("", 200),
+
+        // For each state, a query parameter lets the client choose another HTTP status.
+        let (parameter, default_status) = if !self.initialized {
+            ("uninitcode", 501)
+        } else if self.sealed {
+            ("sealedcode", 503)
+        } else if self.standby {
+            ("standbycode", 429)
+        } else {
+            ("", 200)
         };
-        let requested_status = request.parameter(code).and_then(|code| code.parse().ok());
+        let requested_status = request
+            .parameter(parameter)
+            .and_then(|code| code.parse().ok());
         let state = json!({
             "initialized": self.initialized,
             "sealed": self.sealed || !self.initialized,
@@ -333,6 +370,8 @@ impl State {
         }
     }
 
+    /// Encrypts or decrypts. A ciphertext is only `<key name>:<plaintext>` in base64, which is
+    /// enough to notice a decryption with the wrong key.
     fn transit(&self, action: &str, body: &Value) -> FakeResponse {
         let key = action.rsplit('/').next().unwrap_or_default();
         if action.starts_with("encrypt/") {
@@ -351,6 +390,7 @@ impl State {
         }
     }
 
+    /// Handles a request to a K/V version 1 engine.
     fn version_1(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeResponse {
         let full_path = format!("{mount}/{path}");
         match request.method.as_str() {
@@ -370,6 +410,7 @@ impl State {
         }
     }
 
+    /// Handles a request to a K/V version 2 engine.
     fn version_2(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeResponse {
         let (kind, path) = path.split_once('/').unwrap_or((path, ""));
         let full_path = format!("{mount}/{path}");
@@ -379,7 +420,7 @@ impl State {
                 self.entries.remove(&full_path);
                 FakeResponse::empty(204)
             }
-            ("GET", "data") => self.version(&full_path, request.query == "version=1"),
+            ("GET", "data") => self.read_version(&full_path, request.query == "version=1"),
             ("PUT", "data") => {
                 let body = request.json();
                 assert_eq!(
@@ -401,8 +442,12 @@ impl State {
     }
 
     /// Responds with the first or the latest version of an entry. All versions have the same value.
-    fn version(&self, path: &str, is_first: bool) -> FakeResponse {
-        let (latest, has_first) = self.histories.get(path).copied().unwrap_or((1, true));
+    fn read_version(&self, path: &str, is_first: bool) -> FakeResponse {
+        let History { latest, has_first } = self
+            .histories
+            .get(path)
+            .copied()
+            .unwrap_or(History::ONE_VERSION);
         let number = if is_first { 1 } else { latest };
         let metadata = json!({ "version": number, "deletion_time": self.deletion_time });
         match self.entries.get(path) {

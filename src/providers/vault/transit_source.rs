@@ -1,4 +1,9 @@
 //! Reads the keys of a transit engine, for `kes key import-vault`.
+//!
+//! Key material leaves the engine only as a plaintext backup, which the key's settings must allow.
+//! That change can't be undone, so [`TransitSource::check_rights`] first checks that the token may
+//! take every step. The import then tests its copy of each key version against the engine, with
+//! [`TransitSource::encrypt`] or [`TransitSource::check_decrypts`].
 
 use std::collections::BTreeMap;
 
@@ -41,6 +46,7 @@ pub struct TransitKeyInfo {
     imported_key: bool,
     /// The usable versions, by number.
     keys: Value,
+    /// Number of the oldest version with which the engine decrypts.
     min_decryption_version: u32,
     /// Number of the oldest version that the engine keeps, or 0 if the key was never trimmed.
     min_available_version: u32,
@@ -59,8 +65,11 @@ impl TransitKeyInfo {
         self.keys[version.to_string()]["public_key"].as_str()
     }
 
-    /// Returns the operations with which a copy of the key is tested. A signing key is compared by
-    /// its public keys instead.
+    /// Returns the operations of the engine with which a copy of the key is tested.
+    ///
+    /// The engine encrypts a test message with each version. If some versions may only decrypt, the
+    /// engine decrypts a test message with those. A signing key needs no operation, because it is
+    /// compared by its public keys.
     fn test_operations(&self) -> &'static [&'static str] {
         if self.supports_signing {
             &[]
@@ -130,7 +139,8 @@ impl TransitSource {
             .send(request, "look up the token's capabilities")
             .await
         {
-            // The token lacks the default policy.
+            // The token may not look up its own capabilities, because it lacks Vault's default
+            // policy.
             Err(RemoteError::Refused { status: 403, .. }) => {
                 return self.try_rights(name, info).await;
             }
@@ -150,8 +160,11 @@ impl TransitSource {
         Ok(())
     }
 
-    /// Checks the token's rights by trying the requests that a copy needs. The requests may be
-    /// invalid: Vault responds with 400 or 500 only if the token has the right.
+    /// Checks the token's rights by sending the requests that a copy needs.
+    ///
+    /// The requests may fail as invalid, for example because the key allows no backup yet. Vault
+    /// checks the rights first and responds with 403 if one is missing, so a 400 or 500 proves that
+    /// the token has the right.
     async fn try_rights(&self, name: &str, info: &TransitKeyInfo) -> Result<(), RemoteError> {
         let ignore_invalid_request = |result| match result {
             Err(RemoteError::Refused {
@@ -172,9 +185,11 @@ impl TransitSource {
         Ok(())
     }
 
-    /// Returns whether each usable version of a key has its private key, or `None` if the token may
-    /// not sign. Only an attempt to sign `message` shows that for a key that the engine has
-    /// imported.
+    /// Returns whether each usable version of a key has its private key, or `None` if the token
+    /// lacks the right to find out.
+    ///
+    /// A signing key that was imported into the engine may consist of public keys only. Its
+    /// settings don't show that, so this function tries to sign `message` with each version.
     pub async fn has_private_keys(
         &self,
         name: &str,
@@ -193,7 +208,8 @@ impl TransitSource {
                 Err(RemoteError::Refused { message, .. }) if message.contains("private") => {
                     return Ok(Some(false));
                 }
-                // Other refusals say nothing against a copy.
+                // The version has signed, or was refused for a reason other than a missing private
+                // key.
                 Ok(_)
                 | Err(RemoteError::Refused {
                     status: 400 | 500, ..

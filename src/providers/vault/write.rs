@@ -1,5 +1,9 @@
 //! Creates and deletes keys in Vault.
 //!
+//! A create must never overwrite a key. K/V version 2 guarantees that with check-and-set. Version 1
+//! has nothing similar, so the entry is read before and after the write. If a write fails but may
+//! have taken effect, the entry is read back, and the stored value decides the result.
+//!
 //! A created key must be permanent. If Vault would delete the new entry automatically, the create
 //! removes it and fails.
 
@@ -48,6 +52,8 @@ impl VaultStore {
             .json(&FirstVersion::new(entry))
             .map_err(|error| error.into_store(STORE))?;
 
+        // After a failed write, the `resolve_` functions return `Ok` only if the entry holds this
+        // request's value anyway. The response then has no deletion time, so the entry is read.
         let deletion_time = match self.api.call_newest(request).await {
             Ok(response) if matches!(response.status, 200 | 204) => {
                 first_version(&response)?.scheduled_deletion()
@@ -102,7 +108,8 @@ impl VaultStore {
     }
 
     /// Resolves a write conflict: the entry was created either by another client or by an earlier
-    /// attempt of this request.
+    /// attempt of this request. Succeeds only in the second case. `response` is a 400 for a failed
+    /// check-and-set, or a 403, which may also mean that the token can't create entries at all.
     async fn resolve_conflict(
         &self,
         response: &RemoteResponse,

@@ -5,10 +5,17 @@ use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};
 
 use super::{create, failure, get};
-use crate::vault::test_service::FakeVault;
+use crate::vault::test_service::{FakeVault, History};
+
+/// History of an entry that was overwritten so often that Vault has pruned version 1.
+const PRUNED: History = History {
+    latest: 11,
+    has_first: false,
+};
 
 #[tokio::test]
 async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
+    // The K/V version in the settings, and the K/V version of the recreated engine.
     for (version, new_version) in [("v2", 1), ("v2", 2), ("v1", 1)] {
         let vault = FakeVault::start();
         let store = vault.open(version).await;
@@ -52,10 +59,7 @@ async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     create(&store, "key", "CiQKIA==").await.expect("created");
-    vault
-        .state()
-        .histories
-        .insert("kv2/key".to_owned(), (11, false));
+    vault.state().histories.insert("kv2/key".to_owned(), PRUNED);
     for text in [
         failure(get(&store, "key").await),
         failure(create(&store, "key", "another value").await),
@@ -69,10 +73,14 @@ async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
     }
     assert!(vault.state().entries.contains_key("kv2/key"));
     // Later versions are harmless as long as version 1 exists.
+    let complete = History {
+        latest: 3,
+        has_first: true,
+    };
     vault
         .state()
         .histories
-        .insert("kv2/key".to_owned(), (3, true));
+        .insert("kv2/key".to_owned(), complete);
     assert_eq!(get(&store, "key").await.expect("a value"), "CiQKIA==");
     store.delete(super::name("key")).await.expect("deleted");
 }
@@ -87,7 +95,7 @@ async fn a_password_with_a_pruned_first_version_is_an_entry_of_another_program()
     vault
         .state()
         .histories
-        .insert("kv2/password".to_owned(), (11, false));
+        .insert("kv2/password".to_owned(), PRUNED);
 
     let read = get(&store, "password").await;
     assert!(read.is_err_and(|error| error.is_foreign_entry()));
@@ -117,6 +125,8 @@ async fn a_stale_standby_does_not_make_a_key_appear_missing() {
             config.endpoints = vec![standby.url()];
             let store = crate::vault::VaultStore::open(config).await.expect("open");
             let other_store = vault.open(version).await;
+
+            // The standby lacks a key that another server has created on the active node.
             create(&other_store, "key", "others")
                 .await
                 .expect("created");
@@ -126,6 +136,8 @@ async fn a_stale_standby_does_not_make_a_key_appear_missing() {
             assert_eq!(get(&other_store, "key").await.expect("a value"), "others");
             let listed = store.list("", None, 10).await.expect("a listing");
             assert_eq!(listed.names, ["key"]);
+
+            // The standby catches up, and then misses the deletion of the key.
             let stale_entries = vault.state().entries.clone();
             vault.state().stale_entries = stale_entries;
             other_store

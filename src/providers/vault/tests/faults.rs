@@ -1,4 +1,8 @@
 //! Tests of the keystore under network and Vault failures.
+//!
+//! `inject(fault, n)` applies a fault to the next `n` requests, and `inject_for` to the next `n`
+//! that match a condition. `Fault::Reset` drops the connection before the request takes effect, and
+//! `Fault::ResetAfter` afterwards. `failure` expects an error, and returns its text.
 
 use std::time::Duration;
 
@@ -10,6 +14,9 @@ use serde_json::json;
 use super::{create, failure, get};
 use crate::vault::VaultStore;
 use crate::vault::test_service::{FakeVault, error};
+
+/// Number of times that the keystore sends a request before it gives up.
+const ALL_ATTEMPTS: usize = 3;
 
 /// If a create takes effect but its response is lost, it succeeds instead of reporting that the key
 /// exists.
@@ -23,9 +30,10 @@ async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
         Fault::Answer(FakeResponse::empty(500)),
     ];
 
-    for (round, version) in ["v1", "v2", "v2"].into_iter().enumerate() {
-        // In the last round, forbid updates, as policies written for MinIO KES do.
-        vault.state().may_update = round < 2;
+    // Policies that were written for MinIO KES forbid updates.
+    let rounds = [("v1", true), ("v2", true), ("v2", false)];
+    for (round, (version, may_update)) in rounds.into_iter().enumerate() {
+        vault.state().may_update = may_update;
         let store = vault.open(version).await;
         for (index, fault) in faults.iter().enumerate() {
             let key = format!("key-{round}-{index}");
@@ -53,7 +61,9 @@ async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     let is_put = |request: &FakeRequest| request.method == "PUT";
-    vault.server.inject_for(is_put, &Fault::ResetAfter, 3);
+    vault
+        .server
+        .inject_for(is_put, &Fault::ResetAfter, ALL_ATTEMPTS);
     create(&store, "mine", "value")
         .await
         .expect("created despite the lost responses");
@@ -66,11 +76,14 @@ async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
     vault
         .server
         .inject_for(is_read, &Fault::Answer(not_found), 1);
-    vault.server.inject_for(is_put, &Fault::ResetAfter, 3);
+    vault
+        .server
+        .inject_for(is_put, &Fault::ResetAfter, ALL_ATTEMPTS);
     let other = create(&store, "other", "another value").await;
     assert!(matches!(other, Err(StoreError::Exists)));
 
-    vault.server.inject_for(is_put, &Fault::Reset, 3);
+    // No attempt reaches Vault, so there is no stored value to decide the result.
+    vault.server.inject_for(is_put, &Fault::Reset, ALL_ATTEMPTS);
     let unknown = create(&store, "nobody", "value").await;
     assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
 }
@@ -119,11 +132,11 @@ async fn no_fault_is_reported_as_a_missing_key() {
     for version in ["v1", "v2"] {
         for fault in &faults {
             let store = vault.open(version).await;
-            vault.server.inject(fault, 3);
+            vault.server.inject(fault, ALL_ATTEMPTS);
             failure(get(&store, "key").await);
             vault.server.clear_faults();
 
-            vault.server.inject(fault, 3);
+            vault.server.inject(fault, ALL_ATTEMPTS);
             failure(store.list("", None, 10).await);
             vault.server.clear_faults();
 

@@ -130,6 +130,8 @@ async fn a_missing_or_different_engine_is_not_treated_as_empty() {
     let vault = FakeVault::start();
     for version in ["v1", "v2"] {
         let store = vault.open(version).await;
+
+        // The engine is disabled.
         vault.state().mounts.clear();
         for message in [
             failure(get(&store, "key").await),
@@ -142,11 +144,15 @@ async fn a_missing_or_different_engine_is_not_treated_as_empty() {
                 "{message}"
             );
         }
+
+        // The engine is enabled again with the other K/V version.
         vault.state().mounts = [("kv".to_owned(), 2), ("kv2".to_owned(), 1)].into();
         if version == "v1" {
             let other = failure(get(&store, "key").await);
             assert!(other.contains("Invalid path"), "{other}");
         }
+
+        // Restore the engines for the next round.
         vault.state().mounts = [("kv".to_owned(), 1), ("kv2".to_owned(), 2)].into();
     }
 }
