@@ -44,8 +44,8 @@ const NEVER: Duration = Duration::from_secs(u64::MAX);
 pub(crate) struct LevelSupport {
     /// Highest supported level.
     pub(crate) level: Level,
-    /// How long the node has supported this level. Longer than any delay if the node bootstrapped
-    /// the cluster with it.
+    /// How long the node has supported this level. `Duration::MAX` if the node founded the
+    /// cluster with it, so that no delay applies.
     pub(crate) age: Duration,
     /// The node's `cluster.raise_level_after`, or [`NEVER`]. Zero if the node doesn't report it.
     pub(crate) delay: Duration,
@@ -126,7 +126,9 @@ impl FeatureLevelTracker {
     /// feature level begins.
     pub(crate) fn record_cluster_known(&self) {
         let own = self.support();
-        let wait = if own.age == Duration::MAX && own.level > 0 && self.delay.is_some() {
+        let is_founder = own.age == Duration::MAX;
+        let raises_automatically = own.level > 0 && self.delay.is_some();
+        let wait = if is_founder && raises_automatically {
             FIRST_LEVEL_WAIT
         } else {
             Duration::ZERO
@@ -160,8 +162,18 @@ enum RaiseTrigger {
     Command,
 }
 
-/// Returns the next feature level and the reason to wait for it. The reason is `None` if the level
-/// can be raised now. Returns `None` if this node supports nothing above `level`.
+/// Whether the cluster can move on to a higher feature level.
+#[derive(PartialEq, Eq, Debug)]
+enum NextLevel {
+    /// This node supports nothing above the current level.
+    Unsupported,
+    /// This level comes next, but must wait for the given reason.
+    Waiting(Level, LevelWaitReason),
+    /// The cluster can be raised to this level now.
+    Due(Level),
+}
+
+/// Determines which feature level follows the current `level`, and whether it is due.
 ///
 /// `others` lists each other member's name and, if it responded, its supported level. `delay` is
 /// how long all members must support the level, or `None` if only an operator may raise it.
@@ -170,9 +182,9 @@ fn next_level(
     own: LevelSupport,
     others: &[(String, Option<LevelSupport>)],
     delay: Option<Duration>,
-) -> Option<(Level, Option<LevelWaitReason>)> {
+) -> NextLevel {
     if own.level <= level {
-        return None;
+        return NextLevel::Unsupported;
     }
 
     let lacks_next_level =
@@ -183,22 +195,23 @@ fn next_level(
         .map(|(name, _)| name.clone())
         .collect();
     if !lacking.is_empty() {
-        return Some((level + 1, Some(LevelWaitReason::Members(lacking))));
+        return NextLevel::Waiting(level + 1, LevelWaitReason::Members(lacking));
     }
 
-    let supports = others
-        .iter()
-        .filter_map(|(_, support)| *support)
-        .chain([own]);
-    let next = supports.clone().map(|support| support.level).min()?;
-    let age = supports.map(|support| support.age).min()?;
+    // The member with the lowest level sets the next level, and the one that was upgraded last sets
+    // the age.
+    let mut next = own.level;
+    let mut age = own.age;
+    for support in others.iter().filter_map(|(_, support)| *support) {
+        next = next.min(support.level);
+        age = age.min(support.age);
+    }
 
-    let wait_reason = match delay {
-        None => Some(LevelWaitReason::Order),
-        Some(delay) if age < delay => Some(LevelWaitReason::Time(delay - age)),
-        Some(_) => None,
-    };
-    Some((next, wait_reason))
+    match delay {
+        None => NextLevel::Waiting(next, LevelWaitReason::Order),
+        Some(delay) if age < delay => NextLevel::Waiting(next, LevelWaitReason::Time(delay - age)),
+        Some(_) => NextLevel::Due(next),
+    }
 }
 
 fn supported_levels(
@@ -293,25 +306,20 @@ impl FeatureLevels {
     /// members if this node supports a higher level.
     pub async fn level_view(&self) -> FeatureLevelStatus {
         let (level, next) = self.next_level(RaiseTrigger::Time).await;
-        // If the level is about to be raised, report a remaining time of zero.
-        let next = next.map(|(next, wait_reason)| {
-            (
-                next,
-                wait_reason.unwrap_or(LevelWaitReason::Time(Duration::ZERO)),
-            )
-        });
+        let next = match next {
+            NextLevel::Unsupported => None,
+            NextLevel::Waiting(next, reason) => Some((next, reason)),
+            NextLevel::Due(next) => Some((next, LevelWaitReason::Time(Duration::ZERO))),
+        };
         FeatureLevelStatus { level, next }
     }
 
     /// Queries the members. Returns the current level, and the result of [`next_level`] for it.
-    async fn next_level(
-        &self,
-        trigger: RaiseTrigger,
-    ) -> (Level, Option<(Level, Option<LevelWaitReason>)>) {
+    async fn next_level(&self, trigger: RaiseTrigger) -> (Level, NextLevel) {
         let level = self.local.with_state(|state| state.level());
         let own = self.tracker.support();
         if own.level <= level {
-            return (level, None);
+            return (level, NextLevel::Unsupported);
         }
 
         let others = supported_levels(&self.members.query_members().await);
@@ -331,12 +339,13 @@ impl FeatureLevels {
     /// [`MembershipError::Cluster`] if the cluster is unavailable.
     pub async fn raise_level(&self) -> Result<Level, MembershipError> {
         self.reads.read_barrier().await?;
-        let next = match self.next_level(RaiseTrigger::Command).await {
-            (level, Some((_, Some(LevelWaitReason::Members(lacking))))) => {
+        let (level, next) = self.next_level(RaiseTrigger::Command).await;
+        let next = match next {
+            NextLevel::Unsupported => return Ok(level),
+            NextLevel::Waiting(_, LevelWaitReason::Members(lacking)) => {
                 return Err(lacking_members_error(level, &lacking));
             }
-            (_, Some((next, _))) => next,
-            (level, None) => return Ok(level),
+            NextLevel::Waiting(next, _) | NextLevel::Due(next) => next,
         };
 
         self.recovery.check_objections().await?;
@@ -373,7 +382,7 @@ impl FeatureLevels {
             return;
         }
 
-        if let (_, Some((_, None))) = self.next_level(RaiseTrigger::Time).await
+        if let (_, NextLevel::Due(_)) = self.next_level(RaiseTrigger::Time).await
             && let Err(error) = self.raise_level().await
         {
             tracing::warn!(%error, "failed to raise the feature level of the cluster; will retry");
@@ -432,6 +441,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
+    /// Returns the report of a node that has supported `level` for `hours`.
     fn support(level: Level, hours: u32) -> LevelSupport {
         LevelSupport {
             level,
@@ -440,6 +450,7 @@ mod tests {
         }
     }
 
+    /// Names the members `node1`, `node2` and so on. `None` is a member that doesn't respond.
     fn others(supports: &[Option<LevelSupport>]) -> Vec<(String, Option<LevelSupport>)> {
         (1..)
             .zip(supports)
@@ -455,7 +466,7 @@ mod tests {
             |supports: &[Option<LevelSupport>], after| next_level(0, own, &others(supports), after);
         let members = |names: &[&str]| {
             let names = names.iter().map(|name| (*name).to_owned());
-            Some((1, Some(LevelWaitReason::Members(names.collect()))))
+            NextLevel::Waiting(1, LevelWaitReason::Members(names.collect()))
         };
 
         assert_eq!(
@@ -471,15 +482,21 @@ mod tests {
         let late = [Some(support(2, 23)), Some(support(3, 99))];
         assert_eq!(
             next(&late, day),
-            Some((2, Some(LevelWaitReason::Time(HOUR))))
+            NextLevel::Waiting(2, LevelWaitReason::Time(HOUR))
         );
-        assert_eq!(next(&late, None), Some((2, Some(LevelWaitReason::Order))));
-        assert_eq!(next(&late, Some(23 * HOUR)), Some((2, None)));
+        assert_eq!(
+            next(&late, None),
+            NextLevel::Waiting(2, LevelWaitReason::Order)
+        );
+        assert_eq!(next(&late, Some(23 * HOUR)), NextLevel::Due(2));
 
         // The next level is the highest one that all members support.
-        assert_eq!(next(&[Some(support(1, 99))], day), Some((1, None)));
-        assert_eq!(next(&[], day), Some((2, None)));
-        assert_eq!(next_level(2, own, &others(&[None]), day), None);
+        assert_eq!(next(&[Some(support(1, 99))], day), NextLevel::Due(1));
+        assert_eq!(next(&[], day), NextLevel::Due(2));
+        assert_eq!(
+            next_level(2, own, &others(&[None]), day),
+            NextLevel::Unsupported
+        );
     }
 
     #[test]
@@ -504,7 +521,7 @@ mod tests {
         let others = others(&[Some(running.support())]);
         let delay = restarted.raise_delay(&others);
         let next = next_level(0, restarted.support(), &others, delay);
-        assert_eq!(next, Some((supported(), None)));
+        assert_eq!(next, NextLevel::Due(supported()));
     }
 
     #[test]

@@ -39,6 +39,7 @@ impl RaftStats {
 
     /// Updates the election and leader change counters. Returns the previous leader if a different
     /// node has taken over. Re-electing the same leader doesn't count as a change.
+    /// `last_leader` keeps the last known leader between the calls, also during an election.
     pub(crate) fn record_view_change(
         &self,
         last_leader: &mut Option<(NodeId, Member)>,
@@ -83,6 +84,7 @@ mod tests {
     #[test]
     fn only_a_different_leader_counts_as_a_leader_change() {
         let stats = RaftStats::new();
+        // The term and the leader of each view. Node 1 is elected twice, and then node 2.
         let steps = [
             (0, None),
             (1, Some(1)),

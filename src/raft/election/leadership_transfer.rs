@@ -1,5 +1,10 @@
 //! Transfers leadership to another node, for example because the leader is stopping or its disk is
 //! full.
+//!
+//! The leader picks the next leader (the *transferee*), pauses its writes until the transferee has
+//! the whole log, and stops its heartbeats. Voters refuse to vote during the leader's lease, so the
+//! leader asks them to forget it, or else waits for the lease to expire. Finally it asks the
+//! transferee to campaign.
 
 use std::time::Duration;
 
@@ -48,6 +53,7 @@ pub(crate) async fn give_up_leadership(elections: &Elections, voters: &[MemberVi
 
     if elections.local.view().is_leader() {
         transfer_leadership_to(elections, &transferee).await;
+        // Re-enable heartbeats in case the transfer failed and this node is still the leader.
         elections.local.raft.runtime_config().heartbeat(true);
     }
     true
@@ -92,12 +98,18 @@ async fn choose_voter(
 
     let mut best: Option<MemberView> = None;
     while let Some(suitable_voter) = queries.next().await {
-        best = [best, suitable_voter]
-            .into_iter()
-            .flatten()
-            .max_by_key(|voter| voter.matched);
-        // Don't wait for the timeout of nodes that are unreachable.
-        if matched_index(best.as_ref()) >= Some(view.last_log_index) {
+        // Keep the voter with the longer log. `matched` is `None` if it is unknown, which counts as
+        // the shortest log.
+        if let Some(voter) = suitable_voter
+            && best
+                .as_ref()
+                .is_none_or(|best| voter.matched >= best.matched)
+        {
+            best = Some(voter);
+        }
+
+        // No voter can do better than the whole log, so don't wait for unreachable ones.
+        if matched_index(best.as_ref()).is_some_and(|index| index >= view.last_log_index) {
             break;
         }
     }
@@ -164,6 +176,7 @@ async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool 
         });
     let released_voters: Vec<NodeId> = join_all(calls).await.into_iter().flatten().collect();
 
+    // This node counts towards the majority too.
     let is_majority = 2 * (released_voters.len() + 1) > view.voters().count();
     is_majority
         && released_voters.contains(&transferee.id)

@@ -61,7 +61,8 @@ impl LogLossTracker {
         let candidates: Vec<_> = view
             .voters()
             .filter(|member| member.id != view.node_id)
-            .filter(|member| !has_lost_entries(member) && member.matched >= Some(last_index))
+            .filter(|member| !has_lost_entries(member))
+            .filter(|member| member.matched.is_some_and(|index| index >= last_index))
             .cloned()
             .collect();
         if 2 * (candidates.len() + 1) > view.voters().count() {
@@ -115,7 +116,7 @@ mod tests {
     use crate::view::Role;
 
     /// Returns the view of node 1, the leader in term 5. `matched` has the last log index of each
-    /// follower.
+    /// follower, starting with node 2.
     fn view(matched: &[u64]) -> ClusterView {
         let member = |(id, matched): (u64, u64)| MemberView {
             id,
@@ -139,9 +140,13 @@ mod tests {
         }
     }
 
+    /// Log index of the leader at the time when it detected the loss.
+    const INDEX_AT_LOSS: u64 = 50;
+
+    /// Returns the node to which the leader of [`view`] would transfer leadership, if any.
     fn transferee(log_loss: &LogLossTracker, matched: &[u64]) -> Option<NodeId> {
         log_loss
-            .transfer_candidates(&view(matched), 50)
+            .transfer_candidates(&view(matched), INDEX_AT_LOSS)
             .into_iter()
             .max_by_key(|transferee| transferee.matched)
             .map(|transferee| transferee.id)
@@ -155,6 +160,8 @@ mod tests {
             None,
             "no member has lost entries"
         );
+
+        // Node 3 loses entries in the current term.
         assert!(log_loss.record(3, 5));
         assert!(!log_loss.record(3, 5));
         assert_eq!(transferee(&log_loss, &[90, 80]), Some(2));
@@ -169,12 +176,15 @@ mod tests {
             "two of five are no majority"
         );
         assert_eq!(transferee(&log_loss, &[60, 10, 90, 10]), Some(4));
+
         assert!(log_loss.record(3, 6), "first loss in term 6");
         assert_eq!(
             transferee(&log_loss, &[90, 80]),
             None,
             "the loss is from another term"
         );
+
+        // Node 2 loses entries in the current term, and then node 3 too.
         log_loss.record(2, 5);
         assert_eq!(transferee(&log_loss, &[90, 80]), Some(3));
         log_loss.record(3, 5);

@@ -77,10 +77,11 @@ impl Electorate {
     /// Returns how many voters campaign before this node after `leader` has exited. The highest ID
     /// comes first, because it also wins if two nodes campaign in the same term.
     pub(crate) fn earlier_candidates(&self, leader: NodeId) -> u32 {
-        self.others
+        let earlier = self
+            .others
             .iter()
-            .map(|(id, _)| u32::from(*id > self.own_id && *id != leader))
-            .sum()
+            .filter(|(id, _)| *id > self.own_id && *id != leader);
+        u32::try_from(earlier.count()).unwrap_or(u32::MAX)
     }
 
     /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`.
@@ -109,13 +110,14 @@ impl Electorate {
             .collect();
 
         loop {
-            let is_reachable = refusals >= REFUSALS_MAX || self.is_majority(&can_reach_us);
-            if self.is_majority(&granted) && is_reachable {
+            let is_reachable = self.is_majority(&can_reach_us);
+            let may_be_unreachable = refusals >= REFUSALS_MAX;
+            if self.is_majority(&granted) && (is_reachable || may_be_unreachable) {
                 return PreVoteOutcome::Won;
             }
 
             // Once a majority has responded, don't wait the whole timeout for voters that may be
-            // down.
+            // down. They get four times as long as the majority took, and at least the lease.
             if deadline.is_none() && self.is_majority(&answering) {
                 deadline = Some(began + lease.max(began.elapsed() * 4));
             }
@@ -127,6 +129,7 @@ impl Electorate {
                 None => replies.next().await,
             };
 
+            // Give up when all voters have responded, or the deadline has passed.
             let Some((id, reply)) = next else {
                 return self.failure_outcome(&answering);
             };
@@ -193,6 +196,7 @@ mod tests {
 
     #[test]
     fn while_voters_change_two_majorities_are_needed() {
+        // `configs` are the voter sets, of which there are two during a membership change.
         let is_majority = |configs: &[&[NodeId]], nodes: &[NodeId]| {
             electorate(configs).is_majority(&nodes.iter().copied().collect())
         };

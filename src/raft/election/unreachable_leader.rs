@@ -49,28 +49,39 @@ pub(crate) async fn transfer_leadership_if_unreachable(elections: Arc<Elections>
 async fn blocked_voters(elections: &Elections) -> Vec<MemberView> {
     let view = elections.local.view();
     // A node with a hung disk rejects the calls of the other voters, although they can connect.
-    let is_working_leader = view.is_leader() && !elections.local.is_disk_hung();
-    let checks = view
-        .other_members()
-        .filter(|member| member.is_voter && is_working_leader)
-        .map(|voter| async move {
-            let check = elections
-                .dialer
-                .request_call_back(NodeRef::new(voter.id, &voter.member), CHECK_INTERVAL);
-            Some((voter, check.await.ok()?))
-        });
-
-    // Each response has the error with which that voter failed to connect, if any.
-    let (connected, blocked): (Vec<_>, Vec<_>) = join_all(checks)
-        .await
-        .into_iter()
-        .flatten()
-        .partition(|(_, error)| error.is_none());
-    if 2 * (connected.len() + 1) > view.voters().count() {
+    if !view.is_leader() || elections.local.is_disk_hung() {
         return Vec::new();
     }
-    blocked
-        .into_iter()
-        .map(|(voter, _)| voter.clone())
-        .collect()
+
+    let checks = view
+        .other_members()
+        .filter(|member| member.is_voter)
+        .map(|voter| async move {
+            let node = NodeRef::new(voter.id, &voter.member);
+            (
+                voter,
+                elections
+                    .dialer
+                    .request_call_back(node, CHECK_INTERVAL)
+                    .await,
+            )
+        });
+
+    // This node counts as connected to itself.
+    let mut connected = 1;
+    let mut blocked = Vec::new();
+    for (voter, response) in join_all(checks).await {
+        match response {
+            Ok(None) => connected += 1,
+            Ok(Some(_connection_error)) => blocked.push(voter.clone()),
+            // The voter doesn't respond, so it counts for neither side.
+            Err(_) => {}
+        }
+    }
+
+    if 2 * connected > view.voters().count() {
+        Vec::new()
+    } else {
+        blocked
+    }
 }

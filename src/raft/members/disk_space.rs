@@ -1,5 +1,8 @@
 //! Finds out whether a majority has the disk space for a change, before the leader appends it. An
 //! entry that waits for space would take effect long after its request has failed.
+//!
+//! A disk counts as full while it still has a reserve. Only revocations, which are changes that
+//! take access away, may use that reserve.
 
 use keswick_base::disk_budget::DiskUse;
 use keswick_base::limits::APPEND_BYTES_MAX;
@@ -31,6 +34,7 @@ impl Members {
             return Ok(());
         }
 
+        // Measure this node's disk again. Without even the reserve, no change fits.
         let storage = &self.local.storage;
         if !storage.measure_space_for(DiskUse::Revocation, 0).await {
             return Err(ClusterError::DiskFull(self.local.settings.name.clone()));
@@ -45,11 +49,16 @@ impl Members {
                 !status.is_disk_full || (is_revocation && self.can_use_reserve(status))
             });
 
-        // If voters are only unreachable, the proposal fails for the lack of a quorum.
-        let is_majority = 2 * (voters_with_space.len() + 1) > self.local.view().voters().count();
-        if is_majority || full_voters.is_empty() {
+        // This node counts towards the majority too.
+        if 2 * (voters_with_space.len() + 1) > self.local.view().voters().count() {
             return Ok(());
         }
+        // If no voter is full, the missing ones are unreachable. Let the proposal go on, so that it
+        // fails with the error for a lost quorum.
+        if full_voters.is_empty() {
+            return Ok(());
+        }
+
         let names: Vec<_> = full_voters
             .iter()
             .map(|(voter, _)| &*voter.member.name)
@@ -71,7 +80,8 @@ impl Members {
     }
 
     /// Returns whether a member with `status` would use its reserved disk space for a revocation.
-    /// It does so only if one call brings the revocation and all entries that it lacks.
+    /// It does so only if the revocation and all entries that the member lacks fit into one
+    /// `AppendEntries` call.
     fn can_use_reserve(&self, status: &NodeDescription) -> bool {
         let start = next_index(status.last_log_id);
         let end = next_index(self.local.last_log_id());

@@ -33,26 +33,34 @@ const PAUSE_REPORT_LIFETIME: Duration = Duration::from_secs(2 * 60);
 #[derive(Default)]
 pub(crate) struct RoundTrips(BTreeMap<String, Vec<Duration>>);
 
-/// For how long each member was paused by its own latest report, in seconds, and when that report
-/// arrived. A diagnosis needs this for a member that is paused again at that moment.
+/// The latest report of each member about how long its process was paused, by member name. A
+/// diagnosis uses it for a member that can't respond because it is paused again.
 #[derive(Default)]
-pub(crate) struct ReportedPauses(BTreeMap<String, (Instant, u64)>);
+pub(crate) struct ReportedPauses(BTreeMap<String, PauseReport>);
+
+#[derive(Clone, Copy)]
+struct PauseReport {
+    paused_seconds: u64,
+    arrived_at: Instant,
+}
 
 impl ReportedPauses {
     /// Returns the seconds for which the member `name` was paused, or 0 without a recent report.
     pub(crate) fn seconds_of(&self, name: &str) -> u64 {
-        self.0.get(name).map_or(0, |(_, seconds)| *seconds)
+        self.0.get(name).map_or(0, |report| report.paused_seconds)
     }
 
     /// Returns the reports after another round of probes.
     fn with_probes(&self, probes: &[Probe], now: Instant) -> Self {
         let mut reports = self.0.clone();
-        reports.retain(|_, (arrived, _)| now - *arrived < PAUSE_REPORT_LIFETIME);
-        reports.extend(
-            probes
-                .iter()
-                .map(|probe| (probe.member.clone(), (now, probe.paused_seconds))),
-        );
+        reports.retain(|_, report| now - report.arrived_at < PAUSE_REPORT_LIFETIME);
+        for probe in probes {
+            let report = PauseReport {
+                paused_seconds: probe.paused_seconds,
+                arrived_at: now,
+            };
+            reports.insert(probe.member.clone(), report);
+        }
         Self(reports)
     }
 }
@@ -61,7 +69,9 @@ impl ReportedPauses {
 struct Probe {
     member: String,
     round_trip: Duration,
+    /// Unix time on this node when the response arrived.
     own_time: i64,
+    /// Unix time that the member reported.
     member_time: i64,
     paused_seconds: u64,
 }
@@ -132,9 +142,9 @@ impl MembersTime {
                 .filter(|other| other.abs_diff(time) <= CLOCK_DIFFERENCE_MAX.as_secs())
                 .count()
         };
-        let majority_time = times
-            .iter()
-            .find(|time| count_agreeing(**time) > (members / 2).max(1));
+        // A clock always agrees with itself, so it takes at least two.
+        let majority = (members / 2 + 1).max(2);
+        let majority_time = times.iter().find(|time| count_agreeing(**time) >= majority);
         Self {
             seconds: majority_time
                 .or(times.iter().max())
@@ -144,10 +154,13 @@ impl MembersTime {
         }
     }
 
-    /// Like [`Self::combine`], where the first of the `times` is this node's. If no majority
-    /// agrees, retries with this node's `monotonic_time`, which a clock jump doesn't affect. A node
-    /// whose clock has jumped can't open connections, so it may reach too few members to be
-    /// outvoted.
+    /// Like [`Self::combine`], but allows for a jump of this node's clock. The first of the `times`
+    /// is this node's.
+    ///
+    /// A node whose clock has jumped can't open connections, so it may reach too few members to be
+    /// outvoted. If no majority agrees, this function therefore replaces the node's time with
+    /// `monotonic_time`, a Unix time from the monotonic clock, and tries again. It does so only in
+    /// a cluster of three or more members.
     fn combine_despite_clock_jump(
         mut times: Vec<i64>,
         monotonic_time: Option<i64>,
@@ -301,17 +314,29 @@ mod tests {
 
     #[test]
     fn a_node_whose_clock_has_jumped_agrees_with_the_one_member_that_it_reaches() {
-        for (times, monotonic_time, members, expected) in [
-            (vec![9000, 100], 101, 3, (101, true)),
-            (vec![9000, 100], 9000, 3, (9000, false)),
-            (vec![9000], 100, 3, (9000, false)),
-            (vec![9000, 100], 100, 2, (9000, false)),
-            (vec![9000, 100, 9000], 100, 3, (9000, true)),
-        ] {
-            let time =
-                MembersTime::combine_despite_clock_jump(times, Some(monotonic_time), members);
-            assert_eq!((time.seconds, time.has_majority), expected);
-        }
+        // The true time is 100. This node's clock, the first of the `times`, has jumped to 9000.
+        let combine = |times: &[i64], monotonic_time, members| {
+            MembersTime::combine_despite_clock_jump(times.to_vec(), Some(monotonic_time), members)
+        };
+        let agreed = |seconds| MembersTime {
+            seconds,
+            has_majority: true,
+        };
+        let disputed = |seconds| MembersTime {
+            seconds,
+            has_majority: false,
+        };
+
+        // The monotonic time agrees with the one other member that responds.
+        assert_eq!(combine(&[9000, 100], 101, 3), agreed(101));
+        // The monotonic time is wrong too.
+        assert_eq!(combine(&[9000, 100], 9000, 3), disputed(9000));
+        // No other member responds.
+        assert_eq!(combine(&[9000], 100, 3), disputed(9000));
+        // The cluster has only two members.
+        assert_eq!(combine(&[9000, 100], 100, 2), disputed(9000));
+        // A majority has the later time, so the monotonic time is not used.
+        assert_eq!(combine(&[9000, 100, 9000], 100, 3), agreed(9000));
     }
 
     #[test]

@@ -117,7 +117,8 @@ impl MemberRecorder {
         former_since: &mut BTreeMap<NodeId, Instant>,
     ) {
         let mut former_members = self.local.serving_former_members();
-        // A member keeps its contact with the leader until its removal is committed.
+        // Skip members whose removal is not applied yet. Until it is committed, they keep their
+        // contact with the leader, so their `cluster.stale_reads` has not begun to run out.
         let applied = self.local.storage.applied().load_full();
         former_members.retain(|record| {
             applied
@@ -129,12 +130,13 @@ impl MemberRecorder {
         former_since.retain(|node, _| former_members.iter().any(|record| record.node == *node));
 
         let mut ops = self.local.record_updates(statuses);
-        for &MemberRecord {
-            node, stale_reads, ..
-        } in &former_members
-        {
-            let since = former_since.entry(node).or_insert_with(Instant::now);
-            if stale_reads.is_none_or(|time| since.elapsed() >= with_margin(time)) {
+        for record in &former_members {
+            let node = record.node;
+            let removed_at = former_since.entry(node).or_insert_with(Instant::now);
+            let has_stopped_serving = record
+                .stale_reads
+                .is_none_or(|time| removed_at.elapsed() >= with_margin(time));
+            if has_stopped_serving {
                 ops.push(Op::ExpireMember { node });
             }
         }
@@ -201,8 +203,9 @@ impl MemberRecorder {
             return;
         };
 
-        // Call the address, not the member: a former member that was recovered alone must not
-        // exclude this node.
+        // Use `describe`, not `describe_member`. A former member may since have been recovered as a
+        // cluster of its own, and its response to a call by member ID would make this node consider
+        // itself excluded.
         let status = self
             .members
             .dialer
@@ -216,14 +219,20 @@ impl MemberRecorder {
     /// Appends `ops` to this leader's log. They are never forwarded or retried, because they may be
     /// outdated by then.
     async fn write(&self, ops: Vec<Op>) {
-        if !ops.is_empty()
-            && self.local.with_state(State::level) >= MEMBER_RECORDS_LEVEL
-            && self.members.has_quorum_with_space()
-            && let Ok(proposals) = new_proposals(ops)
-            && let Err(error) = self
-                .writes
-                .propose_as_leader(proposals, DESCRIBE_TIMEOUT)
-                .await
+        if ops.is_empty()
+            || self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL
+            || !self.members.has_quorum_with_space()
+        {
+            return;
+        }
+        let Ok(proposals) = new_proposals(ops) else {
+            return;
+        };
+
+        if let Err(error) = self
+            .writes
+            .propose_as_leader(proposals, DESCRIBE_TIMEOUT)
+            .await
         {
             tracing::debug!(%error, "failed to update the records of the members; will retry");
         }

@@ -23,19 +23,22 @@ impl Members {
     ) -> Vec<SurveyedMember> {
         let view = self.local.view();
         let queries = view.other_members().map(|member| async move {
+            // Also ask the member to connect back. It responds with its error if it can't.
             let call_back = self
                 .dialer
                 .request_call_back(NodeRef::new(member.id, &member.member), timeout);
-            let (surveyed, error) =
+            let (surveyed, call_back_response) =
                 tokio::join!(self.collect_report(member, scope, timeout), call_back);
             SurveyedMember {
-                call_back_error: error.ok().flatten().unwrap_or_default(),
+                call_back_error: call_back_response.ok().flatten().unwrap_or_default(),
                 ..surveyed
             }
         });
         join_all(queries).await
     }
 
+    /// Requests the report of `member`. Falls back to a partial report from the member's status,
+    /// and without a status to the reason why the member is absent.
     async fn collect_report(
         &self,
         member: &MemberView,
@@ -43,16 +46,22 @@ impl Members {
         timeout: Duration,
     ) -> SurveyedMember {
         let peers = &self.dialer;
-        // Also query the status. Older releases provide it, and its new connection yields the exact
-        // cause of a failure.
-        let status = pin!(MemberResponse::query(peers, member, 1, timeout));
-        let report = peers.report(member.id, &member.member, scope, timeout);
-        let report = match select(report, status).await {
+        // Query the status at the same time. Older releases provide a status but no report, and the
+        // query opens a new connection, which yields the exact cause of a failure.
+        let attempts = 1;
+        let status_query = pin!(MemberResponse::query(peers, member, attempts, timeout));
+        let report_query = peers.report(member.id, &member.member, scope, timeout);
+
+        // Always wait for the report, but for the status only if there is no report.
+        let from_status = |response: MemberResponse| response.into_status().map(partial_report);
+        let report = match select(report_query, status_query).await {
             Either::Left((Some(report), _)) => Ok(report),
-            Either::Left((None, status)) => Err(status.await),
-            Either::Right((status, report)) => report.await.ok_or(status),
+            Either::Left((None, status_query)) => from_status(status_query.await),
+            Either::Right((status, report_query)) => match report_query.await {
+                Some(report) => Ok(report),
+                None => from_status(status),
+            },
         };
-        let report = report.or_else(|status| status.into_status().map(partial_report));
         let absence = report.as_ref().err();
 
         SurveyedMember {

@@ -131,28 +131,15 @@ impl Members {
         );
         let members = [vec![own], self.named_settings()].concat();
 
-        let describe = |setting: &str, hours: fn(&MemberSettings) -> u32, effect: &str| {
-            let values = members
-                .iter()
-                .map(|(name, settings)| format!("{}h on {name}", hours(settings)));
-            let differs = members
-                .iter()
-                .any(|(_, settings)| hours(settings) != hours(&members[0].1));
-            differs.then(|| {
-                format!(
-                    "`cluster.{setting}` is {}; {effect}",
-                    values.collect::<Vec<_>>().join(", ")
-                )
-            })
-        };
-
         let differences = [
-            describe(
+            describe_difference(
+                &members,
                 "keep_deleted",
                 |settings| settings.keep_deleted_hours,
                 "the longest time applies",
             ),
-            describe(
+            describe_difference(
+                &members,
                 "rotate_keys",
                 |settings| settings.rotate_every_hours,
                 "a new key gets the schedule of the node that creates it",
@@ -184,6 +171,32 @@ impl Members {
         });
         join_all(queries).await.into_iter().flatten().collect()
     }
+}
+
+/// Lists each member's value of the setting `cluster.<setting>`, followed by the `effect` of the
+/// difference. Returns `None` if all members have the same value. `hours` selects the value.
+fn describe_difference(
+    members: &[(String, MemberSettings)],
+    setting: &str,
+    hours: fn(&MemberSettings) -> u32,
+    effect: &str,
+) -> Option<String> {
+    let (_, first) = members.first()?;
+    if members
+        .iter()
+        .all(|(_, settings)| hours(settings) == hours(first))
+    {
+        return None;
+    }
+
+    let values = members
+        .iter()
+        .map(|(name, settings)| format!("{}h on {name}", hours(settings)))
+        .collect::<Vec<_>>();
+    Some(format!(
+        "`cluster.{setting}` is {}; {effect}",
+        values.join(", ")
+    ))
 }
 
 /// Queries the other members again and again, updates their records, and logs when their settings

@@ -1,7 +1,11 @@
 //! Tracks how far the other sites are behind this node.
 //!
-//! A takeover starts from the newest log of a site, so a site has an entry as soon as one of its
+//! A site is a group of members at one location. If it takes over from a lost site, it continues
+//! from the newest log among its members. A site therefore has an entry as soon as one of its
 //! members has applied it.
+//!
+//! To express a lag in seconds, this node remembers one entry that the site lacks, and when it
+//! noticed that. The lag grows until the site has that entry.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +14,23 @@ use tokio::time::Instant;
 
 use crate::members::Members;
 
-/// For each site that is behind: a log index that it lacks, and when this node found that.
-pub(super) type MissingEntries = BTreeMap<String, (u64, Instant)>;
+/// One missing entry for each site that is behind, by site name.
+pub(super) type MissingEntries = BTreeMap<String, MissingEntry>;
+
+/// A log entry that this node has applied, and that a site lacked at `noticed_at`.
+#[derive(Clone, Copy)]
+pub(super) struct MissingEntry {
+    index: u64,
+    noticed_at: Instant,
+}
+
+impl MissingEntry {
+    /// Returns whether a site that has applied the log up to `applied` lacks this entry. A site
+    /// that has never responded (`None`) lacks every entry.
+    fn is_lacking_at(self, applied: Option<u64>) -> bool {
+        applied.is_none_or(|applied| applied < self.index)
+    }
+}
 
 impl Members {
     /// Returns how far each other site was behind this node when its members last responded. Empty
@@ -29,10 +48,10 @@ impl Members {
             .map(|(site, applied)| {
                 let missing = missing
                     .get(&site)
-                    .filter(|(index, _)| applied < Some(*index));
+                    .filter(|entry| entry.is_lacking_at(applied));
                 let lag = SiteLag {
                     entries: applied.map(|applied| own_index.saturating_sub(applied)),
-                    seconds: missing.map_or(0, |(_, since)| since.elapsed().as_secs()),
+                    seconds: missing.map_or(0, |entry| entry.noticed_at.elapsed().as_secs()),
                 };
                 (site, lag)
             })
@@ -43,20 +62,21 @@ impl Members {
     /// queried the members.
     pub(super) fn record_site_progress(&self, own_index: u64) {
         let earlier = self.missing_entries.load_full();
-        let missing = self
-            .site_progress()
-            .into_iter()
-            .filter_map(|(site, applied)| {
-                let is_missing = |(index, _): &(u64, Instant)| applied < Some(*index);
+        let mut missing = MissingEntries::new();
+        for (site, applied) in self.site_progress() {
+            let entry = match earlier.get(&site) {
                 // Keep the earlier entry while the site lacks it, so that the lag keeps growing.
-                let entry = earlier
-                    .get(&site)
-                    .copied()
-                    .filter(is_missing)
-                    .unwrap_or_else(|| (own_index, Instant::now()));
-                is_missing(&entry).then_some((site, entry))
-            });
-        self.missing_entries.publish(missing.collect());
+                Some(entry) if entry.is_lacking_at(applied) => *entry,
+                _ => MissingEntry {
+                    index: own_index,
+                    noticed_at: Instant::now(),
+                },
+            };
+            if entry.is_lacking_at(applied) {
+                missing.insert(site, entry);
+            }
+        }
+        self.missing_entries.publish(missing);
     }
 
     /// Returns the highest applied index that each other site has reported, or `None` if it has not

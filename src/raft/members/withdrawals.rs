@@ -104,24 +104,29 @@ impl Members {
         unaware
     }
 
-    /// Returns whether a member that has not caught up had applied `withdrawal` at its last report,
-    /// or has stopped serving since.
+    /// Returns whether `node`, which has not caught up, can no longer use what was withdrawn.
+    /// `responds` is whether the node responds to queries.
+    ///
+    /// There are two proofs: the node's last report shows that it had applied `withdrawal`, or the
+    /// node is silent and the withdrawal is older than the node's `cluster.stale_reads`.
     fn is_harmless(&self, withdrawal: Withdrawal<'_>, node: NodeId, responds: bool) -> bool {
         let report = self.last_reports.of(node);
         // A silent member that still serves has caught up within its `stale_reads`, so it knows
         // what this node knew before then. A member that responds may be in contact with the leader
-        // without applying its log.
-        let old_progress = self
-            .stale_reads_of(node)
-            .filter(|_| !responds)
-            .and_then(|time| self.checkpoints.before(with_margin(time)));
+        // without applying its log, so nothing can be inferred about it.
+        let inferred = match self.stale_reads_of(node) {
+            Some(stale_reads) if !responds => self.checkpoints.before(with_margin(stale_reads)),
+            _ => None,
+        };
 
         match withdrawal {
             Withdrawal::OfKey(name) => {
-                let known_revision = report
+                // The revision of a change is the index of its log entry plus one.
+                let reported_revision = report
                     .and_then(|report| report.applied)
-                    .map(|index| index.saturating_add(1))
-                    .max(old_progress.map(|progress| progress.revision));
+                    .map(|index| index.saturating_add(1));
+                let inferred_revision = inferred.map(|progress| progress.revision);
+                let known_revision = reported_revision.into_iter().chain(inferred_revision).max();
                 known_revision.is_some_and(|known_revision| {
                     is_unchanged_since(&self.local.version_changes(), known_revision, name)
                 })
@@ -129,7 +134,7 @@ impl Members {
             Withdrawal::OfRootKey => {
                 let epoch = self.local.with_state(oldest_epoch);
                 report.is_some_and(|report| report.clean_epoch == epoch)
-                    || old_progress.is_some_and(|progress| progress.oldest_epoch == epoch)
+                    || inferred.is_some_and(|progress| progress.oldest_epoch == epoch)
             }
         }
     }

@@ -43,16 +43,18 @@ impl Membership {
         let id = description.id;
         let view = self.local.view();
 
-        // A new member must also be able to dial the current members.
-        let others = view.members.iter().filter(|_| view.member(name).is_none());
-        for member in others.map(|existing| &existing.member).chain([&member]) {
-            check_address(&member.name, &member.cluster_address)
-                .map_err(|error| MembershipError::Conflict(error.to_string()))?;
+        // The node and the current members must be able to dial each other. Skip the current
+        // members if the node is already one of them, so that their addresses can be corrected one
+        // by one.
+        if view.member(name).is_none() {
+            for existing in &view.members {
+                check_dialable(&existing.member)?;
+            }
         }
+        check_dialable(&member)?;
 
         match view.member(name) {
-            // The node is already a member: it has moved, or an interrupted admission is being
-            // resumed.
+            // The node is already a member, and has moved.
             Some(existing) if existing.id == id && existing.member != member => {
                 self.readdress(id, member.clone()).await?;
             }
@@ -61,6 +63,7 @@ impl Membership {
                     "'{name}' is a voter, and stays one; 'kes cluster demote' makes it a learner"
                 )));
             }
+            // The node is already a member, and an interrupted admission is being resumed.
             Some(existing) if existing.id == id => {}
             Some(_) => {
                 return Err(MembershipError::Conflict(format!(
@@ -227,6 +230,8 @@ impl Membership {
         }
     }
 
+    /// Makes the member `id` a voter. `force` skips the checks of its root keys and of the
+    /// majority.
     async fn make_voter(&self, id: NodeId, force: bool) -> Result<LogId, MembershipError> {
         let guard = self.lock_membership().await?;
         let mut voters = self.voters();
@@ -260,6 +265,12 @@ impl Membership {
         let id = self.member(name)?.id;
         self.make_voter(id, force).await
     }
+}
+
+/// Checks that the address of `member` is not a wildcard such as `0.0.0.0`.
+fn check_dialable(member: &Member) -> Result<(), MembershipError> {
+    check_address(&member.name, &member.cluster_address)
+        .map_err(|error| MembershipError::Conflict(error.to_string()))
 }
 
 /// Converts an error from calling the joining node, so that the message blames that node instead of

@@ -5,10 +5,11 @@
 //! configuration. If *all* of them respond and are fresh, the founder with the smallest name
 //! bootstraps the cluster with their node IDs. A single founder that has data or doesn't respond
 //! prevents this, because it may hold an existing cluster. A second cluster can thus only arise
-//! after all founders have lost their disks, when nothing is left to conflict with. Volumes that
-//! are not mounted look the same, so a founder whose configuration has `cluster.id` prevents a new
-//! cluster too, and so does one with a former data directory. Only `kes cluster bootstrap`
-//! bootstraps one then.
+//! after all founders have lost their disks, when nothing is left to conflict with.
+//!
+//! A node whose volume is not mounted also looks fresh. A founder therefore prevents the automatic
+//! bootstrap if it has evidence of an earlier cluster: `cluster.id` in its configuration, or a
+//! former data directory. The operator can override that with `kes cluster bootstrap`.
 //!
 //! If a founder crashes during the bootstrap, it either has not written the membership and starts
 //! over, or has written it and continues like any member.
@@ -156,13 +157,22 @@ impl BootstrapWaitReason {
         }
     }
 
+    /// Returns whether this reason counts as a repetition of `last`. If a cluster exists, it
+    /// doesn't matter which of its members has responded.
+    fn repeats(&self, last: &Self) -> bool {
+        match (self, last) {
+            (Self::ClusterExists { .. }, Self::ClusterExists { .. }) => true,
+            _ => self == last,
+        }
+    }
+
     /// Returns the number of consecutive rounds after which this reason is reported.
     /// `is_first_reason` is whether the node has had no other reason to wait since its start.
     fn rounds_until_report(&self, is_first_reason: bool) -> u32 {
         match self {
             Self::NotAFounder { .. } => 1,
-            // The cluster is older than this process. The second round covers a bootstrap during
-            // the first one.
+            // The cluster existed when this process first asked, so report it early. Wait for a
+            // second round, in case it was bootstrapped with this node during the first one.
             Self::ClusterExists { .. } if is_first_reason => 2,
             Self::ClusterExists { .. } => ROUNDS_UNTIL_NOT_MEMBER_REPORT,
             _ => ROUNDS_UNTIL_REPORT,
@@ -183,31 +193,42 @@ struct WaitRounds {
 impl WaitRounds {
     /// Counts a round that ended with `reason`, and returns whether to report that reason now.
     fn count(&mut self, reason: &BootstrapWaitReason, now: Instant) -> bool {
-        use BootstrapWaitReason::{ClusterExists, ForFounders};
-
-        let is_repeated = match (&self.last, reason) {
-            // A cluster still exists when its members respond late, and it doesn't matter which of
-            // them responds.
-            (Some((ClusterExists { .. }, at)), ForFounders(_))
-                if now - *at < MEMBER_SILENCE_MAX =>
-            {
-                return false;
-            }
-            (Some((ClusterExists { .. }, _)), ClusterExists { .. }) => true,
-            (last, _) => last.as_ref().is_some_and(|(last, _)| last == reason),
-        };
-
-        match self.last {
-            // Messages of the bootstrapping node end the pause early, so several rounds can pass
-            // within milliseconds.
-            Some((_, at)) if is_repeated && now - at < BOOTSTRAP_PAUSE => return false,
-            _ if is_repeated => self.for_this_reason += 1,
-            _ => self.for_this_reason = 1,
+        if self.skips_round(reason, now) {
+            return false;
         }
 
+        let is_repeated = self
+            .last
+            .as_ref()
+            .is_some_and(|(last, _)| reason.repeats(last));
+        if is_repeated {
+            self.for_this_reason += 1;
+        } else {
+            self.for_this_reason = 1;
+        }
         self.total += 1;
         self.last = Some((reason.clone(), now));
-        self.for_this_reason == reason.rounds_until_report(self.for_this_reason == self.total)
+
+        let is_first_reason = self.for_this_reason == self.total;
+        self.for_this_reason == reason.rounds_until_report(is_first_reason)
+    }
+
+    /// Returns whether a round that ended with `reason` is left out of the count.
+    fn skips_round(&self, reason: &BootstrapWaitReason, now: Instant) -> bool {
+        let Some((last, counted_at)) = &self.last else {
+            return false;
+        };
+        let elapsed = now - *counted_at;
+
+        match (last, reason) {
+            // A cluster that was seen still exists, even if its members are silent for a while.
+            (BootstrapWaitReason::ClusterExists { .. }, BootstrapWaitReason::ForFounders(_)) => {
+                elapsed < MEMBER_SILENCE_MAX
+            }
+            // Messages of the bootstrapping node end the pause early, so several rounds can pass
+            // within milliseconds. Count only one of them.
+            _ => reason.repeats(last) && elapsed < BOOTSTRAP_PAUSE,
+        }
     }
 }
 
@@ -243,8 +264,15 @@ impl fmt::Display for UnreachableFounder {
     }
 }
 
-/// An initial member's name, address, and response or error message.
-type FounderResponse = (String, String, Result<NodeDescription, Absence>);
+/// Result of querying one initial member.
+struct FounderResponse {
+    /// Name of the founder in `cluster.members`.
+    name: String,
+    /// Address of the founder in `cluster.members`.
+    address: String,
+    /// Status of the node at that address, or why it doesn't respond.
+    status: Result<NodeDescription, Absence>,
+}
 
 /// What a node without data does next, based on the initial members' responses.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -413,19 +441,26 @@ async fn query_founders(
                 site: String::new(),
                 last_log_id: None,
             };
-            return (name.clone(), address.clone(), Ok(own));
+            return FounderResponse {
+                name: name.clone(),
+                address: address.clone(),
+                status: Ok(own),
+            };
         }
 
-        let response =
-            peers
-                .describe(address, DESCRIBE_TIMEOUT)
-                .await
-                .map_err(|error| match error {
-                    // Omit "the leader cannot be reached", because there is no leader yet.
-                    ClusterError::LeaderUnreachable(reason) => reason,
-                    error => error.to_string().into(),
-                });
-        (name.clone(), address.clone(), response)
+        let status = peers
+            .describe(address, DESCRIBE_TIMEOUT)
+            .await
+            .map_err(|error| match error {
+                // Omit "the leader cannot be reached", because there is no leader yet.
+                ClusterError::LeaderUnreachable(reason) => reason,
+                error => error.to_string().into(),
+            });
+        FounderResponse {
+            name: name.clone(),
+            address: address.clone(),
+            status,
+        }
     });
 
     futures_util::future::join_all(queries).await
@@ -445,16 +480,16 @@ fn next_step(
     // An existing cluster takes precedence, even if other initial members don't respond.
     let founder_with_data = responses
         .iter()
-        .find(|(_, _, response)| response.as_ref().is_ok_and(|response| !response.is_fresh));
-    if let Some((member, _, _)) = founder_with_data {
+        .find(|founder| founder.status.as_ref().is_ok_and(|status| !status.is_fresh));
+    if let Some(founder) = founder_with_data {
         return Step::Wait(BootstrapWaitReason::ClusterExists {
-            member: member.clone(),
+            member: founder.name.clone(),
             name,
             address,
         });
     }
 
-    if !responses.iter().any(|(founder, _, _)| *founder == name) {
+    if !responses.iter().any(|founder| founder.name == name) {
         return Step::Wait(BootstrapWaitReason::NotAFounder { name, address });
     }
 
@@ -470,25 +505,27 @@ fn next_step(
         });
     }
 
-    let founder_expecting_cluster = responses.iter().find(|(_, _, response)| {
-        response
+    let founder_expecting_cluster = responses.iter().find(|founder| {
+        founder
+            .status
             .as_ref()
-            .is_ok_and(|response| response.expects_cluster)
+            .is_ok_and(|status| status.expects_cluster)
     });
     if trigger == BootstrapTrigger::Start
-        && let Some((member, _, _)) = founder_expecting_cluster
+        && let Some(founder) = founder_expecting_cluster
     {
-        return Step::Wait(BootstrapWaitReason::ClusterExpected(member.clone()));
+        return Step::Wait(BootstrapWaitReason::ClusterExpected(founder.name.clone()));
     }
 
     let missing: Vec<UnreachableFounder> = responses
         .iter()
-        .filter_map(|(name, address, response)| {
-            let reason = response.as_ref().err()?;
+        .filter_map(|founder| {
+            let reason = founder.status.as_ref().err()?;
+            let is_stopped = reason.cause == AbsenceCause::Stopped;
             Some(UnreachableFounder {
-                name: name.clone(),
+                name: founder.name.clone(),
                 reason: Some(reason.text.clone()),
-                closed_address: (reason.cause == AbsenceCause::Stopped).then(|| address.clone()),
+                closed_address: is_stopped.then(|| founder.address.clone()),
             })
         })
         .collect();
@@ -497,27 +534,30 @@ fn next_step(
     }
 
     let mut members = BTreeMap::new();
-    for (wanted, address, response) in responses {
-        let Ok(response) = response else { continue };
-        if response.member.name != *wanted {
+    for founder in responses {
+        let Ok(status) = &founder.status else {
+            continue;
+        };
+        if status.member.name != founder.name {
             return Step::Wait(BootstrapWaitReason::WrongName {
-                address: address.clone(),
-                wanted: wanted.clone(),
-                found: response.member.name.clone(),
+                address: founder.address.clone(),
+                wanted: founder.name.clone(),
+                found: status.member.name.clone(),
             });
         }
+        // A single founder may have a wildcard address, because no other node dials it.
         if responses.len() > 1
-            && let Err(wildcard) = check_address(wanted, &response.member.cluster_address)
+            && let Err(wildcard) = check_address(&founder.name, &status.member.cluster_address)
         {
             return Step::Wait(BootstrapWaitReason::Wildcard(wildcard));
         }
-        members.insert(response.id, response.member.clone());
+        members.insert(status.id, status.member.clone());
     }
 
     // Two names for the same node would make the cluster smaller than configured.
     if members.len() != responses.len() || !members.contains_key(&own_id) {
-        let founders = responses.iter().map(|(name, _, _)| UnreachableFounder {
-            name: name.clone(),
+        let founders = responses.iter().map(|founder| UnreachableFounder {
+            name: founder.name.clone(),
             reason: None,
             closed_address: None,
         });
@@ -528,7 +568,7 @@ fn next_step(
         return Step::Wait(reason);
     }
 
-    match responses.iter().map(|(founder, _, _)| founder).min() {
+    match responses.iter().map(|founder| &founder.name).min() {
         Some(first) if *first == name || trigger == BootstrapTrigger::Command => {
             Step::Bootstrap(members)
         }
@@ -545,7 +585,7 @@ fn find_root_key_mismatch(
 ) -> Option<BootstrapWaitReason> {
     let responses = responses
         .iter()
-        .filter_map(|(_, _, response)| response.as_ref().ok());
+        .filter_map(|founder| founder.status.as_ref().ok());
     let own = responses.clone().find(|response| response.id == own_id)?;
     let key = *own.root_keys.first()?;
 
@@ -563,6 +603,7 @@ fn find_root_key_mismatch(
 mod tests {
     use super::*;
 
+    /// Returns the settings of the node `own`, with the founders `a`, `b` and `c`.
     fn settings(own: &str) -> Settings {
         let founders = ["a", "b", "c"].map(|name| (name.to_owned(), format!("{name}:1")));
         Settings {
@@ -602,9 +643,12 @@ mod tests {
         let reported = (0..90)
             .zip(reasons.iter().cycle())
             .filter(|(round, reason)| rounds.count(reason, start + BOOTSTRAP_PAUSE * *round));
+        // Every third round is not counted, so the 20th counted round is round 29.
         assert_eq!(reported.collect::<Vec<_>>(), [(29, &exists("c"))]);
     }
 
+    /// Returns the response of the founder `name` with the node ID `id`. A fresh founder has no
+    /// data.
     fn founder_response(name: &str, id: NodeId, is_fresh: bool) -> FounderResponse {
         let description = NodeDescription {
             backups: None,
@@ -639,7 +683,11 @@ mod tests {
             has_quorum: false,
             process_id: None,
         };
-        (name.to_owned(), format!("{name}:1"), Ok(description))
+        FounderResponse {
+            name: name.to_owned(),
+            address: format!("{name}:1"),
+            status: Ok(description),
+        }
     }
 
     fn decide_at_start(settings: &Settings, own_id: NodeId, responses: &[FounderResponse]) -> Step {
@@ -648,19 +696,20 @@ mod tests {
 
     fn silent(name: &str) -> FounderResponse {
         let reason = "it has another root key".to_owned();
-        (name.to_owned(), format!("{name}:1"), Err(reason.into()))
+        FounderResponse {
+            name: name.to_owned(),
+            address: format!("{name}:1"),
+            status: Err(reason.into()),
+        }
     }
 
     #[test]
     fn nodes_with_different_root_keys_do_not_bootstrap() {
         let response_with_keys = |name, id, keys: &[u8]| {
-            let (name, address, response) = founder_response(name, id, true);
-            let root_keys = keys.iter().map(|byte| RootKeyId([*byte; 8])).collect();
-            let response = response.map(|response| NodeDescription {
-                root_keys,
-                ..response
-            });
-            (name, address, response)
+            let mut founder = founder_response(name, id, true);
+            let status = founder.status.as_mut().expect("a response");
+            status.root_keys = keys.iter().map(|byte| RootKeyId([*byte; 8])).collect();
+            founder
         };
         let step = |keys_of_b: &[u8]| {
             let all = [
@@ -687,7 +736,7 @@ mod tests {
             founder_response("b", 8, true),
             founder_response("c", 9, true),
         ];
-        all[2].2.as_mut().expect("a response").expects_cluster = true;
+        all[2].status.as_mut().expect("a response").expects_cluster = true;
         let expected = BootstrapWaitReason::ClusterExpected("c".to_owned());
         assert_eq!(
             decide_at_start(&settings("a"), 7, &all),
@@ -770,7 +819,7 @@ mod tests {
             founder_response("b", 8, true),
             founder_response("x", 9, true),
         ];
-        "c".clone_into(&mut wrong[2].0);
+        "c".clone_into(&mut wrong[2].name);
         let step = decide_at_start(&settings("a"), 7, &wrong);
         assert!(
             matches!(step, Step::Wait(BootstrapWaitReason::WrongName { .. })),
@@ -808,7 +857,7 @@ mod tests {
             founder_response("b", 8, true),
         ];
         all[1]
-            .2
+            .status
             .as_mut()
             .expect("a response")
             .member

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use keswick_storage::NodeId;
 use openraft::ChangeMembers;
+use tokio::sync::OwnedMutexGuard;
 
 use crate::local_node::Raft;
 use crate::membership::Membership;
-use crate::membership::changes::FormerVoters;
+use crate::membership::changes::{FormerVoters, MembershipError};
 
 /// How often a leader checks for a membership change that a former leader left unfinished.
 const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -28,33 +29,14 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
             && let Some(new_voters) = joint_config_target(&membership.local.raft)
         {
             tracing::info!("completing an unfinished membership change");
-            let result = if new_voters.contains(&membership.local.storage.node_id()) {
-                let former_voters = if membership.is_demoting() {
-                    FormerVoters::BecomeLearners
-                } else {
-                    FormerVoters::Leave
-                };
-                membership
-                    .change(
-                        guard,
-                        ChangeMembers::ReplaceAllVoters(new_voters),
-                        former_voters,
-                    )
-                    .await
-                    .map(drop)
-            } else {
-                membership
-                    .transfer_to_one_of(&new_voters)
-                    .await
-                    .map(drop)
-                    .map_err(Into::into)
-            };
-            if let Err(error) = result {
+            if let Err(error) = complete_change(&membership, guard, new_voters).await {
                 tracing::warn!(%error, "failed to complete a membership change; will retry");
             }
         }
 
         membership.promote_future_voters().await;
+
+        // Wait for a new view. Its channel closes when Raft stops.
         if let Ok(Err(_ended)) =
             tokio::time::timeout(JOINT_CONFIG_CHECK_INTERVAL, view.changed()).await
         {
@@ -64,6 +46,28 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
         // Limit the rate of checks, because the view changes with every log entry.
         tokio::time::sleep(JOINT_CONFIG_CHECK_INTERVAL).await;
     }
+}
+
+/// Takes the second step of a membership change, after which only `new_voters` vote. If this node
+/// is not among them, transfers leadership instead, so that the next leader takes the step.
+async fn complete_change(
+    membership: &Membership,
+    guard: OwnedMutexGuard<()>,
+    new_voters: BTreeSet<NodeId>,
+) -> Result<(), MembershipError> {
+    if !new_voters.contains(&membership.local.storage.node_id()) {
+        membership.transfer_to_one_of(&new_voters).await?;
+        return Ok(());
+    }
+
+    let former_voters = if membership.is_demoting() {
+        FormerVoters::BecomeLearners
+    } else {
+        FormerVoters::Leave
+    };
+    let change = ChangeMembers::ReplaceAllVoters(new_voters);
+    membership.change(guard, change, former_voters).await?;
+    Ok(())
 }
 
 /// Returns the new set of voters if the cluster is in a committed joint configuration, otherwise

@@ -48,6 +48,7 @@ impl UnavailableReason {
 struct Voter {
     id: NodeId,
     name: String,
+    /// Why the voter is unavailable, or `None` if it is available.
     absence: Option<UnavailableReason>,
 }
 
@@ -64,8 +65,9 @@ impl Membership {
         change: VoterChange<'_>,
     ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
+        // A leader without a majority couldn't complete a change, so it must not start one.
         while let Err(error) = self.reads.read_index_as_leader().await {
-            // A leader without a majority couldn't complete a change, so it must not start one.
+            // Retry while the quorum is in doubt, or an election is in progress.
             let is_transient = matches!(error, ClusterError::NoQuorum | ClusterError::TimedOut);
             if !is_transient && self.local.view().leader.is_some() {
                 return Err(error.into());
@@ -231,6 +233,7 @@ fn check_availability(
 mod tests {
     use super::*;
 
+    /// Returns one voter for each of `absences`, with the IDs 1, 2 and so on.
     fn voters(absences: &[Option<UnavailableReason>]) -> Vec<Voter> {
         let numbered = (1..).zip(absences);
         let voter = |(id, absence): (NodeId, &Option<UnavailableReason>)| Voter {
@@ -243,35 +246,30 @@ mod tests {
 
     #[test]
     fn a_change_must_leave_an_available_majority() {
+        const UP: Option<UnavailableReason> = None;
         const DEAD: Option<UnavailableReason> = Some(UnavailableReason::Silent);
-        /// Availability of each voter, the voters after the change, and whether a majority remains.
-        type Case<'a> = (&'a [Option<UnavailableReason>], &'a [NodeId], bool);
-        let cases: &[Case<'_>] = &[
-            (&[None, None, None], &[1, 3], true),
-            (&[None, None, DEAD], &[1, 2], true),
-            (&[None, None, DEAD], &[1, 3], false),
-            (&[None, None, DEAD], &[1], true),
-            (
-                &[None, None, Some(UnavailableReason::DiskFull)],
-                &[1, 3],
-                false,
-            ),
-            (
-                &[None, None, Some(UnavailableReason::Behind)],
-                &[1, 3],
-                false,
-            ),
-            (&[None, None, None, DEAD, DEAD], &[1, 2, 3, 4], true),
-            (&[None, None, None, DEAD, DEAD], &[1, 2, 4, 5], false),
-            (&[None, None, None], &[1, 9], false),
-        ];
-
-        for (absences, new_voters, expected) in cases {
+        const FULL: Option<UnavailableReason> = Some(UnavailableReason::DiskFull);
+        const BEHIND: Option<UnavailableReason> = Some(UnavailableReason::Behind);
+        let is_allowed = |absences: &[Option<UnavailableReason>], new_voters: &[NodeId]| {
             let new_voters = new_voters.iter().copied().collect();
-            let result =
-                check_availability(&voters(absences), &new_voters, VoterChange::Without("x"));
-            assert_eq!(result.is_ok(), *expected, "{absences:?} {new_voters:?}");
-        }
+            check_availability(&voters(absences), &new_voters, VoterChange::Without("x")).is_ok()
+        };
+
+        assert!(is_allowed(&[UP, UP, UP], &[1, 3]));
+        assert!(is_allowed(&[UP, UP, DEAD], &[1, 2]));
+        assert!(is_allowed(&[UP, UP, DEAD], &[1]));
+
+        // Two voters must both be available.
+        assert!(!is_allowed(&[UP, UP, DEAD], &[1, 3]));
+        assert!(!is_allowed(&[UP, UP, FULL], &[1, 3]));
+        assert!(!is_allowed(&[UP, UP, BEHIND], &[1, 3]));
+
+        // Three of four voters are a majority, and two are not.
+        assert!(is_allowed(&[UP, UP, UP, DEAD, DEAD], &[1, 2, 3, 4]));
+        assert!(!is_allowed(&[UP, UP, UP, DEAD, DEAD], &[1, 2, 4, 5]));
+
+        // An unknown node counts as unavailable.
+        assert!(!is_allowed(&[UP, UP, UP], &[1, 9]));
     }
 
     #[test]

@@ -22,6 +22,7 @@ impl Membership {
         self.leader_for_changes().await?;
         self.reads.read_barrier().await?;
 
+        // The member is missing if an interrupted replacement has already removed it.
         let member = self.member(name);
         let address = match &member {
             Ok(existing) => existing.member.cluster_address.clone(),
@@ -44,6 +45,7 @@ impl Membership {
             } else {
                 SiteChange::AnnounceDemotion(node.id)
             };
+            // Skip the announcement if the feature level of the cluster is too low for it.
             if role.level() <= state.level() {
                 self.records.request_site_change(role).await?;
             }

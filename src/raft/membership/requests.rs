@@ -13,6 +13,12 @@ use crate::peers::NodeRef;
 use crate::requests::barrier::until_applied;
 use crate::requests::retry;
 
+/// The node that must make a membership change.
+pub(super) enum Leader {
+    ThisNode,
+    Other(NodeId, Member),
+}
+
 impl Membership {
     /// Asks the leader to add the node at `address` to the cluster. Its data directory must be
     /// empty, or have only what an uncommitted attempt to join has left. It joins as a learner. If
@@ -30,8 +36,8 @@ impl Membership {
         as_voter: bool,
     ) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
-            None => self.admit_as_leader(name, address, as_voter).await?,
-            Some((id, mut member)) => {
+            Leader::ThisNode => self.admit_as_leader(name, address, as_voter).await?,
+            Leader::Other(id, mut member) => {
                 if member.name == name {
                     // The leader's own address has changed. It can reach the other nodes, but they
                     // can't reach its old address.
@@ -57,8 +63,8 @@ impl Membership {
     /// [`MembershipError`] if the learner is unknown or unavailable, or the cluster is unavailable.
     pub async fn promote(&self, name: &str, force: bool) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
-            None => self.promote_as_leader(name, force).await?,
-            Some((id, member)) => {
+            Leader::ThisNode => self.promote_as_leader(name, force).await?,
+            Leader::Other(id, member) => {
                 let leader = NodeRef::new(id, &member);
                 as_write(self.dialer.promote(leader, name, force, MEMBERSHIP_TIMEOUT)).await?
             }
@@ -106,8 +112,8 @@ impl Membership {
         removal: &RemovalRequest,
     ) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
-            None => self.remove_as_leader(removal).await?,
-            Some((id, member)) => {
+            Leader::ThisNode => self.remove_as_leader(removal).await?,
+            Leader::Other(id, member) => {
                 let leader = NodeRef::new(id, &member);
                 as_write(self.dialer.remove(leader, removal, MEMBERSHIP_TIMEOUT)).await?
             }
@@ -128,18 +134,16 @@ impl Membership {
         let _ = until_applied(&self.local.storage, log_id.index, deadline).await;
     }
 
-    /// Returns the leader, or `None` if this node is the leader. Waits for an election in progress.
-    pub(super) async fn leader_for_changes(
-        &self,
-    ) -> Result<Option<(NodeId, Member)>, MembershipError> {
+    /// Returns the leader. Waits for an election in progress.
+    pub(super) async fn leader_for_changes(&self) -> Result<Leader, MembershipError> {
         self.local.check_disk()?;
 
         let began = Instant::now();
         loop {
             let view = self.local.view();
             match &view.leader {
-                Some((id, _)) if *id == view.node_id => return Ok(None),
-                Some(leader) => return Ok(Some(leader.clone())),
+                Some((id, _)) if *id == view.node_id => return Ok(Leader::ThisNode),
+                Some((id, member)) => return Ok(Leader::Other(*id, member.clone())),
                 None if !view.is_member() => return Err(ClusterError::NotMember.into()),
                 None if began.elapsed() > PROPOSE_TIMEOUT || self.has_lost_quorum(began).await => {
                     return Err(self.no_majority_error(ClusterError::NoLeader).await);

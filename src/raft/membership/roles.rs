@@ -1,8 +1,9 @@
 //! Changes the roles of members, so that the voters can move to another site: demotions, transfers
 //! of leadership, and the promotions after a takeover.
 //!
-//! The first step of a demotion is the same as that of a removal. The leader therefore announces a
-//! demotion in the log, and the next leader completes an interrupted change accordingly.
+//! A change of the voters takes two log entries, and the first one is the same for a demotion and
+//! for a removal. The leader therefore announces a demotion in the log beforehand. If the change is
+//! interrupted, the next leader knows from that whether the former voter stays as a learner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use crate::error::{ClusterError, ProposeError};
 use crate::membership::Membership;
 use crate::membership::changes::{FormerVoters, MembershipError};
 use crate::membership::majority::VoterChange;
+use crate::membership::requests::Leader;
 use crate::membership::writes::as_write;
 use crate::peers::NodeRef;
 
@@ -31,8 +33,8 @@ impl Membership {
     /// available, or the cluster is unavailable.
     pub async fn demote(&self, name: &str) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
-            None => self.demote_as_leader(name).await?,
-            Some((id, member)) => {
+            Leader::ThisNode => self.demote_as_leader(name).await?,
+            Leader::Other(id, member) => {
                 self.check_sites_level().await?;
                 let leader = NodeRef::new(id, &member);
                 as_write(self.dialer.demote(leader, name, MEMBERSHIP_TIMEOUT)).await?
@@ -51,8 +53,8 @@ impl Membership {
     /// cluster is unavailable.
     pub async fn transfer_leadership(&self, name: &str) -> Result<(), MembershipError> {
         match self.leader_for_changes().await? {
-            None => self.transfer_as_leader(name).await,
-            Some((id, member)) => {
+            Leader::ThisNode => self.transfer_as_leader(name).await,
+            Leader::Other(id, member) => {
                 self.check_sites_level().await?;
                 let leader = NodeRef::new(id, &member);
                 as_write(
@@ -168,22 +170,7 @@ impl Membership {
     /// Promotes the ready learners that a takeover or a replacement has chosen as voters, if this
     /// node is the leader.
     pub(super) async fn promote_future_voters(&self) {
-        let waiting_learners = || {
-            let view = self.local.view();
-            // The voters may have moved back to the first site while a learner was down.
-            let future_voters = self
-                .local
-                .with_state(|state| state.sites().future_voters_beside(view.node_id));
-            let learners = view
-                .members
-                .iter()
-                .filter(|member| !member.is_voter && view.is_leader());
-            learners
-                .map(|member| member.id)
-                .filter(|id| future_voters.contains(id))
-                .collect::<BTreeSet<_>>()
-        };
-        if waiting_learners().is_empty() {
+        if self.learners_to_promote().is_empty() {
             return;
         }
 
@@ -195,14 +182,17 @@ impl Membership {
             .await
             .into_iter()
             .filter_map(|(_, status)| status)
-            .filter(|status| status.can_lead(level) && status.applied >= Some(applied))
+            .filter(|status| status.can_lead(level))
+            .filter(|status| status.applied.is_some_and(|index| index >= applied))
             .map(|status| status.id)
             .collect::<BTreeSet<_>>();
 
         let Ok(guard) = Arc::clone(&self.change_lock).try_lock_owned() else {
             return;
         };
-        let new_voters = waiting_learners()
+        // Look again under the lock, because the members may have changed during the query.
+        let new_voters = self
+            .learners_to_promote()
             .intersection(&ready_members)
             .copied()
             .collect::<BTreeSet<_>>();
@@ -221,6 +211,26 @@ impl Membership {
         {
             tracing::warn!(%error, "failed to promote the learners of this site; will retry");
         }
+    }
+
+    /// Returns the learners at this node's site that were chosen as voters. Empty unless this node
+    /// is the leader.
+    fn learners_to_promote(&self) -> BTreeSet<NodeId> {
+        let view = self.local.view();
+        if !view.is_leader() {
+            return BTreeSet::new();
+        }
+
+        // Leave out other sites: the voters may have moved away from a learner's site while that
+        // learner was down.
+        let future_voters = self
+            .local
+            .with_state(|state| state.sites().future_voters_beside(view.node_id));
+        view.members
+            .iter()
+            .filter(|member| !member.is_voter && future_voters.contains(&member.id))
+            .map(|member| member.id)
+            .collect()
     }
 
     async fn announce(&self, change: SiteChange) -> Result<(), MembershipError> {

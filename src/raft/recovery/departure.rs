@@ -77,14 +77,15 @@ impl Recovery {
             return;
         }
 
-        // All voters that this node knows may have been replaced by its learners.
+        // Ask the learners too: they may have been promoted, and have replaced all voters that this
+        // node knows.
         let view = self.local.view();
         let is_listed = view.members.iter().any(|member| member.id == view.node_id);
-        let learners = view
-            .members
-            .iter()
-            .filter(|member| is_listed && !member.is_voter && member.id != view.node_id);
+        if !is_listed {
+            return;
+        }
 
+        let learners = view.other_members().filter(|member| !member.is_voter);
         let responses = learners.map(|member| self.knows_of_removal(member));
         if join_all(responses).await.contains(&true) {
             self.record_removal("a member with a quorum and a newer log does not list it");
@@ -100,14 +101,19 @@ impl Recovery {
             .describe_member(other.id, &other.member, DESCRIBE_TIMEOUT)
             .await;
 
-        // Ask in this order: a member that lags doesn't list a node that has just joined either.
-        status.is_ok_and(|status| status.has_quorum && status.applied > last_index)
-            && matches!(
-                peers
-                    .read_index(other.id, &other.member, READ_INDEX_TIMEOUT)
-                    .await,
-                Err(ClusterError::NotMember)
-            )
+        // Check this first, because a member that lags doesn't list a node that has just joined
+        // either. An unknown index (`None`) compares as lower than any other.
+        let is_up_to_date =
+            status.is_ok_and(|status| status.has_quorum && status.applied > last_index);
+        if !is_up_to_date {
+            return false;
+        }
+
+        // A member refuses this call with `NotMember` if it doesn't list the caller.
+        let response = peers
+            .read_index(other.id, &other.member, READ_INDEX_TIMEOUT)
+            .await;
+        matches!(response, Err(ClusterError::NotMember))
     }
 
     /// Stops this node from serving clients, and logs that once with `evidence`.
@@ -123,20 +129,23 @@ impl Recovery {
         }
     }
 
-    /// Stores whether this node has left the cluster by `departure`. Retries until the disk accepts
-    /// that.
+    /// Records in the data directory whether `departure` applies to this node (`has_left`). Retries
+    /// until the write succeeds.
     async fn store_departure(&self, departure: Departure, has_left: bool) {
         let storage = &self.local.storage;
         let failures = LogThrottle::default();
         loop {
             let directory = storage.directory().to_owned();
             let store = move || Ok(departure.store_in(&directory, has_left));
-            let Ok(Err(error)) = storage
+            let job = storage
                 .blocking()
                 .run("store the membership of this node", store)
-                .await
-            else {
-                return;
+                .await;
+            let error = match job {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => error,
+                // The job itself has failed, for example because the node is stopping.
+                Err(_) => return,
             };
 
             if failures.allow(FAILURE_LOG_INTERVAL) {
@@ -190,6 +199,8 @@ pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
 
         // Ignore the leader's last messages, which may still be in flight.
         tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
+
+        // Wait for contact with a quorum that is newer than the removal.
         let removed_at = Instant::now();
         while !has_contact_within(removed_at.elapsed()) {
             tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;

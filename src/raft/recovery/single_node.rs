@@ -43,6 +43,9 @@ const RECOVERY_ATTEMPTS: u32 = 4;
 /// Timeout for a recovered node to apply its whole log.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 
+/// Timeout for committing one of the operations that exclude the lost members.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The lowest feature level at which members can be excluded.
 const EXCLUSION_LEVEL: Level = 1;
 
@@ -172,14 +175,14 @@ impl StoredClusterInfo {
             .last_log_id
             .ok_or(RecoveryError::NotMember)?;
 
-        let prefers_stored = |stored: &&Member| {
-            stored.name != configured.name || is_wildcard(&configured.cluster_address)
+        let member = match membership.get_node(&node) {
+            Some(stored)
+                if stored.name != configured.name || is_wildcard(&configured.cluster_address) =>
+            {
+                stored.clone()
+            }
+            _ => configured,
         };
-        let member = membership
-            .get_node(&node)
-            .filter(prefers_stored)
-            .cloned()
-            .unwrap_or(configured);
 
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let mut others: Vec<_> = membership
@@ -224,7 +227,7 @@ impl StoredClusterInfo {
 
         let newer = survey
             .present()
-            .find(|(_, status)| status.applied > Some(self.last.index))
+            .find(|(_, status)| status.applied.is_some_and(|index| index > self.last.index))
             .map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone()));
         Ok(newer.or(rejecting.pop().map(RecoveryObjection::Rejecting)))
     }
@@ -248,6 +251,8 @@ impl StoredClusterInfo {
             is_voter: *is_voter,
             matched: None,
         });
+        // A member with another address in `cluster.members` is listed a second time, with that
+        // address.
         let moved = others.clone().filter_map(|mut other| {
             other.member.cluster_address = settings.other_address_of(&other.member)?.clone();
             Some(other)
@@ -264,9 +269,11 @@ impl StoredClusterInfo {
 
         let mut rejecting = Vec::new();
         for ((other, response), is_running) in survey.responses.iter().zip(running) {
+            let responds_at_any_address =
+                survey.present().any(|(present, _)| present.id == other.id);
             if let MemberResponse::Absent(reason) = response
                 && is_running
-                && survey.present().all(|(present, _)| present.id != other.id)
+                && !responds_at_any_address
             {
                 rejecting.push(RejectingMember {
                     name: other.member.name.clone(),
@@ -313,6 +320,7 @@ pub async fn recover_node(
     let last = stored.last;
     let member = stored.member.clone();
 
+    // In a new term, append a membership in which this node is the only voter.
     let vote = log.read_vote().await?.unwrap_or_default();
     let term = vote.leader_id.term.max(last.leader_id.term) + 1;
     log.save_vote(&Vote::new(term, node)).await?;
@@ -332,6 +340,7 @@ pub async fn recover_node(
     let last_index = membership_entry.log_id.index;
     log.blocking_append([membership_entry]).await?;
 
+    // Run Raft without connections, so that it commits and applies the log.
     let network = Network::new(
         create_dialer(node, authority_seeds, &[])?.with_connector(Arc::new(NoConnections)),
         &handle,
@@ -410,65 +419,18 @@ async fn lead_and_exclude_others(
     last_index: u64,
 ) -> Result<(), RecoveryError> {
     raft.trigger().elect().await.map_err(recovery_error)?;
+    // A new leader appends one blank entry, which commits all entries before it.
     raft.wait(Some(RECOVERY_TIMEOUT))
         .applied_index_at_least(Some(last_index + 1), "all log entries are applied")
         .await
         .map_err(recovery_error)?;
 
-    let mut lost_members = stored.others.clone();
-    lost_members.retain(|(id, _, _)| !survivors.includes(*id));
-    if lost_members.is_empty() {
-        return Ok(());
-    }
-
-    let nodes = lost_members.iter().map(|(id, _, _)| *id).collect();
-    let takeover = match survivors {
-        Survivors::Alone => None,
-        Survivors::Site(learners) => Some(Op::ChangeSites {
-            change: SiteChange::BeginTakeover {
-                excluded: lost_members
-                    .iter()
-                    .map(|(_, member, _)| member.name.clone())
-                    .collect(),
-                future_voters: learners.clone(),
-            },
-        }),
-    };
-
-    // Raise the level no further than necessary, so that an upgrade in progress can still be rolled
-    // back.
-    let level = EXCLUSION_LEVEL;
-    let raise =
-        (storage.applied().load().state.level() < level).then_some(Op::RaiseLevel { level });
-
     let state = storage.applied().load().state.clone();
-    // Store the latest addresses, at which `super::duplicate` looks for a second cluster.
-    let records = lost_members
-        .iter()
-        .filter(|_| state.level() >= MEMBER_RECORDS_LEVEL)
-        .map(|(id, member, _)| Op::PutMember {
-            record: MemberRecord {
-                node: *id,
-                name: member.name.clone(),
-                address: member.cluster_address.clone(),
-                stale_reads: state
-                    .member_record(*id)
-                    .and_then(|record| record.stale_reads),
-                keep_deleted_hours: 0,
-            },
-        });
-
-    let ops: Vec<_> = takeover
-        .into_iter()
-        .chain(raise)
-        .chain([Op::Exclude { nodes }])
-        .chain(records)
-        .collect();
-    for op in ops {
+    for op in exclusion_ops(stored, survivors, &state) {
         let request_id = request_id().map_err(recovery_error)?;
         let proposals = vec![Proposal { request_id, op }];
         let write = raft.client_write(Command { proposals }.into());
-        let mut response = tokio::time::timeout(Duration::from_secs(60), write)
+        let mut response = tokio::time::timeout(WRITE_TIMEOUT, write)
             .await
             .map_err(recovery_error)?
             .map_err(recovery_error)?;
@@ -478,4 +440,59 @@ async fn lead_and_exclude_others(
     }
 
     Ok(())
+}
+
+/// Returns the operations that exclude all other members except `survivors`, in the order in which
+/// they are written. Empty if no member is lost.
+fn exclusion_ops(stored: &StoredClusterInfo, survivors: &Survivors, state: &State) -> Vec<Op> {
+    let lost_members: Vec<(NodeId, &Member)> = stored
+        .others
+        .iter()
+        .map(|(id, member, _is_voter)| (*id, member))
+        .filter(|(id, _)| !survivors.includes(*id))
+        .collect();
+    if lost_members.is_empty() {
+        return Vec::new();
+    }
+
+    let mut ops = Vec::new();
+    if let Survivors::Site(learners) = survivors {
+        let change = SiteChange::BeginTakeover {
+            excluded: lost_members
+                .iter()
+                .map(|(_, member)| member.name.clone())
+                .collect(),
+            future_voters: learners.clone(),
+        };
+        ops.push(Op::ChangeSites { change });
+    }
+
+    // Raise the level no further than necessary, so that an upgrade in progress can still be rolled
+    // back.
+    if state.level() < EXCLUSION_LEVEL {
+        ops.push(Op::RaiseLevel {
+            level: EXCLUSION_LEVEL,
+        });
+    }
+
+    let nodes = lost_members.iter().map(|(id, _)| *id).collect();
+    ops.push(Op::Exclude { nodes });
+
+    // Store the latest addresses, at which `super::duplicate` looks for a second cluster.
+    if state.level() >= MEMBER_RECORDS_LEVEL {
+        for (node, member) in lost_members {
+            let record = MemberRecord {
+                node,
+                name: member.name.clone(),
+                address: member.cluster_address.clone(),
+                stale_reads: state
+                    .member_record(node)
+                    .and_then(|record| record.stale_reads),
+                keep_deleted_hours: 0,
+            };
+            ops.push(Op::PutMember { record });
+        }
+    }
+
+    ops
 }

@@ -3,6 +3,9 @@
 //! A learner can't tell a lost site from a cut link, so only the operator starts a takeover. These
 //! checks catch the mistakes that the node can see. They run when the takeover is prepared, and
 //! again when the node starts, which may be days later.
+//!
+//! With `--force`, the preparation stores an identifier for each objection that it has found. The
+//! check at the start ignores those objections, but not new ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -72,6 +75,11 @@ impl TakeoverObjection {
     fn is_missing_response(&self) -> bool {
         matches!(self, Self::Silent(_) | Self::Rejecting(_))
     }
+
+    /// Returns whether the objection may end by itself within seconds.
+    fn is_transient(&self) -> bool {
+        self.is_missing_response() || matches!(self, Self::HasLeader(_))
+    }
 }
 
 /// An objection, and its identifier in a [`PreparedTakeover`].
@@ -79,7 +87,8 @@ type IdentifiedObjection = (TakeoverObjection, ObjectionId);
 
 impl StoredClusterInfo {
     /// Asks the other members whether the node may take over together with the members `site`.
-    /// Returns the most important objection, unless there is none or `force` overrides them.
+    /// Returns the prepared takeover, or the most important objection. `force` overrides all
+    /// objections.
     ///
     /// # Errors
     ///
@@ -90,26 +99,26 @@ impl StoredClusterInfo {
         force: bool,
         access: &MemberAccess<'_>,
     ) -> Result<Result<PreparedTakeover, TakeoverObjection>, RecoveryError> {
-        let (mut objections, identifiers): (Vec<_>, BTreeSet<_>) = self
+        let (objections, identifiers): (Vec<_>, BTreeSet<_>) = self
             .takeover_objections(&site, access)
             .await?
             .into_iter()
             .unzip();
         // Ignore `HasLeader` here: a member needs some seconds to notice that its leader is lost,
         // and the check at the start waits for that.
-        objections
-            .retain(|objection| !force && !matches!(objection, TakeoverObjection::HasLeader(_)));
+        let objection = objections
+            .into_iter()
+            .find(|objection| !matches!(objection, TakeoverObjection::HasLeader(_)));
+        if !force && let Some(objection) = objection {
+            return Ok(Err(objection));
+        }
 
-        let prepared = PreparedTakeover {
+        Ok(Ok(PreparedTakeover {
             node: self.node,
             last: self.last,
             site,
             overridden: force.then_some(identifiers),
-        };
-        Ok(match objections.into_iter().next() {
-            Some(objection) => Err(objection),
-            None => Ok(prepared),
-        })
+        }))
     }
 
     /// Returns all objections, the most important first.
@@ -124,14 +133,14 @@ impl StoredClusterInfo {
         };
 
         let (survey, rejecting) = self.survey(access, TAKEOVER_ATTEMPTS).await?;
-        let mut objections = survey
-            .objection()
-            .map(|objection| match objection {
-                MemberObjection::Excludes(name) => (Excluded(name), ObjectionId::Excluded),
-                other => (Member(other), ObjectionId::Member),
-            })
-            .into_iter()
-            .collect::<Vec<_>>();
+        let mut objections = Vec::new();
+        match survey.objection() {
+            Some(MemberObjection::Excludes(name)) => {
+                objections.push((Excluded(name), ObjectionId::Excluded));
+            }
+            Some(other) => objections.push((Member(other), ObjectionId::Member)),
+            None => {}
+        }
         for member in rejecting {
             let identifier = ObjectionId::Silent(member.name.clone());
             objections.push((Rejecting(member), identifier));
@@ -145,6 +154,7 @@ impl StoredClusterInfo {
             objections.push((HasMajority, ObjectionId::Majority));
         }
 
+        // Members of the other site come first, and within each site those with the newest log.
         let mut present = survey.present().collect::<Vec<_>>();
         present.sort_by_key(|(other, status)| {
             (
@@ -156,11 +166,11 @@ impl StoredClusterInfo {
             let name = &other.member.name;
             let term = status.last_log_id.map_or(0, |last| last.leader_id.term);
             let objection = if !site.contains(&other.id) {
-                OtherSiteResponds
+                OtherSiteResponds(name.clone())
             } else if status.last_log_id > Some(self.last) {
-                NewerData
+                NewerData(name.clone())
             } else if status.has_quorum {
-                HasLeader
+                HasLeader(name.clone())
             } else {
                 continue;
             };
@@ -168,7 +178,7 @@ impl StoredClusterInfo {
                 name: name.clone(),
                 term,
             };
-            objections.push((objection(name.clone()), identifier));
+            objections.push((objection, identifier));
         }
 
         for (id, member, _) in &self.others {
@@ -191,29 +201,27 @@ impl StoredClusterInfo {
         access: &MemberAccess<'_>,
     ) -> Result<Option<TakeoverObjection>, RecoveryError> {
         let deadline = Instant::now() + MEMBER_WAIT;
-        let overridden = prepared.overridden.as_ref();
         loop {
             let mut objections = self.takeover_objections(&prepared.site, access).await?;
             let has_timed_out = Instant::now() >= deadline;
-            if let Some(overridden) = overridden {
-                objections.retain(|(objection, identifier)| {
-                    !(overridden.contains(identifier)
-                        || has_timed_out && objection.is_missing_response())
-                });
+            if let Some(overridden) = &prepared.overridden {
+                objections.retain(|(_, identifier)| !overridden.contains(identifier));
+                // A forced takeover also goes on without members that stay silent for the whole
+                // wait.
+                if has_timed_out {
+                    objections.retain(|(objection, _)| !objection.is_missing_response());
+                }
             }
             if objections.is_empty() {
                 return Ok(None);
             }
 
-            let is_transient = |objection: &TakeoverObjection| {
-                objection.is_missing_response()
-                    || matches!(objection, TakeoverObjection::HasLeader(_))
-            };
-            if let Some((objection, _)) = objections
+            let final_objection = objections
                 .into_iter()
-                .find(|(objection, _)| has_timed_out || !is_transient(objection))
-            {
-                return Ok(Some(objection));
+                .map(|(objection, _)| objection)
+                .find(|objection| has_timed_out || !objection.is_transient());
+            if final_objection.is_some() {
+                return Ok(final_objection);
             }
 
             tokio::time::sleep(CHECK_PAUSE).await;

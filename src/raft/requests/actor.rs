@@ -8,8 +8,8 @@
 //! next entry waits briefly for them. Otherwise the clients would split into two groups and cause
 //! twice as many entries.
 //!
-//! Revocations have their own queue and their own entries. Nearly full disks store them, so they
-//! must not wait behind an entry that waits for space.
+//! Revocations, which only take access away, have their own queue and their own entries. A nearly
+//! full disk still stores them, so they must not wait behind an entry that waits for space.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -130,6 +130,22 @@ enum QueueKind {
     Revocations,
 }
 
+/// The number of proposals of one caller, and the channel for their outcomes.
+type CallerReply = (usize, oneshot::Sender<Result<CommittedBatch, ProposeError>>);
+
+/// The requests that form one log entry.
+struct Batch {
+    /// The leader, or `None` if this node is the leader.
+    leader: Option<(NodeId, Member)>,
+    /// Parent span for the call to the leader.
+    span: Span,
+    /// Time at which the last caller stops waiting.
+    until: Instant,
+    proposals: Vec<Proposal>,
+    /// The callers, in the order of their proposals.
+    replies: Vec<CallerReply>,
+}
+
 /// Requests that wait for a log entry. One entry is in flight at a time, so all proposals that
 /// arrive in the meantime form the next one.
 #[derive(Default)]
@@ -158,6 +174,54 @@ impl Queue {
             self.pop();
         }
         self.waiting.front()
+    }
+
+    /// Takes the oldest requests that are for the same leader and fit into one log entry. Returns
+    /// `None` if no request is waiting.
+    fn take_batch(&mut self) -> Option<Batch> {
+        let first = self.next_waiting()?;
+        let leader = first.leader.clone();
+        let mut span = first.span.clone();
+        let mut until = first.until;
+        let leader_id = leader.as_ref().map(|(id, _)| *id);
+
+        let mut proposals = Vec::new();
+        let mut replies = Vec::new();
+        let mut bytes = 0;
+        let mut moved_bytes = 0;
+        let has_same_leader =
+            |next: &&Propose| next.leader.as_ref().map(|(id, _)| *id) == leader_id;
+        while let Some(next) = self.next_waiting().filter(has_same_leader) {
+            let next_bytes: usize = next.proposals.iter().map(Proposal::size_hint).sum();
+            let is_full = proposals.len() + next.proposals.len() > BATCH_PROPOSALS_MAX
+                || bytes + next_bytes > BATCH_BYTES_MAX
+                || moved_bytes + next.moved_bytes > MOVED_BYTES_MAX;
+            // The first request is always taken, even if it exceeds a limit by itself.
+            if is_full && !replies.is_empty() {
+                break;
+            }
+
+            let Some(waiter) = self.pop() else {
+                break;
+            };
+            bytes += next_bytes;
+            moved_bytes += waiter.moved_bytes;
+            until = until.max(waiter.until);
+            // A call to the leader has one parent span. Use that of the first traced request.
+            if context_of(&span).is_none_or(|context| !context.is_sampled) {
+                span = waiter.span;
+            }
+            replies.push((waiter.proposals.len(), waiter.reply));
+            proposals.extend(waiter.proposals);
+        }
+
+        Some(Batch {
+            leader,
+            span,
+            until,
+            proposals,
+            replies,
+        })
     }
 
     /// Fails all requests for this leader, because another call would take just as long to fail.
@@ -262,7 +326,9 @@ impl RaftStoreActor {
         context: &mut Context<Self>,
     ) {
         let expected = (client_count + self.changes.proposals).min(BATCH_PROPOSALS_MAX);
-        if expected > self.changes.proposals.max(1) && commit_time > GATHER_AFTER {
+        // A single client has no other proposals to share an entry with.
+        let expects_more = expected > 1 && expected > self.changes.proposals;
+        if expects_more && commit_time > GATHER_AFTER {
             self.batch_delay = Some(BatchDelay {
                 expected,
                 seen: self.changes.proposals,
@@ -272,6 +338,8 @@ impl RaftStoreActor {
         }
     }
 
+    /// Checks after [`GATHER_PAUSE`] whether proposals are still arriving. Extends the delay if
+    /// they are and time is left, and otherwise sends the batch.
     fn schedule_batch_check(context: &mut Context<Self>) -> SpawnHandle {
         context.run_later(GATHER_PAUSE, |actor, context| {
             let waiting = actor.changes.proposals;
@@ -290,49 +358,24 @@ impl RaftStoreActor {
         })
     }
 
-    /// Batches the oldest requests of a queue that are for the same leader into one log entry, and
-    /// sends it. Does nothing while the queue has an entry in flight.
+    /// Writes the next batch of a queue to the log, or forwards it to the leader. Does nothing
+    /// while the queue has an entry in flight.
     fn send(&mut self, kind: QueueKind, context: &mut Context<Self>) {
         let queue = self.queue(kind);
         if queue.has_entry_in_flight {
             return;
         }
-        let Some(first) = queue.next_waiting() else {
+        let Some(Batch {
+            leader,
+            span,
+            until,
+            proposals,
+            replies,
+        }) = queue.take_batch()
+        else {
             return;
         };
-        let leader = first.leader.clone();
-        let mut span = first.span.clone();
-        let mut until = first.until;
         let leader_id = leader.as_ref().map(|(id, _)| *id);
-
-        let mut proposals = Vec::new();
-        let mut replies = Vec::new();
-        let mut bytes = 0;
-        let mut moved_bytes = 0;
-        let has_same_leader =
-            |next: &&Propose| next.leader.as_ref().map(|(id, _)| *id) == leader_id;
-        while let Some(next) = queue.next_waiting().filter(has_same_leader) {
-            let next_bytes: usize = next.proposals.iter().map(Proposal::size_hint).sum();
-            let is_full = proposals.len() + next.proposals.len() > BATCH_PROPOSALS_MAX
-                || bytes + next_bytes > BATCH_BYTES_MAX
-                || moved_bytes + next.moved_bytes > MOVED_BYTES_MAX;
-            if is_full && !replies.is_empty() {
-                break;
-            }
-
-            let Some(waiter) = queue.pop() else {
-                break;
-            };
-            bytes += next_bytes;
-            moved_bytes += waiter.moved_bytes;
-            until = until.max(waiter.until);
-            // A call to the leader has one parent span. Use that of the first traced request.
-            if context_of(&span).is_none_or(|context| !context.is_sampled) {
-                span = waiter.span;
-            }
-            replies.push((waiter.proposals.len(), waiter.reply));
-            proposals.extend(waiter.proposals);
-        }
 
         queue.has_entry_in_flight = true;
         let count = proposals.len();
@@ -417,10 +460,7 @@ async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterE
 }
 
 /// Sends each caller the outcomes of its own proposals.
-fn distribute(
-    result: Result<CommittedBatch, ProposeError>,
-    replies: Vec<(usize, oneshot::Sender<Result<CommittedBatch, ProposeError>>)>,
-) {
+fn distribute(result: Result<CommittedBatch, ProposeError>, replies: Vec<CallerReply>) {
     let (mut outcomes, log_id) = match result {
         Ok(committed) => (committed.outcomes.into_iter(), committed.log_id),
         Err(error) => {

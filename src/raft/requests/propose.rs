@@ -1,4 +1,8 @@
 //! Proposes changes to the leader, and retries until this node has applied them.
+//!
+//! Each proposal has a request ID, so a retry takes effect only once. The client must also learn
+//! whether a failed request may have changed something. Each attempt is therefore recorded as a
+//! [`Write`], and *settled* once it is certain whether it took effect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,11 +150,12 @@ impl Writes {
 
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let applied = self.local.applied_index();
-        // The attempts that may have reached a log.
-        let mut attempts = Vec::new();
+        // The failed attempts that may have reached a log.
+        let mut unsettled = Vec::new();
         loop {
             let time_left = deadline.saturating_duration_since(Instant::now());
             let view = self.local.view();
+            // Without a leader nothing is sent, so there is no attempt to record.
             let attempt = view.leader.is_some().then(Write::begin);
             let result = match &view.leader {
                 Some((id, _)) if *id == view.node_id => {
@@ -175,7 +180,7 @@ impl Writes {
                     // All attempts have the same request IDs, and therefore the same outcomes.
                     let is_rejected = |outcome| matches!(outcome, &Outcome::Rejected(_));
                     let has_effect = !committed.outcomes.iter().all(is_rejected);
-                    for attempt in attempts.into_iter().chain(attempt) {
+                    for attempt in unsettled.into_iter().chain(attempt) {
                         attempt.settle(has_effect);
                     }
 
@@ -193,9 +198,12 @@ impl Writes {
                     error,
                     ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_)
                 );
-            match attempt {
-                Some(attempt) if lacks_space || is_refusal(&error) => attempt.settle(false),
-                attempt => attempts.extend(attempt),
+            if let Some(attempt) = attempt {
+                if lacks_space || is_refusal(&error) {
+                    attempt.settle(false);
+                } else {
+                    unsettled.push(attempt);
+                }
             }
             self.retry_policy.wait_before_retry(error, deadline).await?;
         }

@@ -61,12 +61,16 @@ impl Reads {
     ///
     /// Hot path: two atomic loads and one clock read, while the node has a quorum.
     pub fn has_lost_contact(&self) -> bool {
-        let age = self.local.contact_age();
-        self.recovery.is_removed()
-            || age.is_none_or(|age| {
-                age > self.local.settings.stale_reads_max
-                    || (age > UNRECORDED_STALE_READS && age > self.stale_reads_max())
-            })
+        let Some(age) = self.local.contact_age() else {
+            return true;
+        };
+        if self.recovery.is_removed() || age > self.local.settings.stale_reads_max {
+            return true;
+        }
+
+        // This node's member record may allow less time than its setting. Reading the record is
+        // slower, so skip it for an age that is always allowed.
+        age > UNRECORDED_STALE_READS && age > self.stale_reads_max()
     }
 
     /// Returns this node's `cluster.stale_reads`, or the time that the other members expect if that

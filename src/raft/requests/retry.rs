@@ -74,7 +74,9 @@ impl LeaderRetryPolicy {
             let is_reached = matches!(error, ClusterError::NoQuorum);
             let term = self.0.view.borrow().term;
             let silence = self.0.elections.time_since_leader_contact();
-            if !is_reached && self.failures().record(term, silence, Instant::now()) {
+            let is_long_outage =
+                !is_reached && self.failures().record(term, silence, Instant::now());
+            if is_long_outage {
                 return Err(error);
             }
         }
@@ -113,12 +115,14 @@ struct FailureStreak {
 impl LeaderOutageTracker {
     /// Records a failure at `now`, and returns whether requests have failed continuously for longer
     /// than `PROPOSE_TIMEOUT`. Failures from long ago or from an earlier term don't count.
+    /// `silence` is the time since this node last heard from a leader.
     fn record(&mut self, term: u64, silence: Duration, now: Instant) -> bool {
         let continues_streak = |streak: &FailureStreak| {
-            let since = now.duration_since(streak.last);
+            let since_last_failure = now.duration_since(streak.last);
             // The leader was silent at the last failure, but has been heard from since.
-            let is_back = streak.silence > MEMBER_SILENCE_MAX && silence < since;
-            streak.term == term && since <= 2 * PROPOSE_TIMEOUT && !is_back
+            let is_back = streak.silence > MEMBER_SILENCE_MAX && silence < since_last_failure;
+            let is_recent = since_last_failure <= 2 * PROPOSE_TIMEOUT;
+            streak.term == term && is_recent && !is_back
         };
 
         let first = self
@@ -227,6 +231,7 @@ mod tests {
             "an election"
         );
 
+        // The leader is silent from the start.
         let mut failures = LeaderOutageTracker::default();
         for (seconds, should_give_up) in [(0, false), (5, false), (11, true)] {
             let silence = Duration::from_secs(seconds);

@@ -1,5 +1,9 @@
 //! Decides when a node decrypts without a quorum (`cluster.without_quorum`), and which state it
 //! uses for that.
+//!
+//! The end of an isolated node's log may hold entries that the node has not applied, but that the
+//! cluster has committed, such as the deletion of a key. A background task reads those entries into
+//! an [`UnconfirmedState`]. Requests use that state only while the log is unchanged.
 
 use std::sync::Arc;
 
@@ -117,6 +121,7 @@ impl ReadsWithoutQuorum {
                     EntryPayload::Normal(LoggedCommand::Known(command)) => {
                         state.add_unapplied(&command);
                     }
+                    // The command needs a newer release, so its effect is unknown.
                     EntryPayload::Normal(LoggedCommand::Newer(_)) => is_readable = false,
                     EntryPayload::Blank | EntryPayload::Membership(_) => {}
                 }

@@ -187,61 +187,110 @@ impl OldRecords {
     }
 }
 
+/// What the cleanup task remembers between its rounds.
+struct CleanupProgress {
+    /// How many more times this node, as the leader, lets other nodes go first.
+    deferrals_left: u32,
+    /// The last warning that was logged, without its digits.
+    last_warning: String,
+    /// Whether to log a success once the disk is clean.
+    has_removed: bool,
+    pause_after_failure: Duration,
+    shrinking: Shrinking,
+}
+
+impl CleanupProgress {
+    fn new() -> Self {
+        Self {
+            deferrals_left: LEADER_DEFERRALS_MAX,
+            last_warning: String::new(),
+            has_removed: false,
+            pause_after_failure: OLD_RECORDS_PAUSE,
+            shrinking: Shrinking {
+                estimate_error: 0,
+                not_before: Instant::now(),
+            },
+        }
+    }
+
+    /// Rewrites the database, unless this node can't do so now or has to wait for its turn.
+    async fn rewrite_if_possible(
+        &mut self,
+        old_records: &OldRecords,
+        purpose: Purpose,
+    ) -> Result<(), CleanupError> {
+        if !old_records.can_remove_old_records() {
+            return Ok(());
+        }
+
+        let started = Instant::now();
+        let is_rewritten = rewrite_in_turn(old_records, purpose, &mut self.deferrals_left).await?;
+        if is_rewritten {
+            self.has_removed |= purpose == Purpose::Erase;
+            self.shrinking = Shrinking::after_rewrite(&old_records.local.storage, started);
+        }
+        Ok(())
+    }
+
+    /// Forgets earlier deferrals and failures, because no work is left.
+    fn reset_retries(&mut self) {
+        self.deferrals_left = LEADER_DEFERRALS_MAX;
+        self.pause_after_failure = OLD_RECORDS_PAUSE;
+        self.last_warning.clear();
+    }
+
+    /// Logs `error` unless it repeats the last one, and returns the pause before the next attempt.
+    fn record_failure(&mut self, purpose: Option<Purpose>, error: &CleanupError) -> Duration {
+        let warning = describe_failure(purpose, error);
+        // Compare without digits, because a warning may state the free space, which keeps changing.
+        let without_digits = warning.replace(|letter: char| letter.is_ascii_digit(), "");
+        if without_digits != self.last_warning {
+            tracing::warn!("{warning}");
+            self.last_warning = without_digits;
+        }
+
+        if error.is_cheap_to_retry() {
+            return OLD_RECORDS_PAUSE;
+        }
+        let pause = self.pause_after_failure;
+        self.pause_after_failure = next_pause(pause, OLD_RECORDS_PAUSE_MAX);
+        pause
+    }
+}
+
 /// Background task that erases obsolete records from the disk after each root key rotation or key
 /// purge, and shrinks the database. Exits when the storage is closed.
 pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
     let storage = &old_records.local.storage;
-    let mut deferrals_left = LEADER_DEFERRALS_MAX;
-    // The last warning that was logged.
-    let mut last_warning = String::new();
-    let mut has_removed = false;
-    let mut pause_after_failure = OLD_RECORDS_PAUSE;
-    let mut shrinking = Shrinking {
-        estimate_error: 0,
-        not_before: Instant::now(),
-    };
+    let mut progress = CleanupProgress::new();
 
     loop {
         let location = old_records
             .local
             .with_state(|state| storage.old_records(state));
-        if location == OldRecordLocation::Nowhere && std::mem::take(&mut has_removed) {
+        if location == OldRecordLocation::Nowhere && progress.has_removed {
+            progress.has_removed = false;
             tracing::info!("old records have been removed from the disk of this node");
         }
 
         let purpose = if location == OldRecordLocation::InDatabase {
             Some(Purpose::Erase)
         } else {
-            shrinking.is_due(storage).then_some(Purpose::Shrink)
+            progress
+                .shrinking
+                .is_due(storage)
+                .then_some(Purpose::Shrink)
         };
-        let outcome = match (purpose, location) {
-            (Some(purpose), _) if old_records.can_remove_old_records() => {
-                let started = Instant::now();
-                let rewritten = rewrite_in_turn(&old_records, purpose, &mut deferrals_left).await;
-                if matches!(rewritten, Ok(true)) {
-                    has_removed |= purpose == Purpose::Erase;
-                    shrinking = Shrinking::after_rewrite(storage, started);
-                }
-                rewritten.map(drop)
-            }
-            (Some(_), _) => Ok(()),
-            (None, OldRecordLocation::Left(left)) => {
-                has_removed = true;
-                let storage = storage.clone();
-                let remove_leftovers = move || {
-                    // Ignore the error: the next start retries the removal.
-                    let _ = storage.remove_unfinished_renewal();
-                    storage.prune_leftover_paths();
-                };
-                clean_up(&old_records, remove_leftovers).await;
-                Err(CleanupError::Leftovers(left))
-            }
-            (None, _) => {
-                deferrals_left = LEADER_DEFERRALS_MAX;
-                pause_after_failure = OLD_RECORDS_PAUSE;
-                last_warning.clear();
-                Ok(())
-            }
+        let outcome = if let Some(purpose) = purpose {
+            progress.rewrite_if_possible(&old_records, purpose).await
+        } else if let OldRecordLocation::Left(paths) = location {
+            // The database is clean, but other files still hold old records.
+            progress.has_removed = true;
+            prune_leftovers(&old_records).await;
+            Err(CleanupError::Leftovers(paths))
+        } else {
+            progress.reset_retries();
+            Ok(())
         };
 
         let pause = match outcome {
@@ -251,27 +300,23 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
             ) => {
                 return;
             }
-            Err(error) => {
-                let warning = describe_failure(purpose, &error);
-                // The free space changes all the time, so leave it out of the comparison.
-                let kind = warning.replace(|letter: char| letter.is_ascii_digit(), "");
-                if kind != last_warning {
-                    tracing::warn!("{warning}");
-                    last_warning = kind;
-                }
-
-                if error.is_cheap_to_retry() {
-                    OLD_RECORDS_PAUSE
-                } else {
-                    let longer = next_pause(pause_after_failure, OLD_RECORDS_PAUSE_MAX);
-                    std::mem::replace(&mut pause_after_failure, longer)
-                }
-            }
+            Err(error) => progress.record_failure(purpose, &error),
         };
 
         // Add jitter, so that two nodes that started at the same time don't collide again.
         tokio::time::sleep(pause + random_up_to(pause)).await;
     }
+}
+
+/// Deletes what an unfinished rewrite has left, and updates the storage's list of leftover files.
+async fn prune_leftovers(old_records: &OldRecords) {
+    let storage = old_records.local.storage.clone();
+    let prune = move || {
+        // Ignore the error: the next start retries the removal.
+        let _ = storage.remove_unfinished_renewal();
+        storage.prune_leftover_paths();
+    };
+    clean_up(old_records, prune).await;
 }
 
 fn describe_failure(purpose: Option<Purpose>, error: &CleanupError) -> String {
@@ -299,7 +344,8 @@ async fn rewrite_in_turn(
         return Ok(false);
     }
 
-    // Members don't report that they will shrink their databases, but all have similar ones.
+    // Members don't report that they will shrink their databases. All databases are similar, so if
+    // this one is worth shrinking, assume that the other voters wait for their turn too.
     let may_shrink = |other: &PeerRewriteStatus| purpose == Purpose::Shrink && other.is_voter;
     let has_others_waiting = others
         .iter()
@@ -438,7 +484,7 @@ async fn prepare(
     let raft = &old_records.local.raft;
     let mut metrics = raft.metrics();
     let applied = metrics.borrow().last_applied;
-    let end = next_index(applied).saturating_sub(entries_to_keep);
+    let first_kept = next_index(applied).saturating_sub(entries_to_keep);
 
     while Instant::now() < deadline {
         let (snapshot, purged) = {
@@ -448,10 +494,13 @@ async fn prepare(
 
         // Triggering again is harmless, because openraft ignores it while the operation is in
         // progress.
-        let result = match end.checked_sub(1) {
-            _ if snapshot < applied => raft.trigger().snapshot().await,
-            Some(last) if next_index(purged) < end => raft.trigger().purge_log(last).await,
-            _ => return Ok(()),
+        let is_snapshot_behind = snapshot < applied;
+        let result = if is_snapshot_behind {
+            raft.trigger().snapshot().await
+        } else if next_index(purged) < first_kept {
+            raft.trigger().purge_log(first_kept - 1).await
+        } else {
+            return Ok(());
         };
         result.map_err(|_| CleanupError::Stopping)?;
 

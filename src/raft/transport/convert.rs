@@ -1,5 +1,7 @@
 //! Converts between openraft's types and the messages of `proto/kes/cluster/v1`.
 //!
+//! A function named `x_to` converts an `x` to its message, and `x_from` converts it back.
+//!
 //! Converting to a message fails only if the codec rejects a command. Incoming messages are
 //! validated completely, because a peer may run another release, and openraft trusts its input or
 //! panics on invalid values.

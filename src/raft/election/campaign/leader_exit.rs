@@ -39,11 +39,14 @@ impl CampaignController {
         loop {
             let current = metrics.borrow_and_update().clone();
             let members = current.membership_config.membership();
+            // Only a voter can replace the leader, so other nodes have no leader to watch.
             let is_voter = members.voter_ids().any(|id| id == current.id);
-            let leader = current
-                .current_leader
-                .filter(|id| is_voter && *id != current.id)
-                .and_then(|id| Some((id, members.get_node(&id)?)));
+            let leader = match current.current_leader {
+                Some(id) if is_voter && id != current.id => {
+                    members.get_node(&id).map(|member| (id, member))
+                }
+                _ => None,
+            };
 
             let watch = async {
                 let Some((id, member)) = leader else {
@@ -57,10 +60,12 @@ impl CampaignController {
                 self.0.exit_noticed.notify_one();
             };
 
+            // Start over when the leader or the members change.
             tokio::select! {
                 biased;
                 changed = metrics.changed() => {
                     if changed.is_err() {
+                        // Raft has stopped, so there is nothing left to watch.
                         return std::future::pending().await;
                     }
                 }
@@ -102,9 +107,13 @@ impl CampaignController {
             return ElectionStep::Wait(campaign_at - Instant::now());
         }
 
-        match self.campaign_after_pre_vote(electorate, vote, 0).await {
+        let refusals = 0;
+        match self
+            .campaign_after_pre_vote(electorate, vote, refusals)
+            .await
+        {
             // Don't count the refusal: the voters may not have noticed the exit yet, or may run an
-            // older release.
+            // older release. Waiting as long as has passed since the exit doubles each pause.
             ElectionStep::Refused => {
                 let pause = exit.noticed_at.elapsed().min(self.0.timing.lease / 4);
                 ElectionStep::Wait(pause)

@@ -9,6 +9,13 @@
 //! A leader without a majority steps down. Otherwise the nodes that still hear from it would block
 //! an election, and would serve keys that were deleted elsewhere.
 //!
+//! The election loop ([`CampaignController::run`]) repeats one step, which steps down, waits or
+//! campaigns. Two timeouts govern it ([`Timing`]). During the *lease* after a leader's last
+//! message, this node neither votes nor campaigns, unless it has seen the leader exit
+//! (`leader_exit`). After the lease, it campaigns if the leader is certainly down, and otherwise
+//! waits for the longer *election timeout*. As in openraft, a node's *vote* is its current term
+//! together with the candidate or leader that it supports, so the vote changes with every election.
+//!
 //! Slow disks extend all of these timeouts ([`WriteDelay`]).
 
 mod copies;
@@ -44,7 +51,9 @@ const PLACEHOLDER_NODE_ID: NodeId = 0;
 /// A series of pre-votes (trial elections) in which no majority of the voters responded.
 #[derive(Clone)]
 struct FailedPreVoteStreak {
+    /// The voters that responded to the latest pre-vote.
     turnout: RespondingVoterCount,
+    /// When the latest pre-vote ended.
     last: Instant,
     /// Total duration of the series.
     time: Duration,
@@ -152,14 +161,14 @@ impl CampaignController {
     /// Returns the number of responding voters if a majority has been unreachable for longer than
     /// `limit`, or `None` otherwise.
     pub(crate) fn quorum_lost_for(&self, limit: Duration) -> Option<RespondingVoterCount> {
-        let streak = self.quorum_loss().clone()?;
+        let streak = self.failed_pre_votes().clone()?;
         let has_leader = self.time_since_leader_contact() < self.0.timing.lease;
         (!has_leader && streak.time > limit).then_some(streak.turnout)
     }
 
     /// Records that a majority of the voters is reachable.
     fn record_quorum(&self) {
-        *self.quorum_loss() = None;
+        *self.failed_pre_votes() = None;
     }
 
     /// Records that too few voters responded to the pre-vote that began at `began`.
@@ -170,18 +179,19 @@ impl CampaignController {
         // was suspended.
         let longest = pre_vote_timeout(lease) + lease * 2;
 
-        let mut streak = self.quorum_loss();
-        let (time, last) = streak
-            .as_ref()
-            .map_or((Duration::ZERO, began), |streak| (streak.time, streak.last));
+        let mut streak = self.failed_pre_votes();
+        let (time_so_far, counted_until) = match streak.as_ref() {
+            Some(streak) => (streak.time, streak.last),
+            None => (Duration::ZERO, began),
+        };
         *streak = Some(FailedPreVoteStreak {
             turnout,
             last: now,
-            time: time + now.duration_since(last).min(longest),
+            time: time_so_far + now.duration_since(counted_until).min(longest),
         });
     }
 
-    fn quorum_loss(&self) -> MutexGuard<'_, Option<FailedPreVoteStreak>> {
+    fn failed_pre_votes(&self) -> MutexGuard<'_, Option<FailedPreVoteStreak>> {
         // Ignore poisoning: the value is always replaced as a whole.
         self.0
             .failed_pre_votes
@@ -263,17 +273,16 @@ impl CampaignController {
         let lease = self.0.timing.lease;
         let mut refusals = 0;
         let mut leader_since = None;
-        let mut last_vote = None;
+        let mut last_vote: Option<Vote> = None;
 
         loop {
             #[cfg(debug_assertions)]
             super::planted_panic::panic_if_triggered();
 
             let metrics = self.0.raft.metrics().borrow().clone();
-            if last_vote
-                .replace(metrics.vote)
-                .is_some_and(|last| last != metrics.vote)
-            {
+            let has_vote_changed = last_vote.is_some_and(|last| last != metrics.vote);
+            last_vote = Some(metrics.vote);
+            if has_vote_changed {
                 // An election is in progress, and with slow disks its winner stays silent for a
                 // while.
                 self.pause(self.0.write_delay.extra_timeout());
@@ -297,6 +306,7 @@ impl CampaignController {
             let due = Instant::now() + pause;
             // Ignore the error: a timeout is the usual end of the pause.
             let _ = tokio::time::timeout_at(due, self.0.exit_noticed.notified()).await;
+            // Waking up this late means that the process was suspended.
             if due.elapsed() >= PAUSE_MIN {
                 self.0.resumptions.record(());
             }
@@ -357,9 +367,11 @@ impl CampaignController {
             return ElectionStep::Wait(lease - silence + random_up_to(lease / 4));
         }
 
-        let election_timeout = election_timeout + random_up_to(lease);
-        if silence < election_timeout && !self.is_leader_down(metrics).await {
-            let left = election_timeout.saturating_sub(self.time_since_leader_contact());
+        // The lease is over, but a leader that may still be running gets the whole election
+        // timeout.
+        let jittered_timeout = election_timeout + random_up_to(lease);
+        if silence < jittered_timeout && !self.is_leader_down(metrics).await {
+            let left = jittered_timeout.saturating_sub(self.time_since_leader_contact());
             return ElectionStep::Wait(left.min(lease * 3));
         }
 
@@ -447,12 +459,13 @@ impl CampaignController {
             return;
         }
 
-        let now = u64::try_from(Timestamp::now().seconds).unwrap_or(0);
+        let unix_time = u64::try_from(Timestamp::now().seconds).unwrap_or(0);
         let is_first = !self.0.has_campaigned.swap(true, Ordering::SeqCst)
             && self.0.leader_contact.age().is_none();
         // Ignore both errors: they mean that Raft has stopped, which is reported elsewhere.
-        if is_first && self.term() + 1 < now {
-            let _ = self.forget_leader_of(now - 1).await;
+        if is_first && self.term() + 1 < unix_time {
+            // The election increments the term, which then equals the Unix time.
+            let _ = self.forget_leader_of(unix_time - 1).await;
         }
         let _ = self.0.raft.trigger().elect().await;
     }
@@ -484,7 +497,7 @@ impl CampaignController {
 
     /// Steps down as leader if this node must never lead again, or if no majority of the voters has
     /// responded for [`LEADER_QUORUM_TIMEOUT`]. A node that must not lead can still be elected if
-    /// an older release transfers leadership to it.
+    /// an older release transfers leadership to it. `since` is when this node became the leader.
     async fn step_down_if_needed(&self, metrics: &RaftMetrics<NodeId, Member>, since: Instant) {
         let is_only_voter = metrics.membership_config.membership().voter_ids().count() == 1;
         // openraft doesn't update this value while it waits for the disk, but it sends no

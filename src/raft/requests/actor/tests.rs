@@ -85,6 +85,7 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
         .expect("the proposal is queued");
     until(&raft, |metrics| metrics.last_log_index >= Some(2)).await;
 
+    // The other leader commits more entries, and sends them as a snapshot.
     for number in 1..10 {
         let proposals = proposals(number);
         let written = other.client_write(Command { proposals }.into());
@@ -106,6 +107,8 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     let reply = within_test_timeout(lost).await.expect("a reply");
     let is_expected = matches!(reply, Err(ProposeError::Cluster(ClusterError::NotLeader)));
     assert!(is_expected, "{reply:?}");
+
+    // Once this node leads again, a new proposal is written.
     takes_entries.send_replace(true);
     raft.trigger().elect().await.expect("consensus");
     until(&raft, |metrics| metrics.current_leader == Some(id)).await;
@@ -206,6 +209,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
             .expect("the proposal is queued")
     };
 
+    // The actor forwards to any leader that it is given, so this node stands in for a remote one.
     let first = propose(0, own);
     let (leader, command, reply) = within_test_timeout(calls.recv()).await.expect("a call");
     assert_eq!((leader, command.proposals.len()), (own, 1));
@@ -255,6 +259,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
         assert!(is_expected, "{failed:?}");
     }
 
+    // A proposal for a node that is not the leader fails without a response from that node.
     let lost = within_test_timeout(propose(3, own + 1))
         .await
         .expect("a reply");
