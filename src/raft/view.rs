@@ -1,4 +1,7 @@
 //! Read-only view of the cluster, as this node currently knows it.
+//!
+//! [`ClusterView`] holds the roles and the members. [`QuorumContactTracker`] measures how outdated
+//! this node's state can be.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -130,12 +133,8 @@ impl ClusterView {
         let voters: Vec<NodeId> = membership.voter_ids().collect();
         let matched = |id: &NodeId| -> Option<u64> {
             let replication = metrics.replication.as_ref()?;
-            Some(
-                replication
-                    .get(id)?
-                    .as_ref()
-                    .map_or(0, |log_id| log_id.index),
-            )
+            let last_replicated = replication.get(id)?;
+            Some(last_replicated.as_ref().map_or(0, |log_id| log_id.index))
         };
         let members = membership.nodes().map(|(id, member)| MemberView {
             id: *id,
@@ -213,6 +212,10 @@ fn role(state: ServerState) -> Role {
 /// Tracks when this node last heard from a quorum and knew all committed entries. This bounds how
 /// stale its state can be.
 ///
+/// A message only extends a contact that is recent. After a gap, the tracker requests a *read
+/// barrier* instead: the node queries the leader's commit position, and waits until it has applied
+/// that entry. The barrier then confirms the contact with [`Self::record_confirmed`].
+///
 /// Hot path: a read costs one atomic load and one clock read.
 pub(crate) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     clock: C,
@@ -277,16 +280,18 @@ impl<C: Clock> QuorumContactTracker<C> {
     /// since then.
     ///
     /// Unlike a message from a leader, a response can't be older than this process. The first
-    /// response therefore proves a contact that is no older than the start of this process.
+    /// response therefore confirms a contact, even though there is no earlier one to extend.
     pub(crate) fn record_quorum_response(&self, ago: Duration) {
-        if self.age().is_none() {
+        let is_first_contact = self.age().is_none();
+        if is_first_contact {
             let uptime = self.now().saturating_sub(self.started);
-            let age_max = if uptime > CONTACT_GAP_MAX {
-                uptime
+            if uptime > CONTACT_GAP_MAX {
+                // The process may have been suspended while the response was waiting, so assume
+                // that the response is as old as the process.
+                self.record_confirmed(ago.max(uptime));
             } else {
-                Duration::ZERO
-            };
-            self.record_confirmed(ago.max(age_max));
+                self.record_confirmed(ago);
+            }
         }
         self.record_message(ago);
     }

@@ -19,6 +19,9 @@ use crate::view::{ClusterView, QuorumContactTracker, Role};
 
 /// Background task that updates the cluster view from openraft's metrics, tracks when this node
 /// last heard from a quorum, and bounds the log.
+///
+/// `barriers` runs read barriers, with which this node catches up with the leader after a gap in
+/// its contact.
 pub(crate) async fn follow_metrics(
     raft: Raft,
     elections: CampaignController,
@@ -47,13 +50,12 @@ pub(crate) async fn follow_metrics(
         compactor.update(&raft, snapshot).await;
 
         if is_current_leader {
-            match quorum_ack_ms {
-                _ if view.is_only_voter() => contact.record_confirmed(Duration::ZERO),
-                Some(millis) => {
-                    let ago = Duration::from_millis(millis) + received_at.elapsed();
-                    contact.record_quorum_response(ago);
-                }
-                None => {}
+            if view.is_only_voter() {
+                // This node alone is a quorum.
+                contact.record_confirmed(Duration::ZERO);
+            } else if let Some(millis) = quorum_ack_ms {
+                let ago = Duration::from_millis(millis) + received_at.elapsed();
+                contact.record_quorum_response(ago);
             }
         }
 
@@ -64,6 +66,7 @@ pub(crate) async fn follow_metrics(
             drop(task::spawn(async move { drop(barriers.next().await) }));
         }
 
+        // openraft keeps reporting the last leader, however long that leader has been silent.
         if view.role != Role::Leader && elections.is_leaderless() {
             view.leader = None;
         }
@@ -95,10 +98,11 @@ pub(crate) async fn follow_metrics(
 /// After a power cut, that can include entries that it had already applied.
 fn is_up_to_date_leader(metrics: &RaftMetrics<NodeId, Member>) -> bool {
     let has_applied_all = |applied: LogId| {
-        // The leader's own first entry is blank, and can't be committed while the disks of the
-        // followers are full.
-        applied.leader_id == metrics.vote.leader_id
-            || metrics.last_log_index == Some(applied.index + 1)
+        let is_own_entry = applied.leader_id == metrics.vote.leader_id;
+        // A leader's first entry is blank, and can't be committed while the disks of the followers
+        // are full. It is therefore enough that all entries before it are applied.
+        let is_only_last_entry_left = metrics.last_log_index == Some(applied.index + 1);
+        is_own_entry || is_only_last_entry_left
     };
     metrics.state.is_leader() && metrics.last_applied.is_some_and(has_applied_all)
 }

@@ -4,6 +4,14 @@
 //! against its request. Every failed call except a timeout is reported as `Unreachable`, which
 //! makes openraft back off. A node that rejects a request or sends an invalid response would do the
 //! same on an immediate retry.
+//!
+//! [`Network`] creates a [`NodeClient`] for each other node. The client also works around two
+//! weaknesses of openraft's replication: a slow start after an election ([`committed_entries`]),
+//! and a member with a full disk ([`full_member`]).
+//!
+//! As in openraft, a [`Vote`] is a term together with the node that leads or campaigns in it, so it
+//! identifies one leadership. A *read barrier* is the round of heartbeats with which a leader
+//! confirms its leadership before a linearizable read.
 
 mod append;
 mod committed_entries;
@@ -117,7 +125,9 @@ pub(crate) struct NodeClient {
     /// Whether this client has made a call. openraft creates a client for each read barrier, so a
     /// first call without entries counts as the call of a barrier.
     has_called: bool,
+    /// Speeds up a new leader's search for the end of the member's log.
     search: SearchInterrupter,
+    /// Keeps a member with a full disk from being offered the same entries forever.
     stall: StallInterrupter,
 }
 
@@ -134,7 +144,8 @@ struct PeerReplicationStatus {
     first_call: Option<(Vote, Instant)>,
     /// The vote of this leader under which the peer was found to lack committed entries.
     lagging_under: Option<Vote>,
-    /// Each call of a read barrier holds a clone of this token.
+    /// Counts the calls of read barriers that are in flight. Each call holds a clone of this token,
+    /// so the count is its reference count minus one.
     barrier_token: Arc<()>,
 }
 
@@ -198,16 +209,19 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             .count_barrier_call(&request)
             .map_err(RPCError::Unreachable)?;
 
+        // A new leader assumes that the member has all committed entries, and avoids sending them
+        // again. It stops doing so once the member turns out to lag behind.
         let is_lagging = self.peer_state().lagging_under == Some(request.vote);
         let acknowledged = self.peer_state().last_acknowledged(&request.vote);
         if !is_lagging && let Err(error) = self.search.check(&request, acknowledged) {
             // Unlike `Unreachable`, this error makes openraft choose the next entries without a
-            // pause.
+            // backoff.
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
 
         if !is_lagging && let Some(shorter) = without_committed_entries(&request) {
             match self.send_entries(&shorter, &option).await? {
+                // The member lacks the omitted entries, so send the whole request below.
                 AppendEntriesResponse::Conflict => {
                     self.peer_state().lagging_under = Some(request.vote);
                 }
@@ -216,8 +230,9 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         }
 
         let response = self.send_entries(&request, &option).await?;
+        let log_end = self.history.sizes().end();
         self.stall
-            .check(&request, &response, self.history.sizes().end())
+            .check(&request, &response, log_end)
             .map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         Ok(response)
     }
@@ -239,25 +254,25 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let response = match call.await {
             Ok(response) => response,
             Err(error) => {
-                self.first_vote.record_response(own_vote, false);
+                self.first_vote.record_no_objection(own_vote);
                 return Err(error);
             }
         };
 
-        let unconfirmed = response.unconfirmed;
-        let committed = response.committed.map(convert::log_id_from);
+        let is_voter_newly_started = response.unconfirmed;
+        let voter_committed = response.committed.map(convert::log_id_from);
         let mut response = convert::vote_response_from(response).map_err(invalid_response_error)?;
 
         if response.vote_granted {
             self.write_delay.record(started.elapsed());
-            self.first_vote.record_response(own_vote, false);
+            self.first_vote.record_no_objection(own_vote);
 
             let applied = self.applied.load_full();
             let voters = applied.membership.membership().voter_ids().count();
             let other_voters = voters.saturating_sub(1);
             let may_count = self
                 .first_vote
-                .may_count_vote(own_vote, other_voters, unconfirmed, deadline)
+                .may_count_vote(own_vote, other_voters, is_voter_newly_started, deadline)
                 .await;
             if !may_count {
                 return Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError)));
@@ -265,11 +280,16 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             return Ok(response);
         }
 
+        // The vote was refused. The voter also objects to the whole election if its response shows
+        // that this node has lost data: an earlier leadership in this term, or committed entries.
         let was_leader_in_term =
             response.vote.committed && response.vote.leader_id == own_vote.leader_id;
-        let has_newer_commits = committed > request.last_log_id;
-        self.first_vote
-            .record_response(own_vote, was_leader_in_term || has_newer_commits);
+        let has_newer_commits = voter_committed > request.last_log_id;
+        if was_leader_in_term || has_newer_commits {
+            self.first_vote.record_objection(own_vote);
+        } else {
+            self.first_vote.record_no_objection(own_vote);
+        }
         if has_newer_commits {
             tracing::info!(
                 "member {} has committed entries that are missing on this node",
@@ -378,6 +398,7 @@ impl NodeClient {
                 timeout,
             }),
             error => {
+                // A member that responds with an error is not silent.
                 if is_refusal(&error) {
                     self.peer_state().silence = SilenceTracker::default();
                 }
@@ -408,7 +429,8 @@ fn call_timeout(option: &RPCOption) -> Duration {
     option.hard_ttl().max(RAFT_CALL_TIMEOUT)
 }
 
-/// Returns the pauses between attempts to reach a node. They never end, as openraft requires.
+/// Returns the backoff delays for an unreachable node. The iterator is endless, as openraft
+/// requires.
 fn redial_pauses() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(CLUSTER_REDIAL_PAUSE_MIN), |pause| {
         Some(next_pause(*pause, CLUSTER_REDIAL_PAUSE_MAX))

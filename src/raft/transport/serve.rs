@@ -1,4 +1,11 @@
 //! The server on the cluster port. Accepts authenticated nodes, and dispatches their calls.
+//!
+//! [`raft_calls`] and [`control_calls`] implement the gRPC services. This file has the checks that
+//! they share: which node is calling, what that node may do, and whether the leader's entries match
+//! this node's log and fit on its disk.
+//!
+//! A *disaster recovery* continues a cluster without its lost members, and *excludes* them for
+//! good. A *revocation* is an operation that takes rights away, such as the deletion of a policy.
 
 mod control_calls;
 mod raft_calls;
@@ -44,6 +51,10 @@ use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::requests::messages::CommittedBatch;
 use crate::root_keys::request::RootKeyRequest;
 use crate::view::QuorumContactTracker;
+
+/// Argument of [`NodeServer::ensure_may_change_policies`] for a call that has no feature level of
+/// its own. Only the cluster's level then decides whether the caller must prove a root key.
+const NO_FEATURE_LEVEL: Level = 0;
 
 /// Future returned by an RPC handler.
 pub(crate) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -179,42 +190,46 @@ impl NodeServer {
             .ok_or_else(wrong_sender)
     }
 
-    /// Returns the caller of a Raft call like [`Self::peer`]. Fails if a disaster recovery has left
-    /// the caller's cluster behind.
+    /// Returns the caller of a Raft call like [`Self::peer`].
+    ///
+    /// The members that a disaster recovery has excluded may live on as a cluster, and add new
+    /// nodes. Fails for such a node, which has seen fewer exclusions than this node.
     fn raft_peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
         let peer = self.peer(request)?;
         let excluded = self.storage.applied().load().state.excluded_count();
-        // Only check unknown nodes. Such a node may also be a new leader that joined while this
-        // node was unreachable.
-        if excluded > 0
-            && let Err(not_member) = self.ensure_member(peer.node)
-        {
-            match recovery_header::read(request) {
-                Some(excluded_by_caller) if excluded_by_caller < excluded => {
-                    return Err(error_status(ClusterError::Excluded));
-                }
-                // Older releases don't send the header. A node that is in contact with a quorum
-                // needs no other leader.
-                None if self.contact.is_continuous() => return Err(not_member),
-                _ => {}
-            }
+        if excluded == 0 {
+            return Ok(peer);
         }
+        let Err(not_member) = self.ensure_member(peer.node) else {
+            return Ok(peer);
+        };
 
-        Ok(peer)
+        // An unknown caller may also be a legitimate leader that joined while this node was
+        // unreachable. Its header states how many exclusions it has seen.
+        match recovery_header::read(request) {
+            Some(excluded_by_caller) if excluded_by_caller < excluded => {
+                Err(error_status(ClusterError::Excluded))
+            }
+            // Older releases don't send the header. A node that is in contact with a quorum needs
+            // no other leader.
+            None if self.contact.is_continuous() => Err(not_member),
+            _ => Ok(peer),
+        }
     }
 
-    /// Checks that `peer` may change policies, as a leader or with a proposal. A join secret is not
-    /// enough for that.
+    /// Checks that `peer` may change policies, as a leader or with a proposal. From
+    /// [`ROOT_KEY_PROOFS_LEVEL`] on, its certificate must prove that it has a root key: the join
+    /// secret, which admits a node to the cluster, is not enough.
     ///
     /// `needed` is the feature level of the change. It counts too, because an empty node doesn't
     /// know the level of its cluster yet.
     fn ensure_may_change_policies(&self, peer: &Peer, needed: Level) -> Result<(), Status> {
         let level = self.storage.applied().load().state.level();
-        if level.max(needed) < ROOT_KEY_PROOFS_LEVEL || self.tls.has_root_key(peer) {
-            Ok(())
-        } else {
-            Err(no_common_root_key())
+        let needs_proof = level.max(needed) >= ROOT_KEY_PROOFS_LEVEL;
+        if needs_proof && !self.tls.has_root_key(peer) {
+            return Err(no_common_root_key());
         }
+        Ok(())
     }
 
     /// Checks that `caller` is a member. Passes if there is no membership yet, since there is
@@ -245,8 +260,7 @@ impl NodeServer {
         };
 
         request.entries.truncate(first_dropped);
-        let last_kept = request.entries.last().map(|entry| entry.log_id);
-        let last_stored = last_kept.or(request.prev_log_id);
+        let last_stored = last_log_id_of(&request);
 
         let response = self.raft.append_entries(request).await;
         match response.map_err(unavailable_status)? {
@@ -268,8 +282,12 @@ impl NodeServer {
     /// Returns the position of the first entry that a nearly full disk has no space for, or `None`
     /// if all can be written.
     ///
-    /// A new leader serves nothing until its blank entry is committed. Blank entries, memberships
-    /// and revocations therefore use the reserved space, and so do the commands in front of them.
+    /// A nearly full disk still has reserved space, which is only for urgent entries:
+    ///
+    /// - Blank entries and memberships are always written. A new leader serves nothing until its
+    ///   blank entry is committed.
+    /// - Commands of former leaders and revocations are written if they fit into the reserve. So
+    ///   are all commands in front of them, because the log can't have gaps.
     async fn first_entry_without_space(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -281,17 +299,20 @@ impl NodeServer {
         // A new leader also sends entries that this node already has.
         let last_index = self.raft.metrics().borrow().last_log_index;
         let is_new_command = |entry: &Entry| {
-            Some(entry.log_id.index) > last_index
-                && matches!(entry.payload, EntryPayload::Normal(_))
+            let is_new = last_index.is_none_or(|last_index| entry.log_id.index > last_index);
+            is_new && matches!(entry.payload, EntryPayload::Normal(_))
         };
         let entries = &request.entries;
         let first_command = entries.iter().position(is_new_command)?;
 
+        // `urgent` is empty if the urgent entries end before the first new command.
         let urgent_end = end_of_former_leaders(request).max(end_of_revocations(request));
         let urgent = entries.get(first_command..urgent_end).unwrap_or_default();
         if urgent.is_empty() || !self.storage.has_reserve_for(urgent).await {
             return Some(first_command);
         }
+
+        // The urgent entries fit, so only a command after them is dropped.
         (urgent_end..entries.len()).find(|position| is_new_command(&entries[*position]))
     }
 
@@ -300,7 +321,7 @@ impl NodeServer {
     fn check_log_divergence(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        marks: &[EntryFingerprint],
+        fingerprints: &[EntryFingerprint],
     ) -> Result<bool, Status> {
         let vote = &request.vote;
         let entries = &request.entries;
@@ -309,7 +330,7 @@ impl NodeServer {
             .map_err(error_status)?;
 
         let history = self.storage.history();
-        match history.compare(vote, request.prev_log_id, marks, entries) {
+        match history.compare(vote, request.prev_log_id, fingerprints, entries) {
             Ok(has_committed_entries) => {
                 if has_committed_entries {
                     self.leader_rejection.accept(vote);
@@ -356,14 +377,20 @@ impl NodeServer {
     }
 }
 
-/// Returns how many entries of `request` precede the current leader's first entry. Reads wait until
-/// they are committed, so they may use the reserved disk space. Returns 0 if the request has only
-/// such entries and the leader has already committed an entry of its own.
+/// Returns the log ID of the last entry of `request`, or its previous log ID if it has no entries.
+fn last_log_id_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    let last_entry = request.entries.last();
+    last_entry.map(|entry| entry.log_id).or(request.prev_log_id)
+}
+
+/// Returns the number of entries at the start of `request` that are urgent because former leaders
+/// wrote them. Reads on a new leader wait until those entries are committed.
 fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let is_of_leader = |log_id: LogId| log_id.leader_id == request.vote.leader_id;
     let entries = &request.entries;
     match entries.iter().position(|entry| is_of_leader(entry.log_id)) {
         Some(first) => first,
+        // The leader has committed an entry of its own, so no read waits for the older entries.
         None if request.leader_commit.is_some_and(is_of_leader) => 0,
         None => entries.len(),
     }
@@ -373,7 +400,10 @@ fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
 /// committed entries, so that a node that lags far behind keeps its reserve.
 fn end_of_revocations(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let entries = &request.entries;
-    if entries.last().map(|last| last.log_id) < request.leader_commit {
+    let reaches_commit = request
+        .leader_commit
+        .is_none_or(|commit| entries.last().is_some_and(|last| last.log_id >= commit));
+    if !reaches_commit {
         return 0;
     }
 

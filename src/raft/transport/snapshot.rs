@@ -45,6 +45,8 @@ pub(super) fn parts(
     parts
 }
 
+/// Sends the header, the chunks of `file` and the trailer to `sender`. Returns `None` if it stops
+/// early.
 async fn read_parts(
     jobs: BlockingJobs,
     file: RaftSnapshotFile,
@@ -57,6 +59,7 @@ async fn read_parts(
     let mut digest = Sha256::new();
     let mut offset = 0_u64;
     while offset < file.bytes() {
+        // The digest moves into the blocking job, which returns it together with the chunk.
         let file = file.clone();
         let job = jobs.run("read a snapshot", move || {
             Ok(read_chunk(&file, offset, digest))
@@ -102,7 +105,7 @@ pub(super) struct ReceivedSnapshot {
     pub(super) vote: Vote,
     pub(super) snapshot: Snapshot,
     /// Whether the snapshot could be a later version of this node's state.
-    pub(super) fits: bool,
+    pub(super) is_possible_successor: bool,
     /// Whether the snapshot has named admins.
     pub(super) has_admins: bool,
     /// History of the leaders that wrote the log entries in the snapshot.
@@ -163,6 +166,17 @@ pub(super) async fn receive(
     }
 }
 
+/// Result of inspecting the contents of a received snapshot.
+enum Verdict {
+    Valid {
+        file: RaftSnapshotFile,
+        is_possible_successor: bool,
+        has_admins: bool,
+    },
+    /// The received data is invalid, for this reason.
+    Invalid(String),
+}
+
 /// Verifies a received snapshot before Raft sees it. Raft would treat a damaged snapshot as a disk
 /// failure, and stop.
 async fn verify_snapshot(
@@ -172,14 +186,18 @@ async fn verify_snapshot(
 ) -> Result<ReceivedSnapshot, Status> {
     let meta = header.meta.clone();
     let applied = storage.applied().load_full();
-    // An I/O error is this node's failure. Any other error means that the received data is invalid.
     let verification = run_blocking(storage, move || {
         let mut has_admins = false;
         let result = file.verify_as_successor(&meta, &applied, |state| {
             has_admins = state.admins().next().is_some();
         });
         match result {
-            Ok(fits) => Ok(Ok((file, fits, has_admins))),
+            Ok(is_possible_successor) => Ok(Verdict::Valid {
+                file,
+                is_possible_successor,
+                has_admins,
+            }),
+            // These errors are failures of this node, and say nothing about the snapshot.
             Err(error @ (DbError::Io { .. } | DbError::Closed)) => Err(error),
             Err(error) => {
                 if error.is_from_newer_version() {
@@ -188,23 +206,28 @@ async fn verify_snapshot(
                          ({error}); update this node. Its data is not corrupted"
                     );
                 }
-                Ok(Err(damaged_snapshot_status(error.to_string())))
+                Ok(Verdict::Invalid(error.to_string()))
             }
         }
     });
-    let (file, fits, has_admins) = verification.await??;
 
-    let snapshot = RaftSnapshot {
-        meta: header.meta,
-        snapshot: Box::new(file),
-    };
-    Ok(ReceivedSnapshot {
-        vote: header.vote,
-        snapshot,
-        fits,
-        has_admins,
-        leaders: header.leaders,
-    })
+    match verification.await? {
+        Verdict::Valid {
+            file,
+            is_possible_successor,
+            has_admins,
+        } => Ok(ReceivedSnapshot {
+            vote: header.vote,
+            snapshot: RaftSnapshot {
+                meta: header.meta,
+                snapshot: Box::new(file),
+            },
+            is_possible_successor,
+            has_admins,
+            leaders: header.leaders,
+        }),
+        Verdict::Invalid(reason) => Err(damaged_snapshot_status(reason)),
+    }
 }
 
 async fn next_part(parts: &mut Streaming<InstallSnapshotRequest>) -> Result<Part, Status> {

@@ -25,6 +25,7 @@ pub(super) struct VoteResponseTracker {
 
 #[derive(Clone, Copy, Default)]
 struct VoteResponses {
+    /// This node's vote for itself, which identifies the election.
     vote: Vote,
     /// Number of nodes that have responded or are unreachable.
     count: usize,
@@ -42,10 +43,20 @@ impl VoteResponseTracker {
         }
     }
 
-    /// Records that a node has responded to the vote request, or is unreachable. `overrules` is
-    /// true if that node objects to this candidate.
-    pub(super) fn record_response(&self, vote: Vote, overrules: bool) {
+    /// Records that a voter objects to the election `vote`, because this node has lost data.
+    pub(super) fn record_objection(&self, vote: Vote) {
+        self.record_response(vote, true);
+    }
+
+    /// Records that a voter has responded to the election `vote` without an objection, or is
+    /// unreachable.
+    pub(super) fn record_no_objection(&self, vote: Vote) {
+        self.record_response(vote, false);
+    }
+
+    fn record_response(&self, vote: Vote, is_objection: bool) {
         self.responses.send_modify(|responses| {
+            // Ignore a late response to an earlier election.
             if responses.vote.leader_id.term > vote.leader_id.term {
                 return;
             }
@@ -57,36 +68,40 @@ impl VoteResponseTracker {
                 };
             }
             responses.count += 1;
-            responses.is_overruled |= overrules;
+            responses.is_overruled |= is_objection;
         });
     }
 
     /// Returns whether a granted vote may be counted. It may not if another voter objects to this
     /// candidate.
     ///
-    /// First waits until `deadline` for the other voters if this node or the voter (`unconfirmed`)
-    /// has not reached a quorum since it started. A vote that arrives after `deadline`, for example
-    /// because of a slow disk, is not delayed.
+    /// If this node or the granting voter has been neither follower nor leader since it started,
+    /// first waits until all `other_voters` have responded, but at most until `deadline`. A vote
+    /// that arrives after `deadline`, for example because of a slow disk, is not delayed.
     pub(super) async fn may_count_vote(
         &self,
         vote: Vote,
         other_voters: usize,
-        unconfirmed: bool,
+        is_voter_newly_started: bool,
         deadline: Instant,
     ) -> bool {
-        if !unconfirmed && self.contact.has_matched_leader() {
+        let must_wait = is_voter_newly_started || !self.contact.has_matched_leader();
+        if !must_wait {
             let responses = *self.responses.borrow();
-            return responses.vote != vote || !responses.is_overruled;
+            let has_objection = responses.vote == vote && responses.is_overruled;
+            return !has_objection;
         }
 
         let mut responses = self.responses.subscribe();
         let is_decided = |responses: &VoteResponses| {
-            responses.vote != vote || responses.is_overruled || responses.count >= other_voters
+            let is_superseded = responses.vote != vote;
+            is_superseded || responses.is_overruled || responses.count >= other_voters
         };
         // Ignore a timeout: voters that haven't responded by then count as unreachable.
         let _ = tokio::time::timeout_at(deadline, responses.wait_for(is_decided)).await;
 
         let responses = *responses.borrow();
-        responses.vote == vote && !responses.is_overruled
+        let is_latest_election = responses.vote == vote;
+        is_latest_election && !responses.is_overruled
     }
 }

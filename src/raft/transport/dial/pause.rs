@@ -1,4 +1,4 @@
-//! Backoff for dialing a node. The first attempt is immediate, and then the pause doubles until a
+//! Backoff for dialing a node. The first attempt is immediate, and then the delay doubles until a
 //! connection has lasted for a while. This avoids a busy loop if a node accepts connections and
 //! closes them immediately.
 
@@ -20,22 +20,24 @@ impl DialBackoff {
     /// Counts a new attempt, and returns when it may start.
     pub(super) fn next(&mut self, now: Instant) -> Instant {
         let opened_at = self.opened_at.take();
-        if opened_at.is_some_and(|opened_at| now - opened_at > CLUSTER_REDIAL_PAUSE_MAX) {
+        let has_connection_lasted =
+            opened_at.is_some_and(|opened_at| now - opened_at > CLUSTER_REDIAL_PAUSE_MAX);
+        if has_connection_lasted {
             self.attempts = 0;
         }
 
-        let doublings = self.attempts.checked_sub(1);
+        let earlier_attempts = self.attempts;
         self.attempts = self.attempts.saturating_add(1);
-        match doublings {
-            None => now,
-            Some(doublings) => {
-                now + exponential_backoff(
-                    CLUSTER_REDIAL_PAUSE_MIN,
-                    doublings,
-                    CLUSTER_REDIAL_PAUSE_MAX,
-                )
-            }
+        if earlier_attempts == 0 {
+            return now;
         }
+
+        let doublings = earlier_attempts - 1;
+        now + exponential_backoff(
+            CLUSTER_REDIAL_PAUSE_MIN,
+            doublings,
+            CLUSTER_REDIAL_PAUSE_MAX,
+        )
     }
 
     /// Records that the current attempt succeeded.

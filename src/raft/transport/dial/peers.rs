@@ -29,8 +29,8 @@ use crate::transport::traced::{call_span, inject_trace_context};
 use crate::transport::{convert, proto};
 use crate::view::OtherCopies;
 
-/// Time in which an excluded node that has just started learns of its exclusion, if it still calls
-/// this cluster.
+/// How long a node needs after its start to learn that a disaster recovery has excluded it. It
+/// learns that from the error with which this cluster responds to its calls.
 const EXCLUSION_NOTICE_TIME: Duration = Duration::from_secs(3);
 
 impl PeerClient for Dialer {
@@ -92,7 +92,10 @@ impl PeerClient for Dialer {
             timeout,
             |mut client| async move { client.report(request).await },
         );
-        Box::pin(async move { serde_json::from_slice(&call.await.ok()?.json).ok() })
+        Box::pin(async move {
+            let response = call.await.ok()?;
+            serde_json::from_slice(&response.json).ok()
+        })
     }
 
     fn propose<'a>(
@@ -284,25 +287,29 @@ impl Dialer {
         }
     }
 
-    /// Returns whether `node` takes part in a TLS handshake at `address`, or a server whose
-    /// certificate can't be verified.
+    /// Returns whether `node` may be running at `address`. A server whose identity remains unknown
+    /// counts too, because it could be `node`, for example with another root key.
     pub(crate) async fn is_running(&self, node: NodeId, address: &str, timeout: Duration) -> bool {
         let route = self.route(None, address);
         route.prefetch().await;
 
         match tokio::time::timeout(timeout, route.open()).await {
             Ok(Ok(connection)) => connection.peer.node == node,
+            // A TLS error, unlike an I/O error, shows that a server has responded.
             Ok(Err(DialError::Handshake(_, error))) => {
                 matches!(error.get_ref(), Some(cause) if cause.is::<rustls::Error>())
             }
+            // The TLS handshake has succeeded.
             Ok(Err(DialError::Http2(_))) => true,
             _ => false,
         }
     }
 
-    /// Returns whether the node at `address` belongs to a second cluster with the same ID. That is
-    /// the case if this cluster `excludes` it, and it has either excluded this node too, or keeps a
-    /// quorum of its own.
+    /// Returns whether the node at `address` belongs to a second cluster with the same ID.
+    ///
+    /// A disaster recovery continues a cluster without its lost members, and *excludes* them for
+    /// good. `excludes` returns whether this cluster has excluded a node. An excluded node belongs
+    /// to a second cluster if it still has a quorum, or if it has excluded this node in turn.
     ///
     /// Unlike other calls, this one doesn't make this node leave the cluster if the peer reports it
     /// as excluded.
@@ -313,10 +320,12 @@ impl Dialer {
         excludes: impl Fn(NodeId) -> bool,
         timeout: Duration,
     ) -> bool {
-        let (connection, deadline) = match self.open_any(address, timeout).await {
-            Ok((connection, deadline)) if excludes(connection.peer.node) => (connection, deadline),
-            _ => return false,
+        let Ok((connection, deadline)) = self.open_any(address, timeout).await else {
+            return false;
         };
+        if !excludes(connection.peer.node) {
+            return false;
+        }
 
         let request = proto::DescribeRequest {
             recovered_as: own_name.to_owned(),
@@ -331,7 +340,8 @@ impl Dialer {
                     describe_over(connection, request, Instant::now() + timeout, timeout).await;
                 response.is_ok_and(|response| has_own_quorum(&response))
             }
-            response => response.is_err_and(|error| is_exclusion(&error)),
+            Ok(_) => false,
+            Err(error) => is_exclusion(&error),
         }
     }
 }

@@ -12,10 +12,12 @@ use crate::membership::wildcard_addresses::is_wildcard;
 /// Maps configured addresses to the addresses to dial instead, and leaves all others unchanged. The
 /// peer must still prove that it is the intended node.
 pub(crate) struct DialAddressOverrides {
+    /// Maps an address to the address that is always dialed instead.
     routes: HashMap<String, String>,
     /// Maps a member's stored address to its configured address, if the two differ.
     moved: HashMap<String, String>,
-    /// Configured names and addresses, for members whose stored address stands for all interfaces.
+    /// Name and address of each member in the configuration. This address is dialed if the one
+    /// stored in the Raft membership is a wildcard, such as `0.0.0.0:7374`.
     members: Vec<(String, String)>,
 }
 
@@ -52,12 +54,14 @@ impl DialAddressMapper for DialAddressOverrides {
 
     fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
         let stored = &member.cluster_address;
-        match self.members.iter().find(|(name, _)| *name == member.name) {
-            Some((_, configured)) if is_wildcard(stored) && !self.routes.contains_key(stored) => {
-                configured
-            }
-            _ => stored,
-        }
+        let Some((_, configured)) = self.members.iter().find(|(name, _)| *name == member.name)
+        else {
+            return stored;
+        };
+
+        // A wildcard address names no host, so it can only be dialed through a route.
+        let is_undialable = is_wildcard(stored) && !self.routes.contains_key(stored);
+        if is_undialable { configured } else { stored }
     }
 
     fn moved_to(&self, address: &str) -> Option<String> {

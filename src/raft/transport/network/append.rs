@@ -1,4 +1,7 @@
 //! Sends log entries, heartbeats and the calls of read barriers to one member.
+//!
+//! A read barrier is a round of heartbeats with which the leader confirms its leadership before a
+//! linearizable read. A *higher vote* is a member's response that it knows a later election.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,14 +44,15 @@ impl NodeClient {
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
         // Count the member as silent until it responds, because openraft may cancel this future
         // first.
-        self.record_silence(request.vote, true);
+        self.record_call(request.vote);
         let acknowledged = self.peer_state().last_acknowledged(&request.vote);
 
         let prev_log_id = request.prev_log_id;
-        let marks = prev_log_id.map_or_else(Vec::new, |prev_log_id| {
+        // The fingerprints let the member detect different entries at the same log position.
+        let fingerprints = prev_log_id.map_or_else(Vec::new, |prev_log_id| {
             self.history.fingerprints_up_to(prev_log_id)
         });
-        let mut message = convert::append_request_to(request, marks, APPEND_BYTES_MAX)
+        let mut message = convert::append_request_to(request, fingerprints, APPEND_BYTES_MAX)
             .map_err(invalid_response_error)?;
         message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
         let sent_count = message.entries.len();
@@ -67,7 +71,7 @@ impl NodeClient {
         drop(spans);
 
         if result.is_ok() {
-            self.record_silence(request.vote, false);
+            self.record_response(request.vote);
             if sent_count > 0 {
                 self.write_delay.record(started.elapsed());
             }
@@ -99,13 +103,17 @@ impl NodeClient {
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Result<Option<Arc<()>>, Unreachable> {
-        let is_first_call = !std::mem::replace(&mut self.has_called, true);
-        if !is_first_call || !request.entries.is_empty() {
+        // openraft creates a new client for each read barrier, and sends one heartbeat with it.
+        let is_barrier_call = !self.has_called && request.entries.is_empty();
+        self.has_called = true;
+        if !is_barrier_call {
             return Ok(None);
         }
 
         let token = &self.peer_state().barrier_token;
-        if Arc::strong_count(token) > BARRIER_CALLS_MAX {
+        // Each call in flight holds a clone of the token, and the peer's status holds the original.
+        let calls_in_flight = Arc::strong_count(token) - 1;
+        if calls_in_flight >= BARRIER_CALLS_MAX {
             Err(Unreachable::new(&TooManyBarriersError))
         } else {
             Ok(Some(Arc::clone(token)))
@@ -113,18 +121,19 @@ impl NodeClient {
     }
 
     /// Returns how long this leader has had no response from a majority, or 0 if that time is
-    /// within [`LEADER_QUORUM_TIMEOUT`]. With slow disks, a leader keeps its role for longer, but
-    /// its followers must not count as up to date for longer.
+    /// within [`LEADER_QUORUM_TIMEOUT`].
+    ///
+    /// With slow disks, a leader keeps its role beyond that timeout. The member adds the returned
+    /// time to the age of its state, so that such a leader doesn't make it count as up to date.
     fn overdue_quorum_age_ms(&self, vote: Vote) -> u32 {
+        // Find the time of the first call to the member in the current leadership.
         let first_call = &mut self.peer_state().first_call;
         first_call.take_if(|(call_vote, _)| *call_vote != vote);
-        let (_, since) = first_call.get_or_insert_with(|| (vote, Instant::now()));
+        let (_, first_call_at) = first_call.get_or_insert_with(|| (vote, Instant::now()));
 
-        let age = self
-            .contact
-            .age()
-            .unwrap_or(Duration::MAX)
-            .min(since.elapsed());
+        // Count at most from that call, also if no majority has ever responded.
+        let since_quorum = self.contact.age().unwrap_or(Duration::MAX);
+        let age = since_quorum.min(first_call_at.elapsed());
         if age > LEADER_QUORUM_TIMEOUT {
             u32::try_from(age.as_millis()).unwrap_or(u32::MAX)
         } else {
@@ -142,6 +151,16 @@ impl NodeClient {
             }
             response => response,
         }
+    }
+
+    /// Records that this leader is waiting for a response of the member.
+    fn record_call(&self, vote: Vote) {
+        self.record_silence(vote, true);
+    }
+
+    /// Records that the member has responded to this leader.
+    fn record_response(&self, vote: Vote) {
+        self.record_silence(vote, false);
     }
 
     /// Records whether the member has responded to this leader. Logs when the member has been

@@ -1,12 +1,15 @@
 //! Leaves out the entries that a member probably has when a new leader first contacts it.
 //!
 //! A new leader doesn't know how much of its log a member has. openraft finds out with a binary
-//! search, in which it sends the second half of the log again. Nothing is committed meanwhile, so
-//! on a slow link each failover would take longer. A member that accepts the entries after an entry
-//! also has all entries up to that one.
+//! search, in which it sends the second half of the log again. Nothing is committed during the
+//! search, so on a slow link each failover would take longer.
 //!
-//! Each step of the search covers hundreds of entries, which may need many calls. The client
-//! therefore fails the second call of a step, so that openraft begins the next step.
+//! Two measures shorten the search:
+//!
+//! - [`without_committed_entries`] sends only the end of a large request. If the member accepts
+//!   that end, Raft guarantees that it also has all earlier entries.
+//! - One step of the search covers hundreds of entries, which may need many calls.
+//!   [`SearchInterrupter`] fails the second call of a step, so that openraft begins the next step.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_storage::{LogId, TypeConfig};
@@ -27,8 +30,8 @@ pub(super) struct SearchInterrupter {
 }
 
 impl SearchInterrupter {
-    /// Fails if `request` has old committed entries that follow the member's last `acknowledged`
-    /// entry. Fails each request only once, because openraft may send the same entries again.
+    /// Fails if `request` continues a step of the search: it directly follows the member's last
+    /// `acknowledged` entry, and begins with a committed entry of an earlier leader.
     pub(super) fn check(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -36,7 +39,9 @@ impl SearchInterrupter {
     ) -> Result<(), SearchInterruptedError> {
         let continues_step =
             begins_with_old_committed_entry(request) && request.prev_log_id == acknowledged;
-        if !continues_step || self.interrupted_at == acknowledged {
+        // Interrupt only once at each position, because the next step may begin at the same entry.
+        let was_interrupted_here = self.interrupted_at == acknowledged;
+        if !continues_step || was_interrupted_here {
             return Ok(());
         }
 
@@ -48,9 +53,13 @@ impl SearchInterrupter {
 /// Returns whether the first entry of `request` is a committed entry of an earlier leader.
 fn begins_with_old_committed_entry(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     request.entries.first().is_some_and(|first| {
-        first.log_id.leader_id != request.vote.leader_id
-            && Some(first.log_id) <= request.leader_commit
+        first.log_id.leader_id != request.vote.leader_id && is_committed(first.log_id, request)
     })
+}
+
+/// Returns whether the leader that sends `request` has committed the entry `log_id`.
+fn is_committed(log_id: LogId, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    request.leader_commit.is_some_and(|commit| log_id <= commit)
 }
 
 /// Returns `request` without the committed entries at its beginning, but with at least one entry.
@@ -66,15 +75,16 @@ pub(super) fn without_committed_entries(
         return None;
     }
 
-    let committed =
-        all_but_last.partition_point(|entry| Some(entry.log_id) <= request.leader_commit);
-    let last_committed = all_but_last[..committed].last()?;
+    let omitted_count = all_but_last.partition_point(|entry| is_committed(entry.log_id, request));
+    let last_omitted = all_but_last[..omitted_count].last()?;
 
+    // Encode the request to find out how many of its entries fit into one call.
     let one_call = convert::append_request_to(request, Vec::new(), APPEND_BYTES_MAX).ok()?;
-    (one_call.entries.len() < request.entries.len()).then(|| AppendEntriesRequest {
+    let needs_several_calls = one_call.entries.len() < request.entries.len();
+    needs_several_calls.then(|| AppendEntriesRequest {
         vote: request.vote,
-        prev_log_id: Some(last_committed.log_id),
-        entries: request.entries[committed..].to_vec(),
+        prev_log_id: Some(last_omitted.log_id),
+        entries: request.entries[omitted_count..].to_vec(),
         leader_commit: request.leader_commit,
     })
 }
@@ -92,7 +102,7 @@ mod tests {
     }
 
     /// Returns a request of the leader of `term` with the entries 11 to 20 of term 3, each with
-    /// `bytes` bytes.
+    /// `bytes` bytes. The leader has committed the entries up to the index `committed`.
     fn request(term: u64, bytes: usize, committed: u64) -> AppendEntriesRequest<TypeConfig> {
         let entries = (11..=20).map(|index| {
             let name = "k".repeat(bytes);
@@ -115,6 +125,7 @@ mod tests {
 
     #[test]
     fn a_new_leader_leaves_out_committed_entries_that_need_several_calls() {
+        // `previous` is the last omitted entry. Entry 20 is sent even if it is committed.
         for (committed, previous) in [(11, 11), (17, 17), (20, 19), (30, 19)] {
             let request = request(4, APPEND_BYTES_MAX / 4, committed);
             let shorter = without_committed_entries(&request).expect("a shorter request");

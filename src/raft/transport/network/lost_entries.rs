@@ -34,6 +34,8 @@ impl NodeClient {
         let matching = match response {
             AppendEntriesResponse::Success => last.or(prev_log_id),
             AppendEntriesResponse::PartialSuccess(matching) => *matching,
+            // A conflict means that the member lacks the entry `prev_log_id`. If it has
+            // acknowledged that entry or a later one, it has lost entries.
             AppendEntriesResponse::Conflict
                 if prev_log_id.is_some() && prev_log_id <= last_acknowledged =>
             {
@@ -44,6 +46,7 @@ impl NodeClient {
         };
 
         let mut status = self.peer_state();
+        // Keep the later of the two log IDs. `None` orders before every log ID.
         if let Some(newest) = matching.max(status.last_acknowledged(&request.vote)) {
             status.acknowledged = Some((request.vote, newest));
         }

@@ -16,6 +16,7 @@ pub(super) fn is_higher_vote_too_early(
     request: &AppendEntriesRequest<TypeConfig>,
     response: &AppendEntriesResponse<NodeId>,
 ) -> bool {
+    // `None` orders before every log ID, so a member without a matching entry lags behind too.
     matches!(response, AppendEntriesResponse::HigherVote(_))
         && request.entries.is_empty()
         && request.prev_log_id < request.leader_commit

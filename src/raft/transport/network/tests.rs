@@ -1,4 +1,7 @@
 //! Tests of rejecting impossible responses, and of converting valid ones for openraft.
+//!
+//! Votes are written as `Vote::new(term, node)`. The tested client belongs to node 1, which leads
+//! in term 3, and calls node 2.
 
 use keswick_base::secret::Key256;
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
@@ -12,6 +15,7 @@ fn log_id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(3, 1), index)
 }
 
+/// Returns an append request with this number of blank `entries`, which follow `prev_index`.
 fn request(prev_index: Option<u64>, entries: u64) -> AppendEntriesRequest<TypeConfig> {
     let first = prev_index.map_or(0, |index| index + 1);
     let entries = (first..first + entries).map(|index| Entry {
@@ -48,6 +52,7 @@ fn accepting_some_entries_is_only_a_partial_success() {
 
 #[test]
 fn a_match_outside_the_sent_entries_is_rejected() {
+    // The request has the entries 5 to 7, of which only 5 and 6 are sent.
     let request = request(Some(4), 3);
     for (index, is_possible) in [(3, false), (4, true), (6, true), (7, false)] {
         let response = AppendEntriesResponse::PartialSuccess(Some(log_id(index)));
@@ -65,9 +70,12 @@ fn a_match_outside_the_sent_entries_is_rejected() {
 fn a_higher_vote_is_withheld_only_while_a_snapshot_may_be_due() {
     let higher = AppendEntriesResponse::HigherVote(Vote::new(4, 2));
     for (matched, entries, is_withheld) in [
+        // Heartbeats for a member that lacks the committed entry 5.
         (None, 0, true),
         (Some(4), 0, true),
+        // A request with an entry.
         (Some(4), 1, false),
+        // A heartbeat for a member that is up to date.
         (Some(5), 0, false),
     ] {
         let mut request = request(matched, entries);
@@ -185,40 +193,44 @@ async fn the_first_election_can_be_overruled() {
     let tracker = VoteResponseTracker::new(Arc::clone(&contact));
     let vote = Vote::new(3, 1);
     let soon = || Instant::now() + Duration::from_secs(1);
+    // Both closures check a granted vote in a cluster with two other voters. For the second one,
+    // the granting voter has just started.
+    let may_count = |vote| tracker.may_count_vote(vote, 2, false, soon());
+    let may_count_of_new_voter = |vote| tracker.may_count_vote(vote, 2, true, soon());
 
     // No other voter responds.
-    tracker.record_response(vote, false);
-    assert!(tracker.may_count_vote(vote, 2, false, soon()).await);
+    tracker.record_no_objection(vote);
+    assert!(may_count(vote).await);
 
     // Another voter objects a little later.
     let vote = Vote::new(4, 1);
-    tracker.record_response(vote, false);
+    tracker.record_no_objection(vote);
     let shared_tracker = tracker.clone();
-    let (counts, ()) = tokio::join!(tracker.may_count_vote(vote, 2, false, soon()), async {
+    let (counts, ()) = tokio::join!(may_count(vote), async {
         tokio::task::yield_now().await;
-        shared_tracker.record_response(vote, true);
+        shared_tracker.record_objection(vote);
     });
     assert!(!counts);
 
     // An objection to an earlier election is ignored.
     let vote = Vote::new(5, 1);
-    tracker.record_response(vote, false);
-    tracker.record_response(Vote::new(4, 1), true);
-    tracker.record_response(vote, false);
-    assert!(tracker.may_count_vote(vote, 2, false, soon()).await);
+    tracker.record_no_objection(vote);
+    tracker.record_objection(Vote::new(4, 1));
+    tracker.record_no_objection(vote);
+    assert!(may_count(vote).await);
 
     // The candidate has been a follower, but the voter has just started and may have lost entries
     // that a third node has.
     contact.record_confirmed(Duration::ZERO);
     let vote = Vote::new(6, 1);
-    tracker.record_response(vote, false);
-    assert!(tracker.may_count_vote(vote, 2, false, soon()).await);
-    let (counts, ()) = tokio::join!(tracker.may_count_vote(vote, 2, true, soon()), async {
+    tracker.record_no_objection(vote);
+    assert!(may_count(vote).await);
+    let (counts, ()) = tokio::join!(may_count_of_new_voter(vote), async {
         tokio::task::yield_now().await;
-        shared_tracker.record_response(vote, true);
+        shared_tracker.record_objection(vote);
     });
     assert!(!counts);
-    assert!(!tracker.may_count_vote(vote, 2, false, soon()).await);
+    assert!(!may_count(vote).await);
 }
 
 fn authority() -> Authority {
@@ -228,19 +240,27 @@ fn authority() -> Authority {
 #[tokio::test]
 async fn losing_acknowledged_entries_is_detected() {
     use AppendEntriesResponse::{Conflict, PartialSuccess, Success};
+    // `first` has the entries 5 to 7. `second` follows it, so a conflict in response to `second`
+    // means that the member lacks entry 7.
     let (first, second) = (request(Some(4), 3), request(Some(7), 2));
+
     // A new leader searches for the point where the logs diverge.
     let searching = [(&second, Conflict), (&first, Success), (&second, Success)];
     assert_eq!(check_consistency(&searching), [true; 3]);
+
+    // The member acknowledges entry 7, and then lacks it.
     for acknowledged in [Success, PartialSuccess(Some(log_id(7)))] {
         let lost = [(&first, acknowledged), (&second, Conflict)];
         assert_eq!(check_consistency(&lost), [true, false]);
     }
+
+    // The member has never acknowledged entry 7.
     let less = [
         (&first, PartialSuccess(Some(log_id(6)))),
         (&second, Conflict),
     ];
     assert_eq!(check_consistency(&less), [true; 2]);
+
     // An acknowledgement to another leader, or in another term, doesn't count.
     let later = AppendEntriesRequest {
         vote: Vote::new_committed(4, 1),

@@ -11,7 +11,7 @@ use keswick_wire::diagnosis::ReportScope;
 use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 
-use super::{NodeServer, with_time_limit};
+use super::{NO_FEATURE_LEVEL, NodeServer, with_time_limit};
 use crate::error::{ClusterError, SnapshotReadError};
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::membership::changes::RemovalRequest;
@@ -29,6 +29,9 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::DescribeResponse>, Status> {
         use proto::describe_response::State;
 
+        // A caller sends its name in `recovered_as` if a disaster recovery of its cluster has
+        // excluded this node. If this cluster has excluded the caller too, two clusters with the
+        // same ID are running. Record that before rejecting the caller.
         let caller = self.caller(&request);
         let recovered_as = &request.get_ref().recovered_as;
         if caller.as_ref().is_err_and(excludes_caller) && is_valid_name(recovered_as) {
@@ -36,7 +39,7 @@ impl ControlService for NodeServer {
         }
         caller?;
 
-        // Without a status, this node counts as unavailable, also for callers of older releases.
+        // Fail if the disk hangs. Callers of all releases then treat this node as unavailable.
         self.control.check_disk().map_err(error_status)?;
 
         let description = self.control.describe().await;
@@ -108,7 +111,7 @@ impl ControlService for NodeServer {
         };
         if scope == ReportScope::Bundle {
             // A join secret alone must not reveal this node's settings and log.
-            self.ensure_may_change_policies(&peer, 0)?;
+            self.ensure_may_change_policies(&peer, NO_FEATURE_LEVEL)?;
         }
 
         // The facts are computed from the whole state, which must not delay the heartbeats.

@@ -15,7 +15,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{NodeServer, with_time_limit};
+use super::{NO_FEATURE_LEVEL, NodeServer, last_log_id_of, with_time_limit};
 use crate::error::ClusterError;
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::proto::raft_service_server::RaftService;
@@ -54,13 +54,10 @@ impl RaftApi {
         decode_error: &CodecError,
     ) -> Result<AppendEntriesResponse<NodeId>, Status> {
         self.log_outdated_release(decode_error);
-        let last = request
-            .entries
-            .last()
-            .map(|entry| entry.log_id)
-            .or(request.prev_log_id);
+        let last = last_log_id_of(&request);
 
         match self.node.append(request).await? {
+            // A partial success needs a log ID, and there is none at the start of the log.
             AppendEntriesResponse::Success if last.is_none() => {
                 Err(unavailable_status(decode_error))
             }
@@ -77,13 +74,15 @@ impl RaftApi {
     /// it never will. After a power cut, the node's state can be older than the state from which it
     /// has already responded to clients.
     async fn has_caught_up_since_start(&self, committed: LogId) -> bool {
-        self.node.contact.has_matched_leader()
-            || self
-                .node
-                .storage
-                .wait_applied(committed.index)
-                .await
-                .is_ok()
+        // Only the first match with a leader's log after the start needs to wait.
+        if self.node.contact.has_matched_leader() {
+            return true;
+        }
+        self.node
+            .storage
+            .wait_applied(committed.index)
+            .await
+            .is_ok()
     }
 
     /// Returns whether the disk has space for a Raft snapshot of `bytes`, and for a new table with
@@ -125,8 +124,8 @@ impl RaftService for RaftApi {
         let request = convert::vote_request_from(request.into_inner())?;
         NodeServer::ensure_sender(&request.vote, caller)?;
 
-        // The candidate belongs to the same former cluster, and learns of its own exclusion from
-        // this error.
+        // If a disaster recovery has excluded this node, the candidate belongs to the same
+        // abandoned cluster. It learns of its own exclusion from this error.
         if self.node.leader_rejection.is_excluded() {
             return Err(error_status(ClusterError::Excluded));
         }
@@ -139,15 +138,19 @@ impl RaftService for RaftApi {
                 .await
                 .map_err(error_status)?;
 
-            // A node that rejects its leader doesn't campaign, so it must not keep other nodes from
-            // being elected.
+            // A candidate gives way to a voter that reports later committed entries. Report none if
+            // this node rejects its leader: it then doesn't campaign, so no node would be elected.
             let committed = if self.node.leader_rejection.rejects_leader() {
                 None
             } else {
                 self.node.storage.history().last_committed()
             };
-            let unconfirmed = !self.node.contact.has_matched_leader();
-            Ok(convert::vote_response_to(&response, committed, unconfirmed))
+            let is_newly_started = !self.node.contact.has_matched_leader();
+            Ok(convert::vote_response_to(
+                &response,
+                committed,
+                is_newly_started,
+            ))
         };
         with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, handler).await
     }
@@ -159,8 +162,9 @@ impl RaftService for RaftApi {
         let peer = self.node.raft_peer(&request)?;
         let traced = received_proposal_spans(&request);
         let mut request = request.into_inner();
-        let marks = std::mem::take(&mut request.marks);
+        let fingerprints = std::mem::take(&mut request.marks);
         let received_at = self.node.contact.now();
+        // Time since the leader last heard from a quorum, or zero if that was recently.
         let quorum_age = Duration::from_millis(request.quorum_age_ms.into());
 
         let (request, decode_error) = convert::decodable_append_request_from(request)?;
@@ -172,7 +176,7 @@ impl RaftService for RaftApi {
 
         // Record that the leader is alive before appending, because the disk may be slow.
         self.node.record_leader_contact(&request.vote);
-        let is_leader_verified = self.node.check_log_divergence(&request, &marks)?;
+        let is_leader_verified = self.node.check_log_divergence(&request, &fingerprints)?;
 
         for (id, trace_context, _) in &traced {
             self.node
@@ -184,27 +188,24 @@ impl RaftService for RaftApi {
         let handler = async {
             let _in_progress = self.node.elections.begin_call().await;
             let vote = request.vote;
-            let last = request
-                .entries
-                .last()
-                .map(|entry| entry.log_id)
-                .or(request.prev_log_id);
+            let last = last_log_id_of(&request);
             let leader_commit = request.leader_commit;
-            // A new leader doesn't know which entries are committed until it has committed an entry
-            // itself.
-            let committed = request
-                .leader_commit
-                .filter(|committed| committed.leader_id == vote.leader_id);
+            // The leader's commit position is only reliable once it points at an entry of that
+            // leader. Until then, a new leader doesn't know which entries are committed.
+            let reliable_commit =
+                leader_commit.filter(|committed| committed.leader_id == vote.leader_id);
 
             let response = match decode_error {
                 None => self.node.append(request).await?,
                 Some(error) => self.append_decodable(request, &error).await?,
             };
-            // The leader's next call only follows this response.
+            // Restart the election timeout, because the leader was waiting for this response and
+            // could send nothing in the meantime.
             self.node.record_leader_contact(&vote);
 
-            // A node that lacks committed entries may serve deleted keys, so it must not count as
-            // up to date. Entries that wait for disk space on a majority are not committed.
+            // Decide whether this call shows that this node is up to date. A node that lacks
+            // committed entries is not, because it may serve deleted keys. A node that has stored
+            // only a part of the request is, if the other entries are not committed yet.
             let has_committed_entries = match &response {
                 AppendEntriesResponse::Success => leader_commit <= last,
                 AppendEntriesResponse::PartialSuccess(stored) => leader_commit <= *stored,
@@ -214,7 +215,7 @@ impl RaftService for RaftApi {
             if has_committed_entries
                 && is_leader_verified
                 && can_apply
-                && let Some(committed) = committed
+                && let Some(committed) = reliable_commit
                 && self.has_caught_up_since_start(committed).await
             {
                 // This node has everything that the leader has committed, so its state is not
@@ -227,6 +228,7 @@ impl RaftService for RaftApi {
         };
 
         let result = with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, handler).await;
+        // End the tracing spans, which cover the whole call.
         drop(traced);
         result
     }
@@ -236,7 +238,9 @@ impl RaftService for RaftApi {
         request: Request<Streaming<proto::InstallSnapshotRequest>>,
     ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
         let peer = self.node.raft_peer(&request)?;
-        self.node.ensure_may_change_policies(&peer, 0)?;
+        // A snapshot replaces the whole state, including the policies.
+        self.node
+            .ensure_may_change_policies(&peer, NO_FEATURE_LEVEL)?;
 
         let _slot = self
             .snapshot_slots
@@ -261,10 +265,12 @@ impl RaftService for RaftApi {
         let snapshot::ReceivedSnapshot {
             vote,
             snapshot,
-            fits,
+            is_possible_successor,
             has_admins,
             leaders,
         } = transfer.await?;
+        // Named admins require a feature level at which the sender must prove a root key. An empty
+        // node doesn't know the cluster's level, so the first check may have skipped that proof.
         if has_admins {
             self.node
                 .ensure_may_change_policies(&peer, NAMED_ADMINS_LEVEL)?;
@@ -277,7 +283,7 @@ impl RaftService for RaftApi {
         if let Some(last) = snapshot.meta.last_log_id {
             let history = self.node.storage.history();
             history
-                .compare_snapshot(&vote, last, fits, leaders)
+                .compare_snapshot(&vote, last, is_possible_successor, leaders)
                 .map_err(|contradiction| self.node.reject_leader(&vote, contradiction))?;
         }
 

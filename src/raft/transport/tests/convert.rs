@@ -101,11 +101,12 @@ proptest! {
     ) {
         let first = prev.map_or(0, |log_id| log_id.index + 1);
         let mut leader = prev.map_or_else(Default::default, |log_id| log_id.leader_id);
-        let entries: Vec<Entry> = (first..).zip(payloads).map(|(index, (terms, node, payload))| {
+        let entries: Vec<Entry> = (first..).zip(payloads).map(|(index, sample)| {
+            let (term_increase, node, payload) = sample;
             // Leader IDs never decrease along the log.
-            if terms > 0 {
-                leader =
-                    CommittedLeaderId::new(leader.term.saturating_add(terms), node).max(leader);
+            if term_increase > 0 {
+                let term = leader.term.saturating_add(term_increase);
+                leader = CommittedLeaderId::new(term, node).max(leader);
             }
             Entry { log_id: LogId::new(leader, index), payload }
         }).collect();
@@ -148,16 +149,17 @@ proptest! {
         vote in leader(), last in log_id(), at in prop::option::of(log_id()),
         membership in prop_oneof![membership(), Just(Membership::default())],
         id in "[a-z0-9-]{0,40}", bytes: u64,
-        first_entries in prop::collection::btree_map(1..99_u64, 1..9_u64, 0..9),
+        index_steps_by_term in prop::collection::btree_map(1..99_u64, 1..9_u64, 0..9),
     ) {
         let meta = SnapshotMeta {
             last_log_id: Some(last),
             last_membership: StoredMembership::new(at, membership),
             snapshot_id: id,
         };
+        // A leader history lists the first entry of each leader, with rising terms and indexes.
         let mut index = 0;
-        let first_entries = first_entries.into_iter().map(|(term, entries)| {
-            index += entries;
+        let first_entries = index_steps_by_term.into_iter().map(|(term, step)| {
+            index += step;
             LogId::new(CommittedLeaderId::new(term, term), index)
         });
         let leaders = LeaderHistory::new(first_entries.collect()).expect("leaders of a log");
@@ -199,6 +201,7 @@ fn entry(log_id: proto::LogId, payload: proto::entry::Payload) -> proto::Entry {
     }
 }
 
+/// Returns a blank entry of `term` at `index`.
 fn blank(term: u64, index: u64) -> proto::Entry {
     let payload = proto::entry::Payload::Blank(proto::Blank {});
     entry(position(term, index), payload)
@@ -224,13 +227,19 @@ fn entries_have_no_gap_and_leaders_come_in_order() {
     let good = append(vec![blank(1, 0), blank(1, 1), blank(2, 2)]);
     assert!(convert::append_request_from(good).is_ok());
     for entries in [
+        // The log doesn't start at index 0.
         vec![blank(1, 1)],
+        // An index is missing.
         vec![blank(1, 0), blank(1, 2)],
+        // An index is repeated.
         vec![blank(1, 0), blank(1, 0)],
+        // The term decreases.
         vec![blank(2, 0), blank(1, 1)],
     ] {
         assert!(convert::append_request_from(append(entries)).is_err());
     }
+
+    // No entry can follow the highest index.
     let mut last = append(vec![blank(1, u64::MAX)]);
     last.prev_log_id = Some(position(1, u64::MAX));
     assert!(convert::append_request_from(last).is_err());
@@ -282,14 +291,21 @@ fn invalid_memberships_are_rejected() {
     ));
 
     for (configs, nodes) in [
+        // No set of voters.
         (vec![], vec![]),
         (vec![], vec![node(1)]),
+        // An empty set of voters.
         (vec![set(&[])], vec![node(1)]),
         (vec![set(&[1]), set(&[])], vec![node(1)]),
+        // A voter that is not among the nodes.
         (vec![set(&[1, 2])], vec![node(1)]),
+        // A duplicate node.
         (vec![set(&[1])], vec![node(1), node(1)]),
+        // The node ID 0, which is never assigned.
         (vec![set(&[0])], vec![node(0)]),
+        // More than the two sets of a joint configuration.
         (vec![set(&[1]), set(&[1]), set(&[1])], vec![node(1)]),
+        // Too many nodes.
         (vec![set(&[1])], (1..100).map(node).collect()),
     ] {
         assert!(!is_accepted(configs, nodes));
@@ -299,20 +315,27 @@ fn invalid_memberships_are_rejected() {
 #[test]
 fn entries_are_dropped_from_the_first_one_of_a_newer_release() {
     let command = |bytes: &'static [u8]| proto::entry::Payload::Command(bytes.into());
+    // The first byte of a command is its encoding version. Version 9 belongs to a newer release,
+    // whereas version 0 and an empty command are corrupted.
     for (bytes, is_newer) in [(&[9, 1][..], true), (&[0, 1], false), (&[], false)] {
         let entries = vec![
             blank(1, 0),
             entry(position(1, 1), command(bytes)),
             blank(1, 2),
         ];
-        let result = convert::decodable_append_request_from(append(entries))
-            .map(|(request, unknown)| (request.entries.len(), unknown.is_some()));
-        assert_eq!(result.ok(), is_newer.then_some((1, true)), "{bytes:?}");
+
+        let result = convert::decodable_append_request_from(append(entries));
+        assert_eq!(result.is_ok(), is_newer, "{bytes:?}");
+        if let Ok((request, decode_error)) = result {
+            assert_eq!(request.entries.len(), 1, "{bytes:?}");
+            assert!(decode_error.is_some(), "{bytes:?}");
+        }
     }
 }
 
 #[test]
 fn an_entry_with_an_invalid_command_is_rejected() {
+    // An empty command, an unknown encoding version, and invalid content in version 1.
     for bytes in [&b""[..], &[9], &[1, 0xff, 0xff]] {
         let payload = proto::entry::Payload::Command(bytes.into());
         let entries = vec![entry(position(1, 0), payload)];

@@ -1,5 +1,9 @@
 //! Tests Raft with calls that arrive twice and are replayed much later, while one disk is slow and
 //! the leader changes.
+//!
+//! [`DuplicatingNetwork`] sends each call twice and records it, and [`replay_calls`] keeps sending
+//! recorded calls again. In each round, concurrent writers create keys, and the leadership moves
+//! on. In the end, all nodes must have all keys and the same state.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -29,8 +33,11 @@ use crate::transport::network::{Network, NodeClient};
 type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
 
 const RECORDED_CALLS_MAX: usize = 256;
+/// Number of concurrent writers in each round.
 const WRITERS: u32 = 8;
+/// Number of keys that one writer creates.
 const WRITES_EACH: u32 = 4;
+/// Number of rounds, each of which ends with a new leader.
 const LEADERS: u32 = 3;
 const WRITES: u32 = LEADERS * WRITERS * WRITES_EACH;
 
@@ -49,12 +56,12 @@ struct CallRecorder(Arc<Mutex<Vec<(NodeId, Member, RecordedCall)>>>);
 impl CallRecorder {
     fn record(&self, target: NodeId, member: &Member, call: RecordedCall) {
         let mut calls = self.0.lock().expect("the lock");
-        let at = calls.len() % RECORDED_CALLS_MAX;
-        match calls.len() {
-            RECORDED_CALLS_MAX => {
-                calls[RECORDED_CALLS_MAX / 2 + at / 2] = (target, member.clone(), call);
-            }
-            _ => calls.push((target, member.clone(), call)),
+        let recorded = (target, member.clone(), call);
+        if calls.len() < RECORDED_CALLS_MAX {
+            calls.push(recorded);
+        } else {
+            // The list is full. Reuse one slot for the latest call, and keep all others.
+            calls[RECORDED_CALLS_MAX / 2] = recorded;
         }
     }
 
@@ -167,6 +174,7 @@ impl DiskHooks for SlowDisk {
     }
 }
 
+/// Starts a bootstrapped cluster of three voters, of which the third has a slow disk.
 async fn cluster(recorder: &CallRecorder) -> Vec<Arc<Node>> {
     let mut nodes = Vec::new();
     for name in ["one", "two", "three"] {
@@ -230,7 +238,9 @@ async fn propose_at(node: &Node, request_id: u128, op: Op) -> Option<(u64, Outco
     Some((written.log_id.index, written.data.0.pop()?))
 }
 
+/// Returns the request ID and the operation that create the key with this `number`.
 fn create(number: u32) -> (u128, Op) {
+    // A dummy ciphertext: format version 1, root key epoch 1 in four bytes, and filler.
     let mut sealed = vec![1, 0, 0, 0, 1];
     sealed.resize(60, 9);
     let record = KeyRecord {
@@ -352,6 +362,8 @@ async fn calls_that_arrive_twice_and_late_change_nothing() {
     for round in 0..LEADERS {
         write_and_transfer_leadership(&nodes, round).await;
     }
+
+    // Create one more key. A node that has applied its log index has applied all writes.
     let last = async {
         let (request_id, op) = create(WRITES);
         loop {

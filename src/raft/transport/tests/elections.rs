@@ -34,6 +34,8 @@ fn term(node: &Node) -> u64 {
     node.raft.metrics().borrow().current_term
 }
 
+/// Returns whether `voter` grants `candidate` a pre-vote: the trial vote that a node must win
+/// before it starts an election.
 pub(super) async fn would_vote(voter: &Node, candidate: &Node) -> bool {
     let last_log_id = candidate.raft.data_metrics().borrow().last_log;
     // A voter that grants its vote must reach the candidate. Retry, because that call can time out

@@ -1,4 +1,10 @@
 //! Tests with faulty networks and peers.
+//!
+//! Most tests connect node `one` to node `two` through a proxy, which they control with a number,
+//! the *epoch*. In epoch 0, the proxy accepts connections but holds back their data. In a later
+//! epoch, it relays data. When that epoch ends, its connections go silent without being closed.
+//!
+//! `option(millis)` is the timeout of a Raft call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +28,7 @@ use crate::peers::PeerClient as _;
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// Starts a proxy to `to`, and returns its address. When `epoch` changes, the open connections stop
-/// passing data but are not closed. In epoch 0, no data passes.
+/// Starts a proxy to `to` that obeys `epoch`, and returns its address.
 async fn proxy(to: String, epoch: watch::Receiver<u32>) -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -47,9 +52,13 @@ async fn relay_data(mut near: TcpStream, mut far: TcpStream, mut epoch: watch::R
         _ = tokio::io::copy_bidirectional(&mut near, &mut far) => return,
         () = epoch_changed => {}
     }
+
+    // Keep both sockets open, but relay nothing.
     std::future::pending::<()>().await;
 }
 
+/// Starts two nodes, and a proxy in `epoch` through which the first dials the second. Also returns
+/// the sender that changes the epoch.
 async fn nodes_with_a_proxy(epoch: u32) -> (Node, Node, watch::Sender<u32>) {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let (epoch_sender, state) = watch::channel(epoch);
@@ -124,6 +133,9 @@ async fn read_barriers_do_not_pile_up_at_a_slow_member() {
         .iter_mut()
         .map(|client| Box::pin(client.append_entries(heartbeat(&one), option(10_000))))
         .collect();
+
+    // Each new client's heartbeat counts as a read barrier. Those above the limit of 32 fail
+    // immediately, so keep only the calls that are still waiting.
     calls.retain_mut(|call| call.now_or_never().is_none());
     assert_eq!(calls.len(), 32);
 }
@@ -142,7 +154,7 @@ async fn unknown_clients_do_not_block_nodes() {
     assert_eq!(result.expect("a description").id, two.id);
     // The oldest connection was closed long before its handshake timeout.
     let outcome = within_test_timeout(unknown_clients[0].read(&mut [0; 1])).await;
-    assert!(!matches!(outcome, Ok(1..)));
+    assert!(matches!(outcome, Ok(0) | Err(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,12 @@
 //! Tests of calls between nodes, and of the callers that a node rejects.
+//!
+//! The test nodes have a stub for the calls outside of Raft, which returns a fixed error for most
+//! of them. For `read_index` that error is `NotLeader`, so `NotLeader` shows that a call got
+//! through.
+//!
+//! `authorities(&[8, 7])` are the certificate authorities of the root keys 8 and 7. A node trusts
+//! all of them, and gets its own certificate from the first. Every node starts with root key 7.
+//! `id ^ 1` is the ID of a node that doesn't exist, and `option(millis)` is a call's timeout.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -325,6 +333,8 @@ async fn a_connection_is_used_until_its_successor_is_open() {
             .expect("replaced");
     };
     assert!(matches!(read_index().await, Err(ClusterError::NotLeader)));
+
+    // No new connection can be opened, so the old one stays in use while root key 7 is trusted.
     one.map.redirect(address, NOWHERE.to_owned());
     for seeds in [&[7][..], &[7], &[8, 7], &[7, 8]] {
         renew(seeds);
@@ -341,6 +351,7 @@ async fn a_connection_is_used_until_its_successor_is_open() {
     let retries = async { while !matches!(read_index().await, Err(ClusterError::NotLeader)) {} };
     within_test_timeout(retries).await;
 
+    // The caller itself stops trusting root key 8, so it must not fall back to the open connection.
     one.map.redirect(address, NOWHERE.to_owned());
     renew(&[9]);
     let result = read_index().await;

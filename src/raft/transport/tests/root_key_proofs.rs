@@ -1,4 +1,8 @@
 //! Tests that the join secret alone doesn't allow changing policies.
+//!
+//! All test nodes can connect to each other, as if they shared a join secret. A node has a root key
+//! only after `prove_root_keys`, which puts a proof of the key into its certificate. `keyring(1)`
+//! and `keyring(2)` hold different root keys.
 
 use std::time::Duration;
 
@@ -68,6 +72,7 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
         leader_commit: None,
     };
 
+    // The peer proves no root key, then a wrong one, then the leader's.
     for (root_key, is_accepted) in [(None, false), (Some(2), false), (Some(1), true)] {
         if let Some(seed) = root_key {
             peer.tls.prove_root_keys(&keyring(seed)).expect("proven");
@@ -77,6 +82,7 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
         let proposed = peer
             .dialer
             .propose(leader.id, &leader.member, &change, timeout);
+        // The leader's stub never responds to an accepted proposal, but reports its arrival.
         tokio::select! {
             () = leader.proposed.notified() => assert!(is_accepted, "{root_key:?}"),
             refused = proposed => {

@@ -20,6 +20,7 @@ use crate::transport::{convert, proto};
 
 const LONG: std::time::Duration = std::time::Duration::from_secs(30);
 
+/// Returns the header of a snapshot that `from` sends as leader, and that announces `bytes` bytes.
 fn header(from: &Node, bytes: u64) -> Part {
     header_of(from, &Vote::new_committed(1, from.id), bytes)
 }
@@ -44,6 +45,7 @@ fn header_of(from: &Node, vote: &Vote, bytes: u64) -> Part {
     ))
 }
 
+/// Returns the last part of a snapshot, with the digest of `image`.
 fn trailer(image: &[u8]) -> Part {
     let digest = Bytes::copy_from_slice(&Sha256::digest(image));
     Part::Trailer(proto::SnapshotTrailer { digest })
@@ -87,15 +89,21 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
     let send_parts = |parts| send_all(&one, &two, parts);
 
     for parts in [
+        // No header.
         vec![],
         vec![chunk()],
         vec![trailer(b"")],
+        // No trailer.
         vec![header(&one, 5)],
         vec![header(&one, 5), chunk()],
+        // A second header.
         vec![header(&one, 5), header(&one, 5)],
+        // More bytes than announced, and fewer. Each chunk has 5 bytes.
         vec![header(&one, 5), chunk(), chunk(), trailer(b"imageimage")],
         vec![header(&one, 6), chunk(), trailer(b"image")],
+        // A wrong digest.
         vec![header(&one, 5), chunk(), trailer(b"other")],
+        // A snapshot that is too large, and a chunk that is too large.
         vec![header(&one, u64::MAX), chunk(), trailer(b"image")],
         vec![header(&one, 1 << 30), Part::Chunk(big)],
     ] {
@@ -186,10 +194,13 @@ async fn receiving_a_snapshot_counts_as_leader_contact() {
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
+    // `two` would vote for another node only while it has no contact with its leader `one`. Stop
+    // the heartbeats, and wait until the contact is lost.
     let vote = one.raft.metrics().borrow().vote;
     one.raft.runtime_config().heartbeat(false);
     within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 
+    // Send parts of a snapshot until they have restored the contact.
     let (parts, receiver) = mpsc::channel(1);
     let transfer = send(one, two, receiver);
     let send_chunks = async {
@@ -203,6 +214,8 @@ async fn receiving_a_snapshot_counts_as_leader_contact() {
     };
     let (refused, ()) = tokio::join!(transfer, within_test_timeout(send_chunks));
     assert!(refused.is_err(), "the snapshot is incomplete");
+
+    // After the transfer, the contact is lost again.
     within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 }
 
@@ -214,6 +227,9 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
     // Of two votes in the same term, the one for the higher node ID counts as later.
     nodes.sort_by_key(|node| node.id);
     let [newest, old] = &nodes;
+
+    // Each node founds its own cluster. `old` writes the longer log, but lacks the entry that
+    // `newest` has committed.
     newest.bootstrap_cluster().await;
     let committed = newest.write(1).await;
 

@@ -1,4 +1,7 @@
 //! Tests over real sockets that TLS admits only nodes of the cluster, and only under their own ID.
+//!
+//! `node(1, 7)` is the node with the ID 1 whose certificate authority derives from the root key 7.
+//! Nodes with the same root key belong to the same cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

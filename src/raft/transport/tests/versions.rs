@@ -52,6 +52,7 @@ async fn an_entry_of_a_newer_release_causes_no_leader_change() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let blank = |index| entry(&one, index, Payload::Blank(proto::Blank {}));
     let newer = |index| {
+        // The first byte is the encoding version, which this release doesn't know.
         let command = vec![99, 1, 2, 3];
         entry(&one, index, Payload::Command(command.into()))
     };

@@ -50,8 +50,9 @@ impl ProofKeys {
 
     fn proofs_for(&self, public_key: &[u8; 32]) -> impl Iterator<Item = [u8; PROOF_BYTES]> {
         self.0.iter().map(move |key| {
-            let sum = sum_with(key.as_slice(), public_key);
-            std::array::from_fn(|index| sum[index])
+            // A proof is the HMAC, truncated to its first `PROOF_BYTES` bytes.
+            let hmac = sum_with(key.as_slice(), public_key);
+            std::array::from_fn(|index| hmac[index])
         })
     }
 }

@@ -198,6 +198,8 @@ impl TrustedAuthorities {
         } else {
             Err(PeerCertificateError::Chain)
         };
+        // If a dialed server fails with a certificate that is not a node's, the likely cause is
+        // that the port for clients was dialed. Report that instead of the verification error.
         let authority = authority.map_err(|error| match presented_by {
             PresentedBy::Server if names_no_node(certificate) => {
                 PeerCertificateError::NotClusterPort
