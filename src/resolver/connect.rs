@@ -14,8 +14,8 @@ use crate::{Resolver, Security};
 /// How long a connection attempt runs alone before the next address is also tried.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
-/// Pause between two lookups while a connection attempt has no result.
-const LOOKUP_PAUSE: Duration = Duration::from_millis(250);
+/// Interval between two lookups while a connection attempt has no result.
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Resolver {
     /// Opens a TCP connection to `host`, without Nagle's algorithm. The caller limits the time.
@@ -40,8 +40,9 @@ impl Resolver {
         Ok(stream)
     }
 
-    /// Connects to `host` as soon as it has an address that is not among `tried_addresses`. The
-    /// former address of a pod drops all packets, so an attempt there ends only by its timeout.
+    /// Connects to `host` as soon as it has an address that is not among `tried_addresses`. When
+    /// a Kubernetes pod has moved, its former address drops all packets, so an attempt there would
+    /// end only by its timeout.
     async fn connect_after_move(
         &self,
         host: &str,
@@ -50,7 +51,7 @@ impl Resolver {
         tried_addresses: &[SocketAddr],
     ) -> TcpStream {
         loop {
-            tokio::time::sleep(LOOKUP_PAUSE).await;
+            tokio::time::sleep(LOOKUP_INTERVAL).await;
 
             let mut addresses = self.resolve(host, port, security).await.unwrap_or_default();
             addresses.retain(|address| !tried_addresses.contains(address));
@@ -68,14 +69,20 @@ async fn connect_to_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io::
     let mut attempts = FuturesUnordered::new();
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
 
+    // Start one more attempt whenever an attempt fails or the delay passes. Earlier attempts keep
+    // running.
     loop {
         let next = addresses.next();
-        attempts.extend(next.map(TcpStream::connect));
+        if let Some(address) = next {
+            attempts.push(TcpStream::connect(address));
+        }
+
         tokio::select! {
             biased;
             result = attempts.next() => match result {
                 Some(Ok(stream)) => return Ok(stream),
                 Some(Err(error)) => failure = error,
+                // No attempt is running, and no address is left.
                 None => return Err(failure),
             },
             () = tokio::time::sleep(NEXT_ADDRESS_DELAY), if next.is_some() => {}

@@ -1,4 +1,9 @@
 //! The lookups of one host name, of which at most one runs at a time.
+//!
+//! A lookup runs on its own thread, and stores its result in [`Lookups`]. Callers wait for it and
+//! then read the stored addresses. A TLS connection waits only briefly if earlier addresses are
+//! known. A plain connection always waits for the result. A *prefetch* is a lookup ahead of the
+//! first connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +17,7 @@ use tokio::sync::Notify;
 use crate::LookupError;
 
 /// How long a lookup may run before TLS connections use the last known addresses instead. It is
-/// shorter than the delay of a hedged request.
+/// shorter than the delay after which a slow request is sent a second time (hedged).
 const FRESH_ADDRESSES_WAIT: Duration = Duration::from_millis(200);
 
 /// How long a prefetch waits for the first lookup of a name, counted from the start of that lookup.
@@ -68,8 +73,9 @@ struct Lookups {
     is_running: bool,
     /// Result of the last successful lookup. Empty if no lookup has succeeded.
     addresses: Vec<SocketAddr>,
-    /// The last IPv4 or IPv6 addresses, if `addresses` has none of that family. A lookup also
-    /// succeeds if only one of its two queries gets a response.
+    /// Earlier addresses of the family (IPv4 or IPv6) that the last successful lookup lacks. A
+    /// lookup sends one DNS query for each family, and succeeds even if one response is lost, so
+    /// these addresses may still be valid.
     missing_family: Vec<SocketAddr>,
     /// Error of the last finished lookup, or `None` if it has succeeded.
     error: Option<LookupError>,
@@ -88,10 +94,12 @@ impl Lookups {
 
     /// Returns how long a new connection waits for the running lookup.
     fn connection_wait(&self, security: Security) -> Duration {
-        if self.addresses.is_empty() || security == Security::Plain {
-            self.time_until(Duration::MAX)
-        } else {
+        let has_fallback = security == Security::Tls && !self.addresses.is_empty();
+        if has_fallback {
             self.time_until(FRESH_ADDRESSES_WAIT)
+        } else {
+            // Wait without a limit, unless the lookup has already finished.
+            self.time_until(Duration::MAX)
         }
     }
 
@@ -104,6 +112,8 @@ impl Lookups {
         }
     }
 
+    /// Stores the result of a successful lookup. Of the earlier addresses, keeps only those of a
+    /// family that the result lacks.
     fn replace_addresses(&mut self, addresses: Vec<SocketAddr>) {
         let has_family =
             |old: &SocketAddr| addresses.iter().any(|new| new.is_ipv4() == old.is_ipv4());
@@ -138,11 +148,8 @@ impl Name {
     /// Starts a lookup, unless one is running or has begun within `interval`.
     pub(crate) fn start_lookup(self: &Arc<Self>, lookup: &LookupFn, interval: Duration) {
         let mut state = self.state();
-        if state.is_running
-            || state
-                .started_at
-                .is_some_and(|time| time.elapsed() < interval)
-        {
+        let is_recent = |started_at: Instant| started_at.elapsed() < interval;
+        if state.is_running || state.started_at.is_some_and(is_recent) {
             return;
         }
         state.started_at = Some(Instant::now());
@@ -202,6 +209,9 @@ impl Name {
     ) -> Result<Vec<SocketAddr>, LookupError> {
         let state = self.state();
         let limit = state.connection_wait(security);
+
+        // Wait only for the lookup that is running now. Its start time distinguishes it from a
+        // later lookup that begins before this thread wakes up.
         let awaited_start = state.started_at;
         let is_running =
             |state: &mut Lookups| state.is_running && state.started_at == awaited_start;
@@ -216,6 +226,7 @@ impl Name {
         !self.state().addresses.is_empty()
     }
 
+    /// Waits for the running lookup, for at most the time that `limit` computes from the state.
     async fn wait(&self, limit: impl FnOnce(&Lookups) -> Duration) {
         // Subscribe under the lock, so that exactly the running lookup wakes this task.
         let (finished, limit) = {
@@ -266,8 +277,10 @@ impl Name {
         let is_overdue = state.is_running && state.time_until(SLOW_LOOKUP).is_zero();
         let is_slow = is_overdue || state.duration >= SLOW_LOOKUP;
 
+        if state.addresses.is_empty() {
+            return None;
+        }
         match &state.error {
-            _ if state.addresses.is_empty() => None,
             Some(error) => Some(error.to_string()),
             None => is_slow.then(|| {
                 format!(

@@ -141,8 +141,9 @@ impl Resolver {
             let longest_idle = names
                 .iter()
                 .map(|(host, name)| (name.idle_time(), host.clone()))
-                .max()
-                .filter(|(time, _)| !time.is_zero());
+                // A name whose lookup is running has an idle time of zero, and must stay.
+                .filter(|(idle_time, _)| !idle_time.is_zero())
+                .max();
             let Some((_, oldest)) = longest_idle else {
                 let error = io::Error::other("too many lookups are in progress");
                 return Err(LookupError::failed(host, &error));

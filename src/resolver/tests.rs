@@ -1,4 +1,8 @@
 //! Tests the resolver with lookups whose results and times the test decides.
+//!
+//! A lookup blocks until the test sends its result, and fails once the sender is dropped. Hosts are
+//! written as the last byte of a loopback address: `respond(&responses, &[1])` makes the next
+//! lookup return 127.0.0.1, and `address(1, 7)` is 127.0.0.1:7.
 
 use std::io;
 use std::net::SocketAddr;
@@ -142,6 +146,7 @@ fn with_tls_a_missing_address_family_stays_the_last_choice() {
         (vec![ipv6], vec![ipv6, address(1, 7)]),
         (vec![address(2, 7)], vec![address(2, 7), ipv6]),
     ] {
+        // Each of the two calls below starts its own lookup.
         for _ in 0..2 {
             responses.send(Ok(lookup_result.clone())).expect("sent");
         }
@@ -189,6 +194,7 @@ async fn a_silent_or_closed_address_does_not_hide_the_next_one() {
     let (port, _silent) = silent_port().await;
     let _open = TcpListener::bind(address(3, port)).await.expect("a port");
 
+    // Host 1 drops connection requests, host 2 refuses them, and host 3 accepts them.
     for (hosts, expected) in [
         ([1, 2, 3], Ok(address(3, port))),
         ([2, 2, 2], Err(io::ErrorKind::ConnectionRefused)),
