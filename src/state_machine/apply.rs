@@ -295,8 +295,15 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Checks the cluster-wide preconditions for `op`. These cover bootstrap, the feature level, a
-    /// restore in progress, where keys are stored, and a takeover.
+    /// Checks the cluster-wide preconditions for `op`, in this order:
+    ///
+    /// 1. The cluster is bootstrapped.
+    /// 2. Its feature level allows the operation.
+    /// 3. A restore is in progress if and only if the operation loads a record for it.
+    /// 4. The operation suits the place where keys are stored, and doesn't conflict with keys that
+    ///    a pending merge may still add.
+    ///
+    /// An arm that returns `Ok` exempts its operations from all later checks.
     fn check_preconditions(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let header = &self.state.header;
         match op {
@@ -369,7 +376,9 @@ impl Batch<'_> {
 
     fn raise_level(&mut self, level: Level) -> Outcome {
         let header = Header::clone(&self.state.header);
-        // Lower levels don't record whether keys were deleted, or versions have expired.
+        // Below `ERASURE_LEVEL`, deletions schedule no erasure of their remains on disk, so catch
+        // up on that now. Any deletion has raised the delete epoch, and a key version can only have
+        // expired if the cluster clock has advanced.
         let may_have_deleted_keys =
             header.level < ERASURE_LEVEL && (header.delete_epoch > 0 || header.hours > 0);
 
@@ -420,6 +429,7 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Removes the record `name`. Fails with `NotFound` if it doesn't exist.
     pub(crate) fn remove<T: Record>(&mut self, name: &str) -> Result<(), Rejection> {
         T::index(self.state, name, None);
         if !T::map(self.state).remove_mut(name) {
@@ -430,6 +440,7 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Removes all records of type `T`.
     pub(crate) fn clear<T: Record>(&mut self) {
         for name in T::map(self.state).clone().keys() {
             T::index(self.state, name, None);

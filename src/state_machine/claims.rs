@@ -1,5 +1,8 @@
 //! Applies the operations on claims. A claim is an exclusive lock on a key name in an external
 //! keystore: only its holder may change the key.
+//!
+//! The holder is identified by the ID of the request that acquired the claim or took it over. The
+//! claim also stores the pending change, which for a creation includes the encrypted key.
 
 use crate::apply::Batch;
 use crate::command::RequestId;
@@ -19,6 +22,7 @@ impl Batch<'_> {
             });
         }
 
+        // A migration that is starting or ending waits until no claims are left.
         if self.is_paused() {
             return Err(Rejection::Paused);
         }
@@ -47,7 +51,8 @@ impl Batch<'_> {
         self.remember_outcome(claim.request_id, Outcome::Rejected(Rejection::Changed));
         if claim.change == PendingKeyChange::Delete {
             self.count_deletion();
-            // The claim with which the key was created has contained its value.
+            // The earlier claim that created this key contained the encrypted key, and may still be
+            // in the nodes' files.
             self.schedule_erasure();
         }
 
@@ -55,6 +60,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Moves the claim on `name` from `holder` to the request `request_id`.
     pub(crate) fn take_over(
         &mut self,
         request_id: RequestId,
@@ -62,10 +68,11 @@ impl Batch<'_> {
         holder: RequestId,
     ) -> Result<Outcome, Rejection> {
         let claim = self.claim_record(name)?;
+        let is_retry = claim.holder == request_id;
         if claim.holder == holder {
             let holder = request_id;
             self.put(name, ClaimRecord { holder, ..claim })?;
-        } else if claim.holder != request_id {
+        } else if !is_retry {
             return Err(Rejection::Changed);
         }
         Ok(Outcome::Claimed { own: true })

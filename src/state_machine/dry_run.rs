@@ -1,4 +1,9 @@
 //! Tries the restore of a snapshot on a scratch state that holds only one key name at a time.
+//!
+//! This proves that a snapshot can be restored, without the memory for a second copy of all keys.
+//! The caller passes the operations of the restore to [`RestoreDryRun::apply`], and calls
+//! [`RestoreDryRun::release_keys`] after each key name. [`RestoreDryRun::finish_keys`] then returns
+//! the digest with which to end the restore.
 
 use std::mem::take;
 

@@ -2,6 +2,9 @@
 //!
 //! A deleted record stays in a node's database files and log until the node rewrites them. A purge
 //! requests that rewrite at once. All other deletions share one rewrite a day.
+//!
+//! The rewrite is called an *erasure*. Nodes start one whenever the purge count in the state's
+//! header increases.
 
 use crate::apply::Batch;
 use crate::level::ERASURE_LEVEL;
@@ -98,6 +101,7 @@ mod tests {
 
     fn pass_hour(state: &mut State) {
         let hour = state.hours();
+        // The second operation is a duplicate, which must not count as another hour.
         apply_ops(state, [Op::PassHour { hour }, Op::PassHour { hour }]);
     }
 

@@ -2,9 +2,15 @@
 //! Equal states produce equal bytes, so replicas can compare their images.
 //!
 //! ```text
-//! magic "kes-imag" ‖ version (1) ‖ number of records of each of its kinds, in their order (8 each)
-//! ‖ records in ascending order of their ids: id length (1) ‖ value length (4) ‖ id ‖ value
-//! ‖ SHA-256 of all before
+//! field                                                       bytes
+//! magic "kes-imag"                                            8
+//! format version                                              1
+//! number of records, for each record kind of that version     8 each
+//! records, in ascending order of their IDs:
+//!     length of the ID                                        1
+//!     length of the value                                     4
+//!     ID, value                                               as stated
+//! SHA-256 of all earlier bytes                                32
 //! ```
 //!
 //! Each version adds record kinds or key types, and an image has the lowest version that can hold
@@ -35,7 +41,8 @@ use crate::state::{Record as _, RecordCounts, State};
 
 const MAGIC: [u8; 8] = *b"kes-imag";
 
-/// The image format versions, each with the number of record kinds that it supports.
+/// The image format versions, each with the number of record kinds that it supports. A version
+/// with `n` kinds supports the first `n` of [`RecordKind::ALL`].
 const VERSIONS: [(u8, usize); 7] = [
     (1, 6),
     (2, 11),
@@ -76,7 +83,8 @@ fn lowest_version(state: &State) -> u8 {
 
     let lowest = VERSIONS.into_iter().find(|(version, supported)| {
         let mut unsupported = RecordKind::ALL.iter().skip(*supported);
-        unsupported.all(|kind| count(state, *kind) == 0) && *version >= version_for_key_types
+        let holds_all_records = unsupported.all(|kind| count(state, *kind) == 0);
+        holds_all_records && *version >= version_for_key_types
     });
     lowest.map_or(FULL_VERSION, |(version, _)| version)
 }
@@ -90,12 +98,14 @@ pub const PARTS: u64 = 8;
 /// Memory of a record in addition to its encoded size, roughly.
 const RECORD_OVERHEAD_BYTES: u64 = 256;
 
-/// The records of an image that a read keeps.
+/// The records of an image that [`read_sharing`] keeps. The variants other than `All` limit its
+/// memory use: an image that is too large for `AllWithin` can be read part by part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Selection {
     /// All records.
     All,
-    /// All records, if those that can't be shared take at most this many bytes of memory.
+    /// All records. The read fails if those that differ from the similar state take more than this
+    /// many bytes of memory.
     AllWithin(u64),
     /// The part with this number, which is below [`PARTS`]. Each key name is in exactly one part,
     /// with all of its records. The records that belong to no key are in every part.
@@ -104,9 +114,13 @@ pub enum Selection {
 
 impl Selection {
     fn includes(self, id: &RecordId) -> bool {
-        let (Self::Part(number), Some(name)) = (self, id.key_name()) else {
+        let Self::Part(number) = self else {
             return true;
         };
+        let Some(name) = id.key_name() else {
+            return true;
+        };
+
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         hasher.finish() % PARTS == number
@@ -220,6 +234,7 @@ pub fn read_sharing<R: Read>(
         return Err(ImageError::Damaged);
     }
 
+    // Try to read one more byte, to check that the input ends here.
     match io::copy(&mut input.reader.take(1), &mut io::sink())? {
         0 => Ok(state),
         _ => Err(ImageError::TrailingBytes),
@@ -362,8 +377,11 @@ fn read_head<R: Read>(
     Ok(counts)
 }
 
-/// Turns a clone of `similar` into the state of the image. Both have their records in ascending
-/// order.
+/// Reads the records of an image, and returns the state that has the selected ones.
+///
+/// Starts with a clone of `similar`, which shares its memory. Then walks through the records of the
+/// image and of `similar` side by side, both in ascending order, and applies each difference to the
+/// clone.
 fn read_records<R: Read>(
     input: &mut HashingReader<'_, R>,
     counts: &[(RecordKind, u64)],
@@ -377,14 +395,18 @@ fn read_records<R: Read>(
     for (kind, count) in counts {
         for _ in 0..*count {
             let (id, value) = read_record(input)?;
+
+            // Remove the records of `similar` before `id` that no selected record has matched.
             while let Some((absent, _)) = similar_records.next_if(|(other, _)| *other < id) {
                 state.set_record(&absent, None)?;
             }
 
             if selection.includes(&id) {
                 let other = similar_records.next_if(|(other, _)| *other == id);
-                if other.is_some_and(|(_, other)| other == value) {
-                    // Decode a shared record too, to prove that a restore can read it.
+                let is_shared = other.is_some_and(|(_, other)| other == value);
+                if is_shared {
+                    // `state` already has the record. Decode it into a throwaway state anyway, to
+                    // prove that a restore can read it.
                     State::default().set_record(&id, Some(&value))?;
                 } else {
                     state.set_record(&id, Some(&value))?;
@@ -405,6 +427,7 @@ fn read_records<R: Read>(
         }
     }
 
+    // Remove the records of `similar` that follow the last selected record.
     similar_records.try_for_each(|(absent, _)| state.set_record(&absent, None))?;
     Ok(state)
 }

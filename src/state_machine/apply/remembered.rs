@@ -36,14 +36,13 @@ impl State {
 
     /// Returns whether this state remembers every key that was deleted since the state `earlier`.
     pub fn remembers_deletions_since(&self, earlier: &Self) -> bool {
-        let newer_outcomes = self
+        // `header.answers` is the sequence number of the latest outcome. The last `SUCCESSES_KEPT`
+        // successes are always kept, so none is missing if fewer than that are newer.
+        let newer_successes = self
             .answers
             .values()
-            .filter(|stored| stored.sequence > earlier.header.answers);
-        newer_outcomes
-            .filter(|stored| !stored.is_rejection())
-            .count()
-            < SUCCESSES_KEPT
+            .filter(|stored| stored.sequence > earlier.header.answers && !stored.is_rejection());
+        newer_successes.count() < SUCCESSES_KEPT
     }
 }
 
@@ -90,32 +89,29 @@ impl Batch<'_> {
 
     /// Drops the older outcomes. `newest` is the sequence number of the newest one.
     fn drop_old_outcomes(&mut self, newest: u64) {
-        let (mut rejections, mut successes): (Vec<_>, Vec<_>) = self
+        let (rejections, successes): (Vec<_>, Vec<_>) = self
             .state
             .answers
             .iter()
             .partition(|(_, stored)| stored.is_rejection());
 
-        // Reduce both lists to the outcomes that are dropped.
-        if self.state.level() >= FINAL_REJECTIONS_LEVEL {
-            for (outcomes, keep_count) in [
-                (&mut successes, SUCCESSES_KEPT),
-                (&mut rejections, REJECTIONS_KEPT),
-            ] {
-                outcomes.sort_by_key(|(_, stored)| stored.sequence);
-                outcomes.truncate(outcomes.len().saturating_sub(keep_count));
-            }
+        let (old_successes, old_rejections) = if self.state.level() >= FINAL_REJECTIONS_LEVEL {
+            (
+                all_but_newest(successes, SUCCESSES_KEPT),
+                all_but_newest(rejections, REJECTIONS_KEPT),
+            )
         } else {
-            // Older releases decide by the sequence number alone, and all members must drop the
-            // same outcomes.
-            successes.retain(|(_, stored)| {
-                stored.sequence <= newest.saturating_sub(SUCCESSES_KEPT as u64)
-            });
-        }
+            // Do what older releases do, because all members must drop the same outcomes: keep the
+            // successes among the last `SUCCESSES_KEPT` sequence numbers, and no rejections.
+            let last_dropped = newest.saturating_sub(SUCCESSES_KEPT as u64);
+            let mut old_successes = successes;
+            old_successes.retain(|(_, stored)| stored.sequence <= last_dropped);
+            (old_successes, rejections)
+        };
 
-        let dropped_names: Vec<String> = successes
+        let dropped_names: Vec<String> = old_successes
             .iter()
-            .chain(&rejections)
+            .chain(&old_rejections)
             .map(|(name, _)| String::clone(name))
             .collect();
         for name in dropped_names {
@@ -124,6 +120,16 @@ impl Batch<'_> {
                 .insert(RecordId::new(RecordKind::Answer, &name), None);
         }
     }
+}
+
+/// A remembered outcome with the name of its record.
+type NamedOutcome<'a> = (&'a String, &'a StoredRequestOutcome);
+
+/// Returns `outcomes` without the `count` newest ones.
+fn all_but_newest(mut outcomes: Vec<NamedOutcome<'_>>, count: usize) -> Vec<NamedOutcome<'_>> {
+    outcomes.sort_by_key(|(_, stored)| stored.sequence);
+    outcomes.truncate(outcomes.len().saturating_sub(count));
+    outcomes
 }
 
 /// Returns whether `op` is unsafe to repeat after other operations, so that its outcome must be

@@ -21,6 +21,7 @@ fn apply_one(state: &mut State, proposal: &Proposal) -> (Outcome, Vec<Change>) {
     (outcomes.remove(0), changes)
 }
 
+/// Writes `changes` to `disk`, a map from record IDs to encoded records.
 fn replay(disk: &mut BTreeMap<Vec<u8>, Vec<u8>>, changes: Vec<Change>) {
     for Change { id, value } in changes {
         match value {
@@ -129,13 +130,13 @@ proptest! {
             // Skip creations if there are migrations: a duplicate creation can take effect if the
             // keys were migrated out of the cluster and back in.
             let is_creation = matches!(proposal.op, Op::CreateKey { .. });
-            let depends_on_samples = depends_on_samples || (is_creation && has_migration);
+            let may_recreate_key = is_creation && has_migration;
             // A proposal that changed nothing is not remembered, so it may succeed the second time.
             let changed_nothing = matches!(
                 outcome,
                 Outcome::Rejected(_) | Outcome::Claimed { own: false }
             );
-            if !depends_on_samples && !changed_nothing {
+            if !depends_on_samples && !may_recreate_key && !changed_nothing {
                 applied.push(proposal.clone());
             }
         }

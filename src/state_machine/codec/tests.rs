@@ -1,6 +1,10 @@
 //! Tests of the codec. The encodings in `testdata/encodings.json` exist on disks and on the wire,
 //! so entries may be added but never changed or removed. Their labels are fixed too, and need not
 //! equal the names in the code.
+//!
+//! The sample values are arbitrary. Many numbers are close to 251, 2^16 or 2^32, where bincode's
+//! variable-length integers grow. `sealed(1, 2)` and `key(1, 2)` have a dummy ciphertext under the
+//! root key of epoch 1, filled with the byte 2.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -514,6 +518,7 @@ fn the_largest_encoding_can_be_decoded() {
 #[test]
 fn a_forged_length_allocates_no_memory() {
     for length in [u32::MAX.to_le_bytes(), (1_u32 << 30).to_le_bytes()] {
+        // In bincode, the byte 252 announces an integer of four bytes: here the forged length.
         let encoded = [&[VERSION, 252], &length[..]].concat();
         assert!(decode::<Vec<u8>>(&encoded).is_err());
         assert!(decode::<String>(&encoded).is_err());

@@ -13,6 +13,15 @@ use crate::test_samples::{
 };
 use crate::{ClaimRecord, Op, Outcome, Proposal};
 
+/// Offset of the format version, which follows the magic bytes.
+const VERSION_AT: usize = MAGIC.len();
+
+/// Offset of the record counts. Each is a big-endian integer of eight bytes.
+const COUNTS_AT: usize = VERSION_AT + 1;
+
+/// Offset of the first record in format version 1, which has six record counts.
+const RECORDS_AT: usize = COUNTS_AT + 6 * 8;
+
 fn image_of(state: &State) -> Vec<u8> {
     let mut image = Vec::new();
     let digest = write(state, &mut image).expect("an image");
@@ -110,10 +119,9 @@ fn the_format_does_not_change() {
 /// An older release must reject a rotated key, because it would encrypt with the wrong version.
 #[test]
 fn only_a_rotated_key_needs_the_new_version() {
-    // Byte 8, after the magic bytes, is the version.
-    assert_eq!(image_of(&sample())[8], 1);
+    assert_eq!(image_of(&sample())[VERSION_AT], 1);
     let image = image_of(&rotated());
-    assert_eq!(image[8], 2);
+    assert_eq!(image[VERSION_AT], 2);
     assert_eq!(parse(&image).expect("a state"), rotated());
     let counts = read_counts(&mut image.as_slice()).expect("counts");
     assert_eq!((counts.keys, counts.versions), (1, 1));
@@ -144,13 +152,34 @@ fn invalid_images_give_specific_errors() {
         parse(&with_digest(changed)).expect_err("an error")
     };
     assert!(matches!(changed(0, b'x'), ImageError::NotAnImage));
-    assert!(matches!(changed(8, 8), ImageError::UnknownVersion(8)));
-    // Corrupt the header count, the key count and the length of the header record.
-    assert!(matches!(changed(16, 2), ImageError::TooLarge));
-    assert!(matches!(changed(33, 1), ImageError::TooLarge));
-    assert!(matches!(changed(58, 1), ImageError::TooLarge));
-    // Change the record kind in the header's ID, which makes the ID invalid.
-    assert!(matches!(changed(62, 9), ImageError::Record(_)));
+    assert!(matches!(
+        changed(VERSION_AT, 8),
+        ImageError::UnknownVersion(8)
+    ));
+
+    // The first count is that of header records, of which there can be only one.
+    let header_count_low_byte = COUNTS_AT + 7;
+    assert!(matches!(
+        changed(header_count_low_byte, 2),
+        ImageError::TooLarge
+    ));
+    // The fourth count is that of keys.
+    let key_count_high_byte = COUNTS_AT + 3 * 8;
+    assert!(matches!(
+        changed(key_count_high_byte, 1),
+        ImageError::TooLarge
+    ));
+
+    // The first record is the header. The length of its value follows the length of its ID.
+    let value_length_high_byte = RECORDS_AT + 1;
+    assert!(matches!(
+        changed(value_length_high_byte, 1),
+        ImageError::TooLarge
+    ));
+    // Its ID is a record kind with an empty name, which is invalid for any other kind.
+    let record_kind = RECORDS_AT + PREFIX_BYTES;
+    assert!(matches!(changed(record_kind, 9), ImageError::Record(_)));
+
     assert!(matches!(parse(&image[..70]), Err(ImageError::Truncated)));
     let longer = [image.as_slice(), &[0]].concat();
     assert!(matches!(parse(&longer), Err(ImageError::TrailingBytes)));
@@ -167,21 +196,18 @@ fn records_out_of_order_are_refused() {
     let mut state = State::default();
     state.apply(&command(&[bootstrap_proposal(), put("a"), put("b")]));
     let image = image_of(&state);
-    let rename = |from: &[u8], to: u8| {
+    let rename_a_to = |name: u8| {
+        // The ID of a policy is its record kind, 2, followed by its name.
+        let id_at = image.windows(2).position(|bytes| bytes == b"\x02a");
         let mut changed = image.clone();
-        let at = changed.windows(2).position(|bytes| bytes == from);
-        changed[at.expect("the id") + 1] = to;
+        changed[id_at.expect("the id") + 1] = name;
         parse(&with_digest(changed))
     };
-    assert!(rename(b"\x02a", b'A').is_ok());
-    assert!(matches!(
-        rename(b"\x02a", b'c'),
-        Err(ImageError::OutOfOrder)
-    ));
-    assert!(matches!(
-        rename(b"\x02a", b'b'),
-        Err(ImageError::OutOfOrder)
-    ));
+
+    // The renamed policy sorts before `b`, after it, or has the same name.
+    assert!(rename_a_to(b'A').is_ok());
+    assert!(matches!(rename_a_to(b'c'), Err(ImageError::OutOfOrder)));
+    assert!(matches!(rename_a_to(b'b'), Err(ImageError::OutOfOrder)));
 }
 
 /// Writer that fails after the given number of bytes.

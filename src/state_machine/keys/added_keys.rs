@@ -3,6 +3,10 @@
 //!
 //! An added key is also called a *part* of the other key. Parts don't nest. When a key is added to
 //! another one, its own parts become parts of that key, too.
+//!
+//! Every key has its own HMAC key, but can use that of one of its parts instead, so that the HMACs
+//! of a removed key stay valid. That part then *provides* the HMAC key. Keys of the same name are
+//! told apart by their IDs: the ID of the request that created each of them.
 
 use keswick_crypto::version_mark::FIRST_VERSION;
 
@@ -35,11 +39,13 @@ impl State {
     /// removal.
     fn hmac_source(&self, name: &str, key: RequestId, stage: RemovedStage) -> RequestId {
         let source = match stage {
+            // The key still has its own parts, of which one may provide the HMAC key.
             RemovedStage::Kept { .. } => self
                 .added_keys(name, key)
                 .find_map(|(id, part)| part.provides_hmac_key().then_some(id)),
             RemovedStage::Added { .. } => None,
-            // A merge may have left the other key out.
+            // The stage names the source. Check that it is still a part of the same key, because a
+            // merge from a snapshot file may have left it out.
             RemovedStage::AddedWithHmacOf { to, hmac_of } => {
                 let source = self.removed_record(name, hmac_of);
                 source
@@ -52,6 +58,9 @@ impl State {
 }
 
 impl Batch<'_> {
+    /// Makes the removed key `key` and its parts into parts of the current key `to`. With
+    /// `gives_hmac`, `to` switches to the HMAC key that `key` used. Otherwise it keeps its
+    /// HMAC key.
     pub(crate) fn add_removed_key(
         &mut self,
         name: &str,
@@ -71,12 +80,13 @@ impl Batch<'_> {
             .stage;
         match stage.added_to() {
             None => {}
-            // A repeated request without `gives_hmac` must not revert the HMAC key.
+            // The key is already a part of `to`, so only a switch of the HMAC key is left to do.
             Some(owner) if owner == to && !gives_hmac => return Ok(Outcome::Done),
             Some(owner) if owner == to => {}
             Some(_) => return Err(Rejection::Changed),
         }
 
+        // Collect all future parts of `to`: the key itself, its parts, and the existing parts.
         let parts: Vec<_> = self
             .state
             .removed_keys_of(name)
@@ -90,20 +100,21 @@ impl Batch<'_> {
         }
 
         let hmac_of = self.state.hmac_source(name, key, stage);
-        // Record whose HMAC key the removed key used, so that a repeated request selects the same
-        // one.
-        let records_source = hmac_of != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
+        // If `key` used the HMAC key of one of its parts, store which one. That link would be lost
+        // when both become parts of `to`, and a repeated request must select the same HMAC key.
+        let stores_hmac_source = hmac_of != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
 
         for (id, part) in parts {
-            let is_hmac_key = if gives_hmac {
+            let provides_hmac_key = if gives_hmac {
                 id == hmac_of
             } else {
+                // Only a part that has provided the HMAC key of `to` so far continues to do so.
                 part.is_added_to(to) && part.provides_hmac_key()
             };
-            let stage = if id == key && records_source {
+            let stage = if id == key && stores_hmac_source {
                 RemovedStage::AddedWithHmacOf { to, hmac_of }
             } else {
-                part.stage.as_part_of(to, is_hmac_key)
+                part.stage.as_part_of(to, provides_hmac_key)
             };
             self.put(&removed_id(name, id), RemovedKeyRecord { stage, ..part })?;
         }
@@ -123,6 +134,9 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Restores the removed key `key` under the name `to`, and moves its parts along. The restored
+    /// key gets the ID `request_id`. `sealed` has the secrets of each key, encrypted for the new
+    /// name.
     pub(crate) fn restore_key_group_as(
         &mut self,
         request_id: RequestId,
@@ -167,6 +181,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Lets a disabled or removed version of the added key `key` decrypt again.
     pub(crate) fn restore_added_version(
         &mut self,
         name: &str,
@@ -180,6 +195,7 @@ impl Batch<'_> {
 
         let id = removed_version_id(name, key, number);
         match self.state.added_version(name, key, number).cloned() {
+            // The first version is enabled exactly if it has no record.
             None if number == FIRST_VERSION => {}
             None => return Err(Rejection::NotFound),
             Some(version) if version.stage == VersionStage::Erased => {
@@ -195,6 +211,9 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Erases the key material of a removed version of the added key `key`. The secret of the first
+    /// version also holds the HMAC key, which must survive, so `first` replaces that secret. With
+    /// `wipes`, the nodes erase the remains from their disks immediately.
     pub(crate) fn purge_added_version(
         &mut self,
         name: &str,

@@ -28,18 +28,21 @@ impl State {
     /// Returns the key that `alias` refers to, or `None` if no such alias is stored.
     pub fn alias_target(&self, alias: &str) -> Option<AliasTarget> {
         let (name, key) = self.alias_owner(alias)?;
-        let is_part_of = |current| {
-            self.removed_record(name, key)
-                .is_some_and(|removed| removed.is_added_to(current))
-        };
 
-        let current = self
+        // The name selects the current key, or else the key that was removed last.
+        let selected = self
             .key(name)
             .map(|current| current.request_id)
             .or_else(|| self.last_removed_key(name));
+
+        // A removed key that was added to the selected key lives on as a part of it.
+        let is_part_of = |other| {
+            self.removed_record(name, key)
+                .is_some_and(|removed| removed.is_added_to(other))
+        };
         Some(AliasTarget {
             name: name.to_owned(),
-            is_replaced: current.is_some_and(|current| current != key && !is_part_of(current)),
+            is_replaced: selected.is_some_and(|selected| selected != key && !is_part_of(selected)),
         })
     }
 
@@ -65,29 +68,37 @@ impl State {
         let restorable = self
             .removed_keys_of(name)
             .filter(|(_, key)| key.stage.added_to().is_none());
+        // Of keys with the same time, choose the first. `max_by_key` would choose the last.
         restorable
             .min_by_key(|(_, key)| Reverse(key.deleted_at))
             .map(|(id, _)| id)
     }
 
+    /// Returns the name and the ID of the key that has `alias`, or `None` if no key has it.
     fn alias_owner(&self, alias: &str) -> Option<(&str, RequestId)> {
         parse_removed_id(self.aliases.get(alias)?)
     }
 }
 
 impl Batch<'_> {
+    /// Takes `alias` from the key named `from`, and gives it to the key with the name and ID `to`.
+    /// Without `from` this creates the alias, and without `to` it deletes the alias.
     pub(crate) fn change_alias(
         &mut self,
         alias: &str,
         from: Option<&str>,
         to: Option<&(String, RequestId)>,
     ) -> Result<Outcome, Rejection> {
-        let former_owner = match (from, self.state.alias_owner(alias)) {
-            (None, _) if self.state.is_alias_taken(alias) => return Err(Rejection::Exists),
-            (None, _) => None,
-            (Some(_), None) => return Err(Rejection::NotFound),
-            (Some(expected), Some((name, key))) if name == expected => Some((expected, key)),
-            (Some(_), Some(_)) => return Err(Rejection::Changed),
+        let former_owner = match from {
+            None if self.state.is_alias_taken(alias) => return Err(Rejection::Exists),
+            None => None,
+            Some(expected_name) => {
+                let (name, key) = self.state.alias_owner(alias).ok_or(Rejection::NotFound)?;
+                if name != expected_name {
+                    return Err(Rejection::Changed);
+                }
+                Some((expected_name, key))
+            }
         };
 
         self.atomically(|batch| {

@@ -120,6 +120,8 @@ impl Record for KeyAttributes {
         &mut state.attributes
     }
 
+    /// Updates the total size and the alias index before the record `id` is set to `new`, or is
+    /// removed if that is `None`.
     fn index(state: &mut State, id: &str, new: Option<&Self>) {
         if let Some(old) = state.attributes.get(id) {
             state.attribute_bytes -= old.bytes();

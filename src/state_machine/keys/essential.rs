@@ -85,8 +85,9 @@ impl Batch<'_> {
                 };
                 self.put(name, mark)?;
             }
-            (_, None) => {}
+            (EssentialChange::End | EssentialChange::Delete(_), None) => {}
             (EssentialChange::End, Some(mut mark)) => {
+                // A mark that has already ended keeps the ID of the first request.
                 mark.ended_by.get_or_insert(id);
                 self.put(name, mark)?;
             }

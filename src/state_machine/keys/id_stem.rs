@@ -29,11 +29,15 @@ impl fmt::Display for Stem<'_> {
 /// `id` is malformed.
 pub(crate) fn split_id(id: &str) -> Option<(&str, &str)> {
     let Some(enclosed) = id.strip_prefix(TILDE) else {
+        // The ID has the form `NAME.REST`.
         return id.split_once('.').filter(|(name, _)| is_valid_name(name));
     };
+
+    // The ID has the form `~NAME~.REST`, which is only valid for names that need the tildes.
     let (name, rest) = enclosed.split_once(TILDE)?;
-    let is_valid = (has_dots(name) && is_valid_key_name(name)) || is_valid_secret_name(name);
-    is_valid.then_some((name, rest.strip_prefix('.')?))
+    let rest = rest.strip_prefix('.')?;
+    let is_dotted_key = has_dots(name) && is_valid_key_name(name);
+    (is_dotted_key || is_valid_secret_name(name)).then_some((name, rest))
 }
 
 /// Returns whether a record ID, or a name without a suffix, belongs to a KV secret.
@@ -57,8 +61,11 @@ pub fn first_secret_id(prefix: &str) -> String {
 pub(crate) fn id_prefixes(prefix: &str) -> Vec<String> {
     let enclosed = format!("{TILDE}{prefix}");
     match prefix {
+        // The empty prefix covers the IDs with tildes too.
         "" => vec![String::new()],
+        // All matching names have a dot, and so are enclosed in tildes.
         _ if has_dots(prefix) => vec![enclosed],
+        // A matching name may or may not have a dot after the prefix.
         _ => vec![prefix.to_owned(), enclosed],
     }
 }

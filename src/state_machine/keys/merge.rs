@@ -106,16 +106,26 @@ impl Batch<'_> {
     }
 
     /// Checks that another removed key named `name` can be stored in the given lifecycle stage.
+    ///
+    /// A removed key either stands alone, or was added to another key, its *owner*, which decrypts
+    /// its ciphertexts. The owner must exist, and must not itself be added to a key.
     fn check_stage(&self, name: &str, stage: RemovedStage) -> Result<(), Rejection> {
         let limit = match stage.added_to() {
             None => KEY_REMOVED_MAX,
-            Some(owner) if self.check_key(name, owner).is_ok() => ADDED_KEYS_MAX,
-            Some(owner) => match self.state.removed_record(name, owner) {
-                Some(deleted) if deleted.stage.added_to().is_none() => ADDED_KEYS_MAX,
-                _ => return Err(Rejection::Changed),
-            },
+            Some(owner) => {
+                let is_current = self.check_key(name, owner).is_ok();
+                let is_restorable = || {
+                    let removed = self.state.removed_record(name, owner);
+                    removed.is_some_and(|removed| removed.stage.added_to().is_none())
+                };
+                if !is_current && !is_restorable() {
+                    return Err(Rejection::Changed);
+                }
+                ADDED_KEYS_MAX
+            }
         };
 
+        // The limit applies to the removed keys with the same owner, or to those without one.
         let siblings = self
             .state
             .removed_keys_of(name)
@@ -144,21 +154,26 @@ impl Batch<'_> {
 
         let is_current = self.check_key(name, key).is_ok();
         let removed_id = removed_version_id(name, key, number);
-        let deleted = self.state.removed_versions.get(&removed_id);
         let existing = if is_current {
             self.state.version(name, number)
         } else {
-            deleted.map(|version| &version.0)
+            let removed = self.state.removed_versions.get(&removed_id);
+            removed.map(|version| &version.0)
         };
-
-        if existing.is_none() {
-            self.check_secret_capacity(name, record.sealed.len())?;
+        if let Some(existing) = existing {
+            let is_same_version = existing.request_id == record.request_id;
+            return if is_same_version {
+                Ok(Outcome::Done)
+            } else {
+                Err(Rejection::Changed)
+            };
         }
-        match existing {
-            Some(existing) if existing.request_id == record.request_id => {}
-            Some(_) => return Err(Rejection::Changed),
-            None if is_current => self.put(&version_id(name, number), record.clone())?,
-            None => self.put(&removed_id, RemovedVersion(record.clone()))?,
+
+        self.check_secret_capacity(name, record.sealed.len())?;
+        if is_current {
+            self.put(&version_id(name, number), record.clone())?;
+        } else {
+            self.put(&removed_id, RemovedVersion(record.clone()))?;
         }
         Ok(Outcome::Done)
     }

@@ -3,9 +3,13 @@
 //! A removed key is kept with all its versions until its retention period ends. It can also be
 //! added to the current key of the same name, which can then decrypt the removed key's ciphertexts.
 //!
+//! Several removed keys can have the same name. Each is identified by the ID of the request that
+//! created it. The records are stored under these names, in which `STEM` is the key's name as
+//! [`Stem`] formats it:
+//!
 //! ```text
-//! id of the key       its stem (`super::id_stem`) ‖ "." ‖ id of the request that created it, in 32 hex digits
-//! id of its version   id of the key ‖ "." ‖ number in 8 hex digits
+//! removed key    STEM.REQUEST_ID           (the ID in 32 hex digits)
+//! its version    STEM.REQUEST_ID.NUMBER    (the number in 8 hex digits)
 //! ```
 
 use std::ops::Bound;
@@ -165,6 +169,7 @@ impl State {
     pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
         let start = start.map_or_else(String::new, |name| removed_id(name, 0));
         let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
+            // Begin at the first ID with this prefix, or at `start` if that comes later.
             let first = Ord::max(&prefix, &start).clone();
             self.deleted
                 .range::<String, _>(first..)
@@ -190,8 +195,8 @@ impl State {
     /// Returns the IDs of the removed keys named `name` whose retention period ends with the
     /// current hour, or has ended.
     pub fn expiring_keys_of(&self, name: &str) -> Vec<RequestId> {
-        let expires =
-            |stage| matches!(stage, RemovedStage::Kept { until } if until <= self.hour_after(0));
+        let next_hour = self.hour_after(0);
+        let expires = |stage| matches!(stage, RemovedStage::Kept { until } if until <= next_hour);
         self.removed_keys_of(name)
             .filter(|(_, deleted)| expires(deleted.stage))
             .map(|(id, _)| id)
@@ -267,7 +272,19 @@ impl RemovedKeyRecord {
     }
 }
 
+/// Rank of a removed key when one must be purged to make space. The lowest rank is purged. The
+/// fields are compared in their order, so each one only breaks ties of those before it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PurgeRank {
+    /// How long the key existed. Below level 3 it is `None` for all keys, and so has no effect.
+    lifetime_nanos: Option<i128>,
+    kept_until: u64,
+    deleted_at: Timestamp,
+    id: RequestId,
+}
+
 impl Batch<'_> {
+    /// Removes the current key `name`, and keeps it restorable for `hours` if there is space.
     pub(crate) fn remove_key(
         &mut self,
         name: &str,
@@ -278,14 +295,16 @@ impl Batch<'_> {
         match self.keep_as_removed(name, deleted_at, hours) {
             // Delete the key permanently, because a deletion must not fail for lack of space.
             Err(Rejection::TooMany) => self.delete_key(name),
-            result => result.and_then(|()| self.drop_key(name)),
+            Err(rejection) => Err(rejection),
+            Ok(()) => self.drop_key(name),
         }
     }
 
     /// Stores every current key as a removed key. The caller must remove the current keys.
     pub(crate) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
         for (name, key) in self.state.keys.clone().iter() {
-            // Ignore the error: space is lacking only if the operator has forced the cut-over.
+            // Ignore the error: space is lacking only if the operator has forced the end of a
+            // migration out of the cluster.
             let _ = self.keep_as_removed(name, now.max(key.created_at), hours);
         }
     }
@@ -370,8 +389,12 @@ impl Batch<'_> {
                 let RemovedStage::Kept { until } = deleted.stage else {
                     return None;
                 };
-                let lifetime = counts_lifetime.then(|| deleted.lifetime_nanos());
-                Some((lifetime, until, deleted.deleted_at, id))
+                Some(PurgeRank {
+                    lifetime_nanos: counts_lifetime.then(|| deleted.lifetime_nanos()),
+                    kept_until: until,
+                    deleted_at: deleted.deleted_at,
+                    id,
+                })
             })
             .collect();
 
@@ -379,10 +402,9 @@ impl Batch<'_> {
             return Ok(());
         }
 
-        // The tuples sort in the order in which the keys are purged.
-        if let Some(&(_, _, _, id)) = restorable.iter().min() {
-            self.drop_removed_key(name, id)?;
-            self.drop_added_keys(name, id)?;
+        if let Some(lowest) = restorable.iter().min() {
+            self.drop_removed_key(name, lowest.id)?;
+            self.drop_added_keys(name, lowest.id)?;
         }
         Ok(())
     }
@@ -443,6 +465,8 @@ impl Batch<'_> {
         Ok(key)
     }
 
+    /// Permanently deletes a removed key and the keys added to it. `wipes` marks an explicit purge,
+    /// which ignores the retention period and makes the nodes erase the key from their disks now.
     pub(crate) fn purge_key(
         &mut self,
         name: &str,
@@ -496,6 +520,7 @@ impl Batch<'_> {
             .ok_or(Rejection::NotFound)?
             .clone();
 
+        // The first version is stored in the key's record. Later versions have their own records.
         let mut versions = deleted.key.versions.iter_mut();
         if let Some(version) = versions.find(|version| version.version == number) {
             if self.check_resealed(&version.sealed, expected, sealed)? {

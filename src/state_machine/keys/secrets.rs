@@ -91,8 +91,10 @@ pub(crate) fn update_usage<T: Record>(
         usage.count = usage.count - usize::from(old.is_some()) + usize::from(new.is_some());
     }
 
+    // A secret has many versions while the record of the version with that number exists.
     if T::KIND == RecordKind::Version
-        && let Some((name, MANY_SECRET_VERSIONS)) = parse_version_id(id)
+        && let Some((name, number)) = parse_version_id(id)
+        && number == MANY_SECRET_VERSIONS
     {
         usage.with_many_versions = match new {
             Some(_) => usage.with_many_versions.insert(name.to_owned()),
@@ -120,7 +122,9 @@ pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
                 &key.record,
                 MergedRecord::Removed(removed) if removed.stage.added_to().is_some()
             );
-            matches_name(name, key.key()) && (is_key(name) || !is_added_key)
+            // Only a key can become part of another key.
+            let is_added_secret = is_added_key && !is_key(name);
+            matches_name(name, key.key()) && !is_added_secret
         }),
         Op::RestoreKeyAs { name, to, .. } | Op::RestoreKeyGroupAs { name, to, .. } => {
             is_key(name) && is_key(to)

@@ -1,4 +1,14 @@
 //! Tests of `State::apply` for cases that the randomized tests are unlikely to reach.
+//!
+//! The samples take bare numbers:
+//!
+//! - `root(2)` is the root key of epoch 2. Each rotation of the root key starts the next epoch.
+//! - `sealed(1, 9)` is a dummy ciphertext under the root key of epoch 1, filled with the byte 9.
+//!   `key(1, 9)` and `claim_record(1, 9)` contain that ciphertext.
+//! - `proposal(5, op)` has the request ID 5. Reusing an ID simulates a retry or a late duplicate.
+//!
+//! A *claim* is the lock on a key name in an external keystore. The holder of a claim, and a
+//! migration, are identified by the ID of the request that acquired or began them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -254,14 +264,17 @@ fn claims_are_sealed_again_like_keys() {
         sealed,
     };
     for (op, outcome) in [
+        // The claim has another ciphertext than expected.
         (
             reseal(sealed(1, 9), sealed(2, 2)),
             rejected(Rejection::Changed),
         ),
+        // The new ciphertext uses the old root key.
         (
             reseal(sealed(1, 1), sealed(1, 2)),
             rejected(Rejection::WrongEpoch),
         ),
+        // A valid replacement, and its retry.
         (reseal(sealed(1, 1), sealed(2, 2)), Outcome::Done),
         (reseal(sealed(1, 1), sealed(2, 2)), Outcome::Done),
         (Op::EndRootRotation { epoch: 2 }, Outcome::Done),
@@ -280,12 +293,15 @@ fn late_proposals_do_not_affect_a_newer_key_with_the_same_name() {
     let create_first = proposal(1, create("k", key(1, 1)));
     let delete = proposal(2, Op::DeleteKey { name });
     let create_second = proposal(3, create("k", key(1, 2)));
+    // Each step has a proposal, its outcome, and whether a key exists afterwards.
     let steps = [
         (&create_first, Outcome::Created, true),
         (&delete, Outcome::Deleted, false),
+        // Late duplicates report their original outcome, but don't bring the key back.
         (&create_first, Outcome::Created, false),
         (&delete, Outcome::Deleted, false),
         (&create_second, Outcome::Created, true),
+        // They neither delete nor replace the second key.
         (&delete, Outcome::Deleted, true),
         (&create_first, Outcome::Created, true),
     ];
@@ -344,6 +360,8 @@ fn rejections_neither_displace_deletions_nor_reach_a_snapshot_file() {
             },
         )
     };
+
+    // Request 2 deletes the key that request 1 has created. All later requests are rejected.
     state.apply(&command(&(2..=last).map(delete).collect::<Vec<_>>()));
     assert!(state.has_deleted(1) && state.has_rejected(last) && !state.has_rejected(3));
     assert!(state.answers.size() < CLUSTER_RESPONSES_MAX);
@@ -560,6 +578,7 @@ fn an_incomplete_restore_does_not_end_but_can_begin_again() {
     let source = state_to_back_up();
     let mut state = empty_restore_target();
     let mut proposals = restore_proposals(&source, 4);
+    // Leave out the last key, which directly precedes the end of the restore.
     proposals.remove(proposals.len() - 2);
     let (mut outcomes, _) = state.apply(&command(&proposals));
     let last = outcomes.pop();
@@ -578,6 +597,7 @@ fn an_incomplete_restore_does_not_end_but_can_begin_again() {
 
 #[test]
 fn debug_shows_no_ciphertext() {
+    // `Debug` would print the ciphertext's byte 0xab as 171.
     let text = format!("{:?}", proposal(1, create("k", key(1, 0xab))));
     assert!(text.contains("Sealed(60 bytes)"), "{text}");
     assert!(!text.contains("171"), "{text}");
@@ -586,6 +606,7 @@ fn debug_shows_no_ciphertext() {
     assert!(!format!("{changes:?}").contains("171"));
 }
 
+/// Begins a migration with the request ID `id`, into the cluster or out of it.
 fn begin(state: &mut State, id: u128, into_cluster: bool) -> Outcome {
     apply_one(state, &proposal(id, Op::BeginMigration { into_cluster })).0
 }
@@ -597,6 +618,7 @@ fn step_of(state: &State) -> MigrationStep {
     }
 }
 
+/// Claims the name `k` with the request ID `id`, which becomes the holder.
 fn acquire_claim(state: &mut State, id: u128) -> Outcome {
     let acquire_claim = Op::AcquireClaim {
         name: "k".to_owned(),

@@ -1,5 +1,9 @@
 //! Reference model of [`State::apply`], kept as simple as possible: one proposal at a time, on
 //! standard library maps.
+//!
+//! The randomized tests apply the same proposals to the model and to the real state, and compare
+//! the outcomes and the records. A *claim* is the lock on a key name in an external keystore. A
+//! *migration* moves all keys between that keystore and the cluster. An *epoch* numbers a root key.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +11,30 @@ use keswick_base::name::is_valid_name;
 use keswick_crypto::at_rest::Epoch;
 
 use crate::{
-    AssignmentRecord, ClaimRecord, KeyLocation, KeyRecord, Op, Outcome, PendingKeyChange,
-    PolicyRecord, Proposal, Rejection, RequestId, RootKeyInfo, Sealed, State, VersionRecord,
-    VersionStage,
+    AssignmentRecord, ClaimRecord, KeyLocation, KeyRecord, Migration, MigrationStep, Op, Outcome,
+    PendingKeyChange, PolicyRecord, Proposal, Rejection, RequestId, RootKeyInfo, Sealed, State,
+    VersionRecord, VersionStage,
 };
 
 type ApplyResult = Result<Outcome, Rejection>;
 
 #[derive(Default)]
 pub(super) struct Model {
-    founder: Option<RootKeyInfo>,
+    /// Root key with which the cluster was bootstrapped, or `None` before the bootstrap.
+    first_root: Option<RootKeyInfo>,
+    /// Whether a restore has ever begun.
     restored: bool,
+    /// Epochs of the root keys in use, in ascending order.
     epochs: Vec<Epoch>,
-    deletions: u64,
+    /// Counts the changes after which nodes must drop their cached keys.
+    delete_epoch: u64,
+    /// ID of the restore in progress.
     restoring: Option<u128>,
+    /// Whether the feature level allows key versions.
     has_versions: bool,
+    /// Whether the keys are in an external keystore. A migration changes this only when it ends.
     elsewhere: bool,
-    /// The migration in progress: its request ID, whether it goes into the cluster, and its step.
-    migration: Option<(RequestId, bool, &'static str)>,
+    migration: Option<Migration>,
     keys: BTreeMap<String, KeyRecord>,
     versions: BTreeMap<(String, u32), VersionRecord>,
     policies: BTreeMap<String, PolicyRecord>,
@@ -73,22 +83,10 @@ impl Model {
     pub(super) fn assert_same(&self, state: &State) {
         let epochs: Vec<Epoch> = state.roots().iter().map(|root| root.epoch).collect();
         assert_eq!(epochs, self.epochs);
-        assert_eq!(state.cluster_id().is_some(), self.founder.is_some());
-        assert_eq!(state.delete_epoch(), self.deletions);
+        assert_eq!(state.cluster_id().is_some(), self.first_root.is_some());
+        assert_eq!(state.delete_epoch(), self.delete_epoch);
         assert_eq!(state.restore_in_progress(), self.restoring);
-        let place = match self.migration {
-            Some((id, into_cluster, step)) => {
-                let KeyLocation::Migrating(migration) = state.key_location() else {
-                    panic!("{:?}", state.key_location());
-                };
-                assert_eq!((id, into_cluster), (migration.id, migration.into_cluster));
-                assert_eq!(step, format!("{:?}", migration.step));
-                state.key_location()
-            }
-            None if self.elsewhere => KeyLocation::Elsewhere,
-            None => KeyLocation::InCluster,
-        };
-        assert_eq!(state.key_location(), place);
+        assert_eq!(state.key_location(), self.key_location());
         assert!(state.keys_from("").eq(named(&self.keys)));
         let versions = self
             .versions
@@ -120,7 +118,7 @@ impl Model {
         {
             return self.bootstrap_cluster(root, *keys_elsewhere);
         }
-        if self.founder.is_none() {
+        if self.first_root.is_none() {
             return Err(Rejection::NotBootstrapped);
         }
         match &proposal.op {
@@ -152,123 +150,155 @@ impl Model {
         let (id, op) = (proposal.request_id, &proposal.op);
         self.check_place(id, op)?;
         let outcome = match op {
-            Op::BeginMigration { .. } | Op::CompleteMigration { .. } | Op::EndMigration { .. } => {
-                self.migrate(id, op)?
-            }
+            Op::BeginMigration { into_cluster } => self.begin_migration(id, *into_cluster)?,
+            Op::CompleteMigration { id } => self.complete_migration(*id)?,
+            Op::EndMigration { id, cut_over } => self.end_migration(*id, *cut_over)?,
             _ => self.change(id, op)?,
         };
         self.advance_migration();
         Ok(outcome)
     }
 
-    fn check_place(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
-        let place = match self.migration {
-            Some(_) => "both",
-            None if self.elsewhere => "elsewhere",
-            None => "cluster",
-        };
-        let is_own = |name| self.keys.get(name).is_some_and(|key| key.request_id == id);
-        match (op, place) {
-            (Op::CreateKey { name, .. }, "both" | "elsewhere") if !is_own(name) => {
-                Err(Rejection::OtherPlace)
-            }
-            (
-                Op::DeleteKey { .. } | Op::AddVersion { .. } | Op::UseVersion { .. },
-                "both" | "elsewhere",
-            )
-            | (Op::CreateCopy { .. } | Op::DeleteCopy { .. }, "cluster" | "elsewhere") => {
-                Err(Rejection::OtherPlace)
-            }
-            (Op::AcquireClaim { name, .. }, "cluster") if !self.claims.contains_key(name) => {
-                Err(Rejection::OtherPlace)
-            }
-            (Op::CreateCopy { name, holder, .. } | Op::DeleteCopy { name, holder }, _) => {
-                let held = self.claims.get(name);
-                if held.is_some_and(|claim| claim.holder == *holder) {
-                    Ok(())
-                } else {
-                    Err(Rejection::Changed)
-                }
-            }
-            _ => Ok(()),
+    fn key_location(&self) -> KeyLocation {
+        match self.migration {
+            Some(migration) => KeyLocation::Migrating(migration),
+            None if self.elsewhere => KeyLocation::Elsewhere,
+            None => KeyLocation::InCluster,
         }
     }
 
-    fn migrate(&mut self, request: RequestId, op: &Op) -> ApplyResult {
-        // An empty `next` step means that the migration stays in its step.
-        let (next, id) = match (op, self.migration) {
-            (
-                Op::BeginMigration {
-                    into_cluster: false,
-                },
-                None,
-            ) if !self.elsewhere && !self.versions.is_empty() => return Err(Rejection::Rotated),
-            (Op::BeginMigration { into_cluster }, None) if *into_cluster == self.elsewhere => {
-                self.migration = Some((request, *into_cluster, "Starting"));
-                self.deletions += 1;
-                return Ok(Outcome::Done);
+    /// Checks that `op` suits the place where the keys are stored.
+    fn check_place(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
+        let is_in_cluster = self.key_location() == KeyLocation::InCluster;
+        let is_allowed = match op {
+            Op::CreateKey { name, .. } => {
+                let is_retry = self.keys.get(name).is_some_and(|key| key.request_id == id);
+                is_in_cluster || is_retry
             }
-            (Op::BeginMigration { .. }, _) => return Err(Rejection::OtherPlace),
-            (Op::CompleteMigration { id }, Some((_, _, "Complete"))) => ("", *id),
-            (Op::CompleteMigration { id }, Some((_, _, "Copying"))) => ("Complete", *id),
-            (Op::EndMigration { id, cut_over: true }, Some((_, _, "Complete" | "CuttingOver"))) => {
-                ("CuttingOver", *id)
-            }
-            (
-                Op::EndMigration {
-                    id,
-                    cut_over: false,
-                },
-                Some(_),
-            ) => ("RollingBack", *id),
-            _ => return Err(Rejection::Changed),
+            Op::DeleteKey { .. } | Op::AddVersion { .. } | Op::UseVersion { .. } => is_in_cluster,
+            Op::CreateCopy { .. } | Op::DeleteCopy { .. } => self.migration.is_some(),
+            Op::AcquireClaim { name, .. } => !is_in_cluster || self.claims.contains_key(name),
+            _ => true,
         };
-        match &mut self.migration {
-            Some((existing, _, step)) if *existing == id => {
-                if !next.is_empty() {
-                    *step = next;
-                    self.deletions += 1;
-                }
+        if !is_allowed {
+            return Err(Rejection::OtherPlace);
+        }
+
+        // During a migration, only the holder of the claim may change a key.
+        if let Op::CreateCopy { name, holder, .. } | Op::DeleteCopy { name, holder } = op
+            && self
+                .claims
+                .get(name)
+                .is_none_or(|claim| claim.holder != *holder)
+        {
+            return Err(Rejection::Changed);
+        }
+        Ok(())
+    }
+
+    fn begin_migration(&mut self, id: RequestId, into_cluster: bool) -> ApplyResult {
+        let source = if into_cluster {
+            KeyLocation::Elsewhere
+        } else {
+            KeyLocation::InCluster
+        };
+        if self.key_location() != source {
+            return Err(Rejection::OtherPlace);
+        }
+        if !into_cluster && !self.versions.is_empty() {
+            return Err(Rejection::Rotated);
+        }
+
+        self.set_migration(Migration {
+            id,
+            into_cluster,
+            step: MigrationStep::Starting,
+        });
+        Ok(Outcome::Done)
+    }
+
+    fn complete_migration(&mut self, id: RequestId) -> ApplyResult {
+        let mut migration = self.migration_with_id(id)?;
+        match migration.step {
+            MigrationStep::Copying => {
+                migration.step = MigrationStep::Complete;
+                self.set_migration(migration);
                 Ok(Outcome::Done)
             }
+            MigrationStep::Complete => Ok(Outcome::Done),
             _ => Err(Rejection::Changed),
         }
     }
 
+    fn end_migration(&mut self, id: RequestId, cut_over: bool) -> ApplyResult {
+        let mut migration = self.migration_with_id(id)?;
+        let has_copied_all = matches!(
+            migration.step,
+            MigrationStep::Complete | MigrationStep::CuttingOver
+        );
+        if cut_over && !has_copied_all {
+            return Err(Rejection::Changed);
+        }
+
+        migration.step = if cut_over {
+            MigrationStep::CuttingOver
+        } else {
+            MigrationStep::RollingBack
+        };
+        self.set_migration(migration);
+        Ok(Outcome::Done)
+    }
+
+    fn migration_with_id(&self, id: RequestId) -> Result<Migration, Rejection> {
+        self.migration
+            .filter(|migration| migration.id == id)
+            .ok_or(Rejection::Changed)
+    }
+
+    fn set_migration(&mut self, migration: Migration) {
+        self.migration = Some(migration);
+        self.delete_epoch += 1;
+    }
+
     /// Advances a migration that is waiting for all claims to be released.
     fn advance_migration(&mut self) {
-        let Some((id, into_cluster, step)) = self.migration else {
+        let Some(mut migration) = self.migration else {
             return;
         };
         if !self.claims.is_empty() {
             return;
         }
-        match step {
-            "Starting" => self.migration = Some((id, into_cluster, "Copying")),
-            "CuttingOver" => {
-                self.migration = None;
-                self.elsewhere = !into_cluster;
+
+        match migration.step {
+            MigrationStep::Starting => {
+                migration.step = MigrationStep::Copying;
+                self.migration = Some(migration);
             }
-            "RollingBack" => self.migration = None,
-            _ => return,
+            MigrationStep::CuttingOver => {
+                self.migration = None;
+                self.elsewhere = !migration.into_cluster;
+            }
+            MigrationStep::RollingBack => self.migration = None,
+            MigrationStep::Copying | MigrationStep::Complete => return,
         }
-        self.deletions += 1;
+        self.delete_epoch += 1;
         if self.migration.is_none() && self.elsewhere {
             self.keys.clear();
         }
     }
 
     fn bootstrap_cluster(&mut self, root: &RootKeyInfo, elsewhere: bool) -> ApplyResult {
-        match &self.founder {
+        match &self.first_root {
             None if root.epoch == 1 => {
-                self.founder = Some(root.clone());
+                self.first_root = Some(root.clone());
                 self.epochs = vec![1];
                 self.elsewhere = elsewhere;
                 Ok(Outcome::Bootstrapped)
             }
             None => Err(Rejection::WrongEpoch),
-            Some(founder)
-                if founder == root
+            // A retry, and the cluster is still as that bootstrap left it.
+            Some(first_root)
+                if first_root == root
                     && self.epochs[0] == 1
                     && !self.restored
                     && self.migration.is_none()
@@ -299,7 +329,7 @@ impl Model {
                 let key = self.keys.remove(&name).ok_or(Rejection::NotFound)?;
                 self.versions.retain(|(key_name, _), _| *key_name != name);
                 self.outcomes.insert(key.request_id, Outcome::Created);
-                self.deletions += 1;
+                self.delete_epoch += 1;
                 Ok(Outcome::Deleted)
             }
             Op::PutPolicy { name, policy } => self.put_policy(name, policy),
@@ -320,15 +350,14 @@ impl Model {
                 Ok(Outcome::Deleted)
             }
             Op::AcquireClaim { name, claim_record } => self.acquire_claim(id, name, claim_record),
-            op @ (Op::ReleaseClaim { .. } | Op::TakeOverClaim { .. }) => {
-                self.apply_claim_op(id, op)
-            }
+            Op::ReleaseClaim { name, holder } => self.release_claim(&name, holder),
+            Op::TakeOverClaim { name, holder } => self.take_over_claim(id, &name, holder),
             Op::AddVersion {
                 name,
                 key,
                 number,
                 record,
-            } => self.add_version(id, (name, number), key, record),
+            } => self.add_version(id, name, number, key, record),
             Op::UseVersion { name, key, number } => {
                 self.check_created_by(&name, key)?;
                 let version = self.versions.get_mut(&(name, number));
@@ -342,31 +371,29 @@ impl Model {
     fn add_version(
         &mut self,
         id: RequestId,
-        version: (String, u32),
+        name: String,
+        number: u32,
         key: RequestId,
         mut record: VersionRecord,
     ) -> ApplyResult {
-        self.check_created_by(&version.0, key)?;
-        if let Some(existing) = self.versions.get(&version) {
+        self.check_created_by(&name, key)?;
+        if let Some(existing) = self.versions.get(&(name.clone(), number)) {
             return if existing.request_id == id {
                 Ok(Outcome::Done)
             } else {
                 Err(Rejection::Changed)
             };
         }
-        let first = self.keys[&version.0]
-            .versions
-            .iter()
-            .map(|item| item.version);
-        let later = self.versions.keys().filter(|(name, _)| *name == version.0);
+        let first = self.keys[&name].versions.iter().map(|item| item.version);
+        let later = self.versions.keys().filter(|(other, _)| *other == name);
         let all = first.chain(later.map(|(_, number)| *number));
-        if all.max().expect("a version") >= version.1 {
+        if all.max().expect("a version") >= number {
             return Err(Rejection::Changed);
         }
         self.check_sealed(&record.sealed)?;
         check_length(&record.sealed)?;
         record.request_id = id;
-        self.versions.insert(version, record);
+        self.versions.insert((name, number), record);
         Ok(Outcome::Done)
     }
 
@@ -378,30 +405,34 @@ impl Model {
         }
     }
 
-    /// Applies `ReleaseClaim` or `TakeOverClaim` to a claim.
-    fn apply_claim_op(&mut self, id: RequestId, op: Op) -> ApplyResult {
-        let (Op::ReleaseClaim { name, holder } | Op::TakeOverClaim { name, holder }) = &op else {
-            panic!("unknown to the model: {op:?}");
-        };
-        let mut claim = self.claims.remove(name).ok_or(Rejection::NotFound)?;
-        let is_takeover = matches!(op, Op::TakeOverClaim { .. });
-        let is_holder = claim.holder == *holder || (is_takeover && claim.holder == id);
-        if is_holder && is_takeover {
-            claim.holder = id;
-        } else if is_holder {
-            let rejection = Outcome::Rejected(Rejection::Changed);
-            self.outcomes.insert(claim.request_id, rejection);
-            self.deletions += u64::from(claim.change == PendingKeyChange::Delete);
-            return Ok(Outcome::Done);
+    fn release_claim(&mut self, name: &str, holder: RequestId) -> ApplyResult {
+        let claim = self.claims.get(name).ok_or(Rejection::NotFound)?;
+        if claim.holder != holder {
+            return Err(Rejection::Changed);
         }
-        self.claims.insert(name.clone(), claim);
-        if is_holder {
-            Ok(Outcome::Claimed { own: true })
-        } else {
-            Err(Rejection::Changed)
+
+        // A late duplicate of the request that acquired the claim is rejected from now on.
+        let rejection = Outcome::Rejected(Rejection::Changed);
+        self.outcomes.insert(claim.request_id, rejection);
+        if claim.change == PendingKeyChange::Delete {
+            self.delete_epoch += 1;
         }
+        self.claims.remove(name);
+        Ok(Outcome::Done)
     }
 
+    fn take_over_claim(&mut self, id: RequestId, name: &str, holder: RequestId) -> ApplyResult {
+        let claim = self.claims.get_mut(name).ok_or(Rejection::NotFound)?;
+        let is_retry = claim.holder == id;
+        if claim.holder != holder && !is_retry {
+            return Err(Rejection::Changed);
+        }
+
+        claim.holder = id;
+        Ok(Outcome::Claimed { own: true })
+    }
+
+    /// Applies an operation of a root key rotation.
     fn rotate(&mut self, op: Op) -> ApplyResult {
         let current = *self.epochs.last().expect("a founded cluster");
         match op {
@@ -440,9 +471,7 @@ impl Model {
                     if sealed.epoch() != Some(current) {
                         return Err(Rejection::WrongEpoch);
                     }
-                    if sealed.len() > 16_000 {
-                        return Err(Rejection::TooLarge);
-                    }
+                    check_length(&sealed)?;
                     *old = sealed;
                 }
                 Ok(Outcome::Done)
@@ -560,7 +589,7 @@ impl Model {
         self.epochs = epochs;
         self.restoring = Some(id);
         self.restored = true;
-        self.deletions += 1;
+        self.delete_epoch += 1;
         self.keys.clear();
         self.versions.clear();
         self.policies.clear();
@@ -594,7 +623,11 @@ impl Model {
                 own: existing.holder == id,
             });
         }
-        if let Some((_, _, "Starting" | "CuttingOver" | "RollingBack")) = self.migration {
+        let step = self.migration.map(|migration| migration.step);
+        if matches!(
+            step,
+            Some(MigrationStep::Starting | MigrationStep::CuttingOver | MigrationStep::RollingBack)
+        ) {
             return Err(Rejection::Paused);
         }
         if let Some(sealed) = claim.sealed() {

@@ -1,5 +1,10 @@
 //! Tests of the rules for removed keys. Where feature level 3 changes what an existing operation
 //! does, they also check that level 2 behaves like the release that introduced it.
+//!
+//! All keys have the name `k`. The first argument of each helper is the ID of its request, and a
+//! key is identified by the ID of the request that created it. So `create(3, "k")` creates key 3,
+//! `removal(4, time)` removes the current key, and `add(6, 3, 2)` adds version 2 to key 3. Each
+//! test starts with key 1.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_REMOVED_MAX;
@@ -28,6 +33,8 @@ fn after(seconds: i64) -> Timestamp {
     Timestamp { seconds, nanos: 0 }
 }
 
+/// Builds the proposal `id` that makes the removed key `key` a part of the current key `to`. The
+/// current key then decrypts the ciphertexts of the removed key, and uses its HMAC key.
 fn add_with_hmac(id: RequestId, key: RequestId, to: RequestId) -> Proposal {
     let (name, gives_hmac) = ("k".to_owned(), true);
     proposal(
@@ -46,6 +53,7 @@ fn short_lived_keys_do_not_displace_a_long_lived_key() {
     const DAY: i64 = 24 * 3600;
     for (level, has_new_rules) in LEVELS {
         let mut state = at_level(level);
+        // Key 1 lives for a day. More keys than can be kept are then removed at their creation.
         run(&mut state, &removal(2, after(DAY)));
         for number in 1..=KEY_REMOVED_MAX as u128 + 5 {
             let at = after(DAY + 10 * i64::try_from(number).expect("a number"));
@@ -124,12 +132,15 @@ fn a_new_request_for_the_same_addition_changes_no_hmac_key() {
     for (level, has_new_rules) in LEVELS {
         let mut state = at_level(level);
         let steps = [
+            // Key 3 replaces key 1, and takes over its HMAC key.
             removal(2, after(1)),
             create(3, "k"),
             add_with_hmac(4, 1, 3),
+            // Key 6 replaces key 3, and takes over the same HMAC key.
             removal(5, after(2)),
             create(6, "k"),
             add_with_hmac(7, 3, 6),
+            // Another request repeats the addition.
             add_with_hmac(8, 3, 6),
         ];
         for step in steps {
@@ -145,6 +156,7 @@ fn a_new_request_for_the_same_addition_changes_no_hmac_key() {
 fn a_rotation_is_rejected_if_an_added_key_has_taken_its_version_number() {
     for (level, has_new_rules) in LEVELS {
         let mut state = at_level(level);
+        // Key 1 gets a version 2, is removed, and becomes a part of key 4.
         for step in [
             add(2, 1, 2),
             removal(3, after(1)),
@@ -153,6 +165,8 @@ fn a_rotation_is_rejected_if_an_added_key_has_taken_its_version_number() {
         ] {
             run(&mut state, &step);
         }
+
+        // Key 4 must now skip the version number 2.
         let outcome = run(&mut state, &add(6, 4, 2));
         assert_eq!(outcome == rejected(Rejection::Changed), has_new_rules);
         assert_eq!(run(&mut state, &add(7, 4, 3)), Outcome::Done);

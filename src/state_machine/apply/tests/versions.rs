@@ -1,4 +1,12 @@
 //! Tests of key versions for cases that the randomized tests are unlikely to reach.
+//!
+//! The first argument of each helper is the ID of its request, and reusing an ID simulates a retry.
+//! A key is identified by the ID of the request that created it, and `with_key()` starts with key 1
+//! under the name `k`. So `add(3, 1, 2)` is request 3, which adds version 2 to key 1, and
+//! `use_version(4, 1, 2)` is request 4, which makes that version encrypt.
+//!
+//! `sealed(1, 9)`, `key(1, 9)` and `version(1, 9)` have a dummy ciphertext under the root key of
+//! epoch 1, filled with the byte 9. `add` fills its ciphertext with the version number.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEY_REMOVED_MAX, KEY_VERSIONS_MAX};
@@ -167,9 +175,13 @@ fn a_repeated_addition_changes_no_hmac_key() {
         };
         proposal(id, op)
     };
+
+    // Key 1 is removed, and added to its successor, key 3, which takes over its HMAC key.
     run(&mut state, &removal(2, Timestamp::ZERO));
     run(&mut state, &create(3, "k"));
     run(&mut state, &add_removed(4, 1, 3));
+
+    // Key 3 is removed too, and added to key 6 twice. Key 1 must remain the source of the HMAC key.
     run(&mut state, &removal(5, Timestamp::ZERO));
     run(&mut state, &create(6, "k"));
     for _ in 0..2 {
