@@ -1,5 +1,9 @@
-//! Records of the members, and of former members that still matter. They outlive restarts and
-//! removals, so that every node knows for how long an unreachable node may use a key.
+//! Records of the members and of former members.
+//!
+//! A node that is cut off from the cluster may go on serving keys for the duration of its setting
+//! `cluster.stale_reads`. The record tells the other nodes that duration. It therefore outlives the
+//! removal of the member, until the member confirms that it has stopped, or the duration has
+//! passed.
 
 use std::time::Duration;
 
@@ -58,28 +62,35 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Ends the record of a former member that has not confirmed that it stopped serving. The
-    /// essential keys remember its name, because it may still use them.
+    /// Treats a former member as stopped because its `cluster.stale_reads` has passed, although it
+    /// has not confirmed that. It may still use the essential keys, which work without a quorum, so
+    /// each of them remembers the member's name.
     pub(crate) fn expire_member(&mut self, node: u64) -> Result<Outcome, Rejection> {
         let record = self.state.member_record(node).ok_or(Rejection::NotFound)?;
-        if record.stale_reads.is_some() {
+        let may_still_serve = record.stale_reads.is_some();
+        if may_still_serve {
             self.add_former_user(&record.name.clone())?;
         }
         self.confirm_member_stopped(node)
     }
 
-    /// Deletes the record of a former member. An excluded member keeps its record, because the
-    /// cluster looks for a second cluster at its address.
+    /// Deletes the record of a former member that has stopped serving keys.
+    ///
+    /// A member that a disaster recovery has excluded keeps its record, without `stale_reads`. The
+    /// cluster needs its address to check whether it continues as a second cluster.
     pub(crate) fn confirm_member_stopped(&mut self, node: u64) -> Result<Outcome, Rejection> {
-        match self.state.member_record(node) {
-            Some(record) if self.state.excludes(node) => self.put_member(&MemberRecord {
+        if let Some(record) = self.state.member_record(node)
+            && self.state.excludes(node)
+        {
+            let stopped = MemberRecord {
                 stale_reads: None,
                 ..record.clone()
-            }),
-            _ => self
-                .remove::<MemberRecord>(&record_name(node))
-                .map(|()| Outcome::Done),
+            };
+            return self.put_member(&stopped);
         }
+
+        self.remove::<MemberRecord>(&record_name(node))?;
+        Ok(Outcome::Done)
     }
 }
 
@@ -126,6 +137,8 @@ mod tests {
     #[test]
     fn the_encoding_is_stable() {
         let encoded = codec::encode(&record(7)).expect("a small record");
+        // Codec version 1, node 7, two strings with their lengths, `Some` of 9 s and 0 ns, 24
+        // hours.
         assert_eq!(encoded, b"\x01\x07\x01n\x03h:1\x01\x09\x00\x18");
     }
 

@@ -16,8 +16,14 @@ use crate::record_map::{HeapSize, allocated, entry_bytes};
 use crate::sites::Sites;
 use crate::state::State;
 
-/// Memory for the record of a key version's last use, with a name of the usual length.
-const USE_BYTES: usize = entry_bytes::<LastUse>(44);
+/// Usual length of a key version's ID.
+const VERSION_ID_BYTES: usize = 44;
+
+/// Usual length of an identity: a SHA-256 digest in hex.
+const IDENTITY_BYTES: usize = 64;
+
+/// Memory for the record of a key version's last use.
+const USE_BYTES: usize = entry_bytes::<LastUse>(VERSION_ID_BYTES);
 
 /// Memory for each record outside the state: the index of the database, and the lists of keys that
 /// a snapshot needs.
@@ -26,12 +32,18 @@ const INDEX_BYTES: usize = 160;
 /// Memory of the smallest node of a `BTreeMap` of two strings, which has space for 11 entries.
 const TAG_NODE_BYTES: usize = 640;
 
+/// Number of entries that is assumed for each node of a `BTreeMap`, which is about half full at
+/// least.
+const ENTRIES_PER_TAG_NODE: usize = 6;
+
 impl State {
     /// Returns the most memory that a node needs for this state.
     ///
-    /// A snapshot that a node reads shares its records with the state. The estimate allows for two
-    /// thirds of them to differ. It also includes the records of future key uses, because reads
-    /// create them and are never refused.
+    /// The peak is reached while the node reads a snapshot. The snapshot shares its unchanged
+    /// records with the state, and the estimate allows for two thirds of the records to differ.
+    ///
+    /// The estimate also includes the last-use records that don't exist yet. Using a key creates
+    /// them, and is never refused for lack of memory.
     pub fn peak_memory_bytes(&self) -> u64 {
         let Self {
             header: _,
@@ -68,10 +80,15 @@ impl State {
             (attributes.size(), attributes.memory_bytes()),
             (aliases.size(), aliases.memory_bytes()),
         ];
-        let record_bytes = maps.map(|(count, bytes)| bytes + bytes / 3 * 2 + count * INDEX_BYTES);
+        let record_bytes = maps.map(|(count, state_bytes)| {
+            let snapshot_bytes = state_bytes / 3 * 2;
+            state_bytes + snapshot_bytes + count * INDEX_BYTES
+        });
 
-        // A key has a record for each used version, and one for the start of the recording.
-        let possible_uses = 2 * (keys.size() - secret_usage.count) + versions.size();
+        // A key can have two last-use records, for its first version and for the start of the
+        // recording, and one more for each later version. KV secrets don't count as keys here.
+        let key_count = keys.size() - secret_usage.count;
+        let possible_uses = 2 * key_count + versions.size();
         let use_bytes = uses.memory_bytes().max(possible_uses * USE_BYTES);
 
         (record_bytes.iter().sum::<usize>() + use_bytes) as u64
@@ -80,7 +97,8 @@ impl State {
 
 impl HeapSize for Sealed {
     fn heap_bytes(&self) -> usize {
-        allocated(2 * size_of::<usize>() + self.len())
+        let reference_counts = 2 * size_of::<usize>();
+        allocated(reference_counts + self.len())
     }
 }
 
@@ -128,7 +146,8 @@ impl HeapSize for PolicyRecord {
 
 impl HeapSize for AssignmentRecord {
     fn heap_bytes(&self) -> usize {
-        let index_bytes = entry_bytes::<String>(64) + self.policy.heap_bytes();
+        // The index `State::assignees` has a second copy of the identity and the policy name.
+        let index_bytes = entry_bytes::<String>(IDENTITY_BYTES) + self.policy.heap_bytes();
         self.policy.heap_bytes() + self.created_by.heap_bytes() + index_bytes
     }
 }
@@ -141,8 +160,8 @@ impl HeapSize for KeyAttributes {
             .flat_map(|(name, value)| [name, value])
             .chain(&self.aliases)
             .chain([&self.description]);
-        // A node of a `BTreeMap` is at least half full.
-        let nodes = self.tags.len().div_ceil(6) + self.aliases.len().div_ceil(6);
+        let nodes = self.tags.len().div_ceil(ENTRIES_PER_TAG_NODE)
+            + self.aliases.len().div_ceil(ENTRIES_PER_TAG_NODE);
         texts.map(String::heap_bytes).sum::<usize>() + nodes * TAG_NODE_BYTES
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! A migration starts and ends only when no claim (lock on a key name) is held, so no change to a
 //! key spans the switch. While the migration waits for that, new claims are rejected.
+//!
+//! The steps are `Starting`, `Copying`, `Complete` and `CuttingOver`. Any of them can be followed
+//! by `RollingBack` instead, which leaves the keys where they were.
 
 use keswick_base::clock::Timestamp;
 
@@ -37,34 +40,41 @@ impl Batch<'_> {
     /// may have been migrated since the operation was proposed.
     pub(crate) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let location = self.state.key_location();
-        // This is a retry of a creation that succeeded before the migration started.
-        if op
-            .key_created_by(id)
-            .is_some_and(|name| self.check_key(name, id).is_ok())
+        // Accept the retry of a creation that succeeded before the migration started.
+        if let Some(name) = op.key_created_by(id)
+            && self.check_key(name, id).is_ok()
         {
             return Ok(());
         }
 
-        let is_allowed = match op.key_effect() {
-            KeyEffect::Create | KeyEffect::Change => location == KeyLocation::InCluster,
-            KeyEffect::Claim { name, .. } => {
-                location != KeyLocation::InCluster || self.state.claim_record(name).is_some()
+        match op.key_effect() {
+            KeyEffect::Create | KeyEffect::Change if location != KeyLocation::InCluster => {
+                Err(Rejection::OtherPlace)
             }
-            KeyEffect::Copy { holder, name } => {
-                let is_migrating = matches!(location, KeyLocation::Migrating(_));
-                let claim = self.state.claim_record(name);
-                if is_migrating && claim.is_none_or(|claim| claim.holder != holder) {
-                    return Err(Rejection::Changed);
-                }
-                is_migrating
+            // A new claim is for an external keystore, which the cluster doesn't use.
+            KeyEffect::Claim { name, .. }
+                if location == KeyLocation::InCluster
+                    && self.state.claim_record(name).is_none() =>
+            {
+                Err(Rejection::OtherPlace)
             }
-            KeyEffect::Independent => true,
-        };
+            KeyEffect::Copy { holder, name } => self.check_may_copy(name, holder),
+            KeyEffect::Create
+            | KeyEffect::Change
+            | KeyEffect::Claim { .. }
+            | KeyEffect::Independent => Ok(()),
+        }
+    }
 
-        if is_allowed {
-            Ok(())
-        } else {
-            Err(Rejection::OtherPlace)
+    /// Checks that a migration is in progress, and that `holder` has the claim (lock) on `name`.
+    fn check_may_copy(&self, name: &str, holder: RequestId) -> Result<(), Rejection> {
+        if !matches!(self.state.key_location(), KeyLocation::Migrating(_)) {
+            return Err(Rejection::OtherPlace);
+        }
+
+        match self.state.claim_record(name) {
+            Some(claim) if claim.holder == holder => Ok(()),
+            _ => Err(Rejection::Changed),
         }
     }
 
@@ -89,24 +99,30 @@ impl Batch<'_> {
             step,
         });
 
-        match (self.state.key_location(), into_cluster) {
-            (KeyLocation::InCluster, false) if !self.state.essential.is_empty() => {
-                return Err(Rejection::Essential);
-            }
-            // An external keystore can only hold one version of each key.
-            (KeyLocation::InCluster, false) if !self.state.multi_value_key_names().is_empty() => {
-                return Err(Rejection::Rotated);
-            }
-            (KeyLocation::Elsewhere, true) | (KeyLocation::InCluster, false) => {}
-            (KeyLocation::Migrating(migration), _) if migration.id == id => {
-                return Ok(Outcome::Done);
-            }
+        match self.state.key_location() {
+            KeyLocation::Elsewhere if into_cluster => {}
+            KeyLocation::InCluster if !into_cluster => self.check_keys_can_leave()?,
+            // The proposal was repeated.
+            KeyLocation::Migrating(migration) if migration.id == id => return Ok(Outcome::Done),
             _ => return Err(Rejection::OtherPlace),
         }
 
         self.set_key_location(new_location);
+        // The time is not used, because a migration that starts removes no keys.
         self.advance_migration_if_no_claims(Timestamp::ZERO);
         Ok(Outcome::Done)
+    }
+
+    /// Checks that all keys can move to an external keystore.
+    fn check_keys_can_leave(&self) -> Result<(), Rejection> {
+        if !self.state.essential.is_empty() {
+            return Err(Rejection::Essential);
+        }
+        // An external keystore can only hold one version of each key.
+        if !self.state.multi_value_key_names().is_empty() {
+            return Err(Rejection::Rotated);
+        }
+        Ok(())
     }
 
     pub(crate) fn complete_migration(&mut self, id: RequestId) -> Result<Outcome, Rejection> {
@@ -127,6 +143,7 @@ impl Batch<'_> {
         }
     }
 
+    /// Switches to the new keystore if `cut_over` is set, and otherwise rolls the migration back.
     pub(crate) fn end_migration(
         &mut self,
         id: RequestId,
@@ -157,30 +174,33 @@ impl Batch<'_> {
             return;
         }
 
-        let into_cluster = match migration.step {
-            MigrationStep::Starting => {
-                return self.set_step(migration, MigrationStep::Copying);
+        match migration.step {
+            MigrationStep::Starting => self.set_step(migration, MigrationStep::Copying),
+            MigrationStep::Copying | MigrationStep::Complete => {}
+            MigrationStep::CuttingOver if migration.into_cluster => {
+                self.set_key_location(KeyLocation::InCluster);
             }
-            MigrationStep::Copying | MigrationStep::Complete => return,
-            MigrationStep::CuttingOver => migration.into_cluster,
-            MigrationStep::RollingBack => !migration.into_cluster,
-        };
-
-        if into_cluster {
-            self.set_key_location(KeyLocation::InCluster);
-        } else {
-            // A migration into the cluster that is rolled back leaves only copies, which need not
-            // be kept.
-            if !migration.into_cluster && self.state.level() >= KEPT_AFTER_MIGRATION_LEVEL {
-                self.keep_all_keys_as_removed(now, KEPT_AFTER_MIGRATION_HOURS);
+            MigrationStep::CuttingOver => {
+                if self.state.level() >= KEPT_AFTER_MIGRATION_LEVEL {
+                    self.keep_all_keys_as_removed(now, KEPT_AFTER_MIGRATION_HOURS);
+                }
+                self.switch_to_external_keystore();
             }
-
-            self.clear::<KeyRecord>();
-            self.clear::<KeySettings>();
-            self.clear::<LastUse>();
-            self.drop_all_orphaned_attributes();
-            self.set_key_location(KeyLocation::Elsewhere);
+            // The cluster has only copies of the keys, which need not be kept.
+            MigrationStep::RollingBack if migration.into_cluster => {
+                self.switch_to_external_keystore();
+            }
+            MigrationStep::RollingBack => self.set_key_location(KeyLocation::InCluster),
         }
+    }
+
+    /// Drops the cluster's current keys, and records that the external keystore has the keys.
+    fn switch_to_external_keystore(&mut self) {
+        self.clear::<KeyRecord>();
+        self.clear::<KeySettings>();
+        self.clear::<LastUse>();
+        self.drop_all_orphaned_attributes();
+        self.set_key_location(KeyLocation::Elsewhere);
     }
 
     fn migration(&self, id: RequestId) -> Result<Migration, Rejection> {

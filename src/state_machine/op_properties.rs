@@ -65,6 +65,9 @@ impl Op {
     /// Returns the name of the key that this operation creates for the client's request `id`, or
     /// `None` if it creates none.
     pub fn key_created_by(&self, id: RequestId) -> Option<&str> {
+        // A merge normally adds existing keys, which keep their request IDs. It creates a key if
+        // the key is from Vault or of a kind that only the cluster stores, and has this request's
+        // ID.
         let is_import = |key: &MergedKey| {
             let key = key.key();
             (key.is_imported() || key.needs_cluster()) && key.request_id == id
@@ -375,33 +378,32 @@ impl Op {
 
     /// Returns all ciphertexts in this operation that are encrypted with a root key.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+        // Operations hold their ciphertexts in four shapes. Each operation sets at most one of
+        // these variables, and the others stay empty.
+        let mut single: Option<&Sealed> = None;
+        let mut versions: &[SealedVersion] = &[];
+        let mut versions_by_key: &[(RequestId, Vec<SealedVersion>)] = &[];
         let mut merged: &[MergedKey] = &[];
-        let mut moved: &[(RequestId, Vec<SealedVersion>)] = &[];
-        let (versions, single): (&[SealedVersion], Option<&Sealed>) = match self {
-            Self::MergeKeys { keys, .. } => {
-                merged = keys;
-                (&[], None)
-            }
-            Self::RestoreKeyGroupAs { sealed, .. } => {
-                moved = sealed;
-                (&[], None)
-            }
-            Self::CreateKey { record, .. }
-            | Self::CreateCopy { record, .. }
-            | Self::LoadKey { record, .. } => (&record.versions, None),
+
+        match self {
             Self::Reseal { sealed, .. }
             | Self::ResealClaim { sealed, .. }
-            | Self::ResealRemoved { sealed, .. } => (&[], Some(sealed)),
-            Self::RestoreKeyAs { sealed, .. } => (sealed, None),
+            | Self::ResealRemoved { sealed, .. } => single = Some(sealed),
             Self::PurgeVersion { first, .. } | Self::PurgeAddedVersion { first, .. } => {
-                (&[], first.as_ref())
+                single = first.as_ref();
             }
-            Self::AcquireClaim { claim_record, .. } => (&[], claim_record.sealed()),
-            Self::LoadRemovedKey { deleted, .. } => (&deleted.key.versions, None),
+            Self::AcquireClaim { claim_record, .. } => single = claim_record.sealed(),
             Self::AddVersion { record, .. }
             | Self::MergeVersion { record, .. }
             | Self::LoadVersion { record, .. }
-            | Self::LoadRemovedVersion { record, .. } => (&[], Some(&record.sealed)),
+            | Self::LoadRemovedVersion { record, .. } => single = Some(&record.sealed),
+            Self::CreateKey { record, .. }
+            | Self::CreateCopy { record, .. }
+            | Self::LoadKey { record, .. } => versions = &record.versions,
+            Self::RestoreKeyAs { sealed, .. } => versions = sealed,
+            Self::LoadRemovedKey { deleted, .. } => versions = &deleted.key.versions,
+            Self::RestoreKeyGroupAs { sealed, .. } => versions_by_key = sealed,
+            Self::MergeKeys { keys, .. } => merged = keys,
             Self::Bootstrap { .. }
             | Self::DeleteKey { .. }
             | Self::PutPolicy { .. }
@@ -450,15 +452,15 @@ impl Op {
             | Self::AddAdmin { .. }
             | Self::RemoveAdmin { .. }
             | Self::EraseDeletedKeys
-            | Self::PassHour { .. } => (&[], None),
+            | Self::PassHour { .. } => {}
             #[cfg(debug_assertions)]
-            Self::Note { .. } => (&[], None),
-        };
+            Self::Note { .. } => {}
+        }
 
         // An erased version has an empty ciphertext.
         versions
             .iter()
-            .chain(moved.iter().flat_map(|(_, versions)| versions))
+            .chain(versions_by_key.iter().flat_map(|(_, versions)| versions))
             .map(|version| &version.sealed)
             .chain(single)
             .chain(merged.iter().flat_map(MergedKey::sealed))
@@ -467,95 +469,102 @@ impl Op {
 
     /// Estimates the encoded size in bytes of a proposal with this operation.
     pub fn size_hint(&self) -> usize {
+        // Allowance for names, IDs and other small fields that are not measured. Every proposal
+        // gets it once, and the arms below add it again for parts that they leave out.
         const FIXED: usize = 128;
-        FIXED
-            + match self {
-                Self::CreateKey { name, record }
-                | Self::CreateCopy { name, record, .. }
-                | Self::LoadKey { name, record, .. } => {
-                    name.len() + record.kind.to_string().len() + record.sealed_bytes()
-                }
-                Self::PutPolicy { name, policy } | Self::LoadPolicy { name, policy, .. } => {
-                    let patterns = policy.allow.iter().chain(&policy.deny);
-                    name.len() + patterns.map(|pattern| pattern.len() + 4).sum::<usize>()
-                }
-                Self::Reseal { name, sealed, .. }
-                | Self::ResealClaim { name, sealed, .. }
-                | Self::ResealRemoved { name, sealed, .. } => name.len() + sealed.len(),
-                Self::LoadRemovedKey { deleted, .. } => FIXED + deleted.key.sealed_bytes(),
-                Self::RestoreKeyAs { sealed, .. } => {
-                    let sealed = sealed.iter().map(|version| version.sealed.len() + 4);
-                    FIXED + sealed.sum::<usize>()
-                }
-                Self::PurgeVersion { first, .. } | Self::PurgeAddedVersion { first, .. } => {
-                    FIXED + first.as_ref().map_or(0, |sealed| sealed.len())
-                }
-                Self::NoteUses { uses } => uses.iter().map(|key_use| key_use.name.len() + 8).sum(),
-                Self::AcquireClaim { name, claim_record } => {
-                    name.len() + claim_record.sealed().map_or(0, |sealed| sealed.len())
-                }
-                Self::AddVersion { name, record, .. }
-                | Self::MergeVersion { name, record, .. }
-                | Self::LoadVersion { name, record, .. }
-                | Self::LoadRemovedVersion { name, record, .. } => name.len() + record.sealed.len(),
-                Self::MergeKeys { keys, .. } => {
-                    // Erased versions take space too.
-                    keys.iter()
-                        .flat_map(MergedKey::sealed)
-                        .map(|sealed| FIXED + sealed.len())
-                        .sum()
-                }
-                Self::RestoreKeyGroupAs { .. } => {
-                    self.sealed().map(|sealed| FIXED + sealed.len()).sum()
-                }
-                Self::BeginRestore { roots, .. } => roots.len() * 48,
-                Self::Bootstrap { .. }
-                | Self::DeleteKey { .. }
-                | Self::DeletePolicy { .. }
-                | Self::AssignIdentity { .. }
-                | Self::LoadIdentity { .. }
-                | Self::DeleteIdentity { .. }
-                | Self::BeginRootRotation { .. }
-                | Self::EndRootRotation { .. }
-                | Self::ReleaseClaim { .. }
-                | Self::TakeOverClaim { .. }
-                | Self::BeginMigration { .. }
-                | Self::CompleteMigration { .. }
-                | Self::EndMigration { .. }
-                | Self::DeleteCopy { .. }
-                | Self::RaiseLevel { .. }
-                | Self::Exclude { .. }
-                | Self::UseVersion { .. }
-                | Self::LoadSettings { .. }
-                | Self::LoadHours { .. }
-                | Self::RemoveKey { .. }
-                | Self::RestoreKey { .. }
-                | Self::AddRemovedKey { .. }
-                | Self::PurgeKey { .. }
-                | Self::ChangeSetting { .. }
-                | Self::ChangeVersion { .. }
-                | Self::PassHour { .. }
-                | Self::RemoveKeyRestorably { .. }
-                | Self::RestoreAddedVersion { .. }
-                | Self::CutOver { .. }
-                | Self::RemoveCopy { .. }
-                | Self::RestoreKeyDisabled { .. }
-                | Self::ConfirmMemberStopped { .. }
-                | Self::CompleteDeletion { .. }
-                | Self::ExpireMember { .. }
-                | Self::ChangeEssentialKey { .. }
-                | Self::ChangeSites { .. }
-                | Self::AddAdmin { .. }
-                | Self::RemoveAdmin { .. }
-                | Self::EraseDeletedKeys
-                | Self::EndRestore { .. } => FIXED,
-                Self::PutMember { record } => record.name.len() + record.address.len(),
-                Self::EditKey { edit, .. } => FIXED + edit.bytes(),
-                Self::ChangeAlias { alias, .. } => FIXED + alias.len(),
-                Self::LoadAttributes { attributes, .. }
-                | Self::MergeAttributes { attributes, .. } => FIXED + attributes.bytes(),
-                #[cfg(debug_assertions)]
-                Self::Note { text } => FIXED + text.len(),
+        // Allowance for the encoding of one root key.
+        const ROOT_KEY_BYTES: usize = 48;
+
+        // The numbers 4 and 8 allow for the length prefix and the integers of one list item.
+        let content_bytes: usize = match self {
+            Self::CreateKey { name, record }
+            | Self::CreateCopy { name, record, .. }
+            | Self::LoadKey { name, record, .. } => {
+                name.len() + record.kind.to_string().len() + record.sealed_bytes()
             }
+            Self::PutPolicy { name, policy } | Self::LoadPolicy { name, policy, .. } => {
+                let patterns = policy.allow.iter().chain(&policy.deny);
+                name.len() + patterns.map(|pattern| pattern.len() + 4).sum::<usize>()
+            }
+            Self::Reseal { name, sealed, .. }
+            | Self::ResealClaim { name, sealed, .. }
+            | Self::ResealRemoved { name, sealed, .. } => name.len() + sealed.len(),
+            Self::LoadRemovedKey { deleted, .. } => FIXED + deleted.key.sealed_bytes(),
+            Self::RestoreKeyAs { sealed, .. } => {
+                let sealed = sealed.iter().map(|version| version.sealed.len() + 4);
+                FIXED + sealed.sum::<usize>()
+            }
+            Self::PurgeVersion { first, .. } | Self::PurgeAddedVersion { first, .. } => {
+                FIXED + first.as_ref().map_or(0, |sealed| sealed.len())
+            }
+            Self::NoteUses { uses } => uses.iter().map(|key_use| key_use.name.len() + 8).sum(),
+            Self::AcquireClaim { name, claim_record } => {
+                name.len() + claim_record.sealed().map_or(0, |sealed| sealed.len())
+            }
+            Self::AddVersion { name, record, .. }
+            | Self::MergeVersion { name, record, .. }
+            | Self::LoadVersion { name, record, .. }
+            | Self::LoadRemovedVersion { name, record, .. } => name.len() + record.sealed.len(),
+            Self::MergeKeys { keys, .. } => {
+                // Erased versions take space too.
+                keys.iter()
+                    .flat_map(MergedKey::sealed)
+                    .map(|sealed| FIXED + sealed.len())
+                    .sum()
+            }
+            Self::RestoreKeyGroupAs { .. } => {
+                self.sealed().map(|sealed| FIXED + sealed.len()).sum()
+            }
+            Self::BeginRestore { roots, .. } => roots.len() * ROOT_KEY_BYTES,
+            Self::Bootstrap { .. }
+            | Self::DeleteKey { .. }
+            | Self::DeletePolicy { .. }
+            | Self::AssignIdentity { .. }
+            | Self::LoadIdentity { .. }
+            | Self::DeleteIdentity { .. }
+            | Self::BeginRootRotation { .. }
+            | Self::EndRootRotation { .. }
+            | Self::ReleaseClaim { .. }
+            | Self::TakeOverClaim { .. }
+            | Self::BeginMigration { .. }
+            | Self::CompleteMigration { .. }
+            | Self::EndMigration { .. }
+            | Self::DeleteCopy { .. }
+            | Self::RaiseLevel { .. }
+            | Self::Exclude { .. }
+            | Self::UseVersion { .. }
+            | Self::LoadSettings { .. }
+            | Self::LoadHours { .. }
+            | Self::RemoveKey { .. }
+            | Self::RestoreKey { .. }
+            | Self::AddRemovedKey { .. }
+            | Self::PurgeKey { .. }
+            | Self::ChangeSetting { .. }
+            | Self::ChangeVersion { .. }
+            | Self::PassHour { .. }
+            | Self::RemoveKeyRestorably { .. }
+            | Self::RestoreAddedVersion { .. }
+            | Self::CutOver { .. }
+            | Self::RemoveCopy { .. }
+            | Self::RestoreKeyDisabled { .. }
+            | Self::ConfirmMemberStopped { .. }
+            | Self::CompleteDeletion { .. }
+            | Self::ExpireMember { .. }
+            | Self::ChangeEssentialKey { .. }
+            | Self::ChangeSites { .. }
+            | Self::AddAdmin { .. }
+            | Self::RemoveAdmin { .. }
+            | Self::EraseDeletedKeys
+            | Self::EndRestore { .. } => FIXED,
+            Self::PutMember { record } => record.name.len() + record.address.len(),
+            Self::EditKey { edit, .. } => FIXED + edit.bytes(),
+            Self::ChangeAlias { alias, .. } => FIXED + alias.len(),
+            Self::LoadAttributes { attributes, .. } | Self::MergeAttributes { attributes, .. } => {
+                FIXED + attributes.bytes()
+            }
+            #[cfg(debug_assertions)]
+            Self::Note { text } => FIXED + text.len(),
+        };
+        FIXED + content_bytes
     }
 }

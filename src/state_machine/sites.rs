@@ -1,4 +1,9 @@
 //! The sites of the members, and the state of a move of the voters from one site to another.
+//!
+//! A site is a group of members in one location. If the site with the voters is lost, the learners
+//! of another site *take over*: they exclude the lost members and become the voters. They may lack
+//! the newest keys, so the operator then *merges* the keys of the lost site into the cluster, and
+//! ends the takeover. Until then, operations that could conflict with those keys are rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +33,8 @@ static NO_SITES: Sites = Sites {
 pub struct Sites {
     /// The setting `cluster.site` of each member that has one.
     pub labels: BTreeMap<u64, String>,
-    /// Members that stay learners if an interrupted membership change takes their vote. Other
-    /// voters are removed.
+    /// Members that are to stay in the cluster as learners when they lose their vote. If a
+    /// membership change is interrupted, this tells them apart from voters that were to be removed.
     pub demoted: BTreeSet<u64>,
     /// Learners that the leader promotes once they are ready, because their site has taken over, or
     /// because they replace a voter.
@@ -133,6 +138,8 @@ impl Batch<'_> {
                 sites.future_voters = future_voters.clone();
                 sites.demoted.clear();
                 if self.state.key_location() == KeyLocation::InCluster {
+                    // Add to the names of an earlier takeover that hasn't ended, without
+                    // duplicates.
                     let names = sites.takeover.get_or_insert_default();
                     names.retain(|name| !excluded.contains(name));
                     names.extend_from_slice(excluded);
@@ -148,7 +155,7 @@ impl Batch<'_> {
     }
 
     /// Rejects operations that conflict with the keys that a merge may still add after a takeover.
-    /// A merge uses other operations.
+    /// The operations of the merge itself pass.
     pub(crate) fn check_takeover(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         if !self.state.awaits_merge() {
             return Ok(());
@@ -156,12 +163,14 @@ impl Batch<'_> {
 
         let is_unknown = |name: &str| self.state.key(name).is_none();
         let must_wait = match op {
+            // Exception to the next arm: the cluster has a removed key that it can restore.
             Op::RestoreKey { name, .. } | Op::RestoreKeyDisabled { name, .. }
                 if self.state.level() >= TAKEOVER_RESTORES_LEVEL
                     && self.state.removed_keys_of(name).next().is_some() =>
             {
                 false
             }
+            // The lost site may have a key or a version that this cluster doesn't know.
             Op::DeleteKey { name }
             | Op::RemoveKey { name, .. }
             | Op::RemoveKeyRestorably { name, .. }
@@ -172,11 +181,13 @@ impl Batch<'_> {
             Op::ChangeVersion { name, number, .. } | Op::PurgeVersion { name, number, .. } => {
                 self.state.stage(name, *number).is_none()
             }
-            // The data of the excluded members needs the current root key, and a cluster that
-            // stores its keys itself.
+            // The lost site may have used the next version number. Merging its data also needs the
+            // current root key, and a cluster that stores its keys itself.
             Op::AddVersion { .. } | Op::BeginRootRotation { .. } | Op::BeginMigration { .. } => {
                 true
             }
+            // The lost site may have a key with the new name. `MergeKeys` waits only if a client
+            // uses it to create a key.
             Op::CreateKey { .. } | Op::MergeKeys { .. } => {
                 op.key_created_by(id).is_some_and(is_unknown)
             }
@@ -272,11 +283,14 @@ mod tests {
             future_voters: BTreeSet::new(),
         };
         apply_ops(&mut state, [change(takeover)]);
+
         let name = "unknown".to_owned();
         let blocked_ops = [new_key("new"), new_version(key, 3), Op::DeleteKey { name }];
         for outcome in apply_ops(&mut state, blocked_ops.clone()) {
             assert_eq!(outcome, Outcome::Rejected(Rejection::AwaitsMerge));
         }
+
+        // A name that the cluster knows gets its usual rejection, and a merge passes.
         let record = state.key("key").expect("a key").clone();
         let merge = Op::MergeKeys {
             name: "merged".to_owned(),

@@ -199,6 +199,7 @@ impl State {
     /// Returns whether a key was deleted, given the ID of the request that created it. Only recent
     /// deletions are remembered.
     pub fn has_deleted(&self, creation_request: RequestId) -> bool {
+        // The outcome of a successful creation is stored only when its key is deleted.
         let name = StoredRequestOutcome::name(creation_request);
         self.answers.contains_key(&name) && !self.has_rejected(creation_request)
     }
@@ -287,8 +288,8 @@ impl State {
         self.versions.size() + self.settings.size() + self.deleted.size() > 0
     }
 
-    /// Returns the feature level that a node needs to use the first versions of all current and
-    /// removed keys, and the policies for them. Reads all keys.
+    /// Returns the feature level that a node needs for the kinds of all current and removed keys
+    /// (such as signing keys and KV secrets), and for all policies. Reads all keys.
     pub(crate) fn level_of_key_types(&self) -> Level {
         let removed = self.deleted.values().map(|deleted| &deleted.key);
         self.keys

@@ -90,7 +90,8 @@ impl State {
             .removed_versions_from("")
             .map(|(name, key, _, version)| ((name, Some(key)), version));
 
-        // The versions of a key are adjacent.
+        // Each item is a key and one of its versions. The key is identified by its name and, if it
+        // is removed, by its ID. The versions of a key are adjacent, so one running sum is enough.
         let mut previous = None;
         let mut sum = 0;
         let mut largest = 0;

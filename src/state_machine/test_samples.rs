@@ -1,5 +1,9 @@
 //! Sample records and proposals for the state machine's tests. The value ranges are small, so that
 //! generated operations often collide.
+//!
+//! In the sample records, `epoch` is the epoch of the root key that seems to have encrypted the
+//! record, and `filling` is the byte that fills the dummy ciphertext. Records with different
+//! fillings differ. In a `prop_oneof!`, the number before `=>` is the weight of that choice.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,6 +30,10 @@ pub(crate) const TIME: Timestamp = Timestamp {
     nanos: 123_456_789,
 };
 
+/// Generated ID that `link_to_earlier` leaves unchanged, so that some operations refer to the wrong
+/// proposal. It is the lowest generated ID.
+const UNLINKED_ID: RequestId = 1;
+
 /// Returns a 60-byte dummy ciphertext.
 pub(crate) fn sealed(epoch: Epoch, filling: u8) -> Sealed {
     sealed_bytes(epoch, filling, 60)
@@ -33,6 +41,7 @@ pub(crate) fn sealed(epoch: Epoch, filling: u8) -> Sealed {
 
 /// Returns a dummy ciphertext of `length` bytes.
 pub(crate) fn sealed_bytes(epoch: Epoch, filling: u8, length: usize) -> Sealed {
+    // A ciphertext starts with the format version and the epoch.
     let mut bytes = vec![1];
     bytes.extend_from_slice(&epoch.to_be_bytes());
     bytes.resize(length, filling);
@@ -206,63 +215,65 @@ pub(crate) fn put_claim(state: &mut State, name: &str, claim: &ClaimRecord) {
 /// Generates a sequence of proposals that usually starts by bootstrapping the cluster. Every
 /// request has its own ID, and some requests are repeated later.
 pub(crate) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
+    // A step is a new operation or, in one of five cases, the repetition of an earlier proposal.
     let repetition = prop::option::weighted(0.2, any::<prop::sample::Index>());
     let steps = prop::collection::vec((op(), repetition), 0..60);
-    let bootstrap = prop::option::weighted(0.95, any::<bool>());
+    // Whether the cluster has an external keystore, or `None` if it is not bootstrapped.
+    let keys_elsewhere = prop::option::weighted(0.95, any::<bool>());
     let raises_level = prop::bool::weighted(0.9);
-    (bootstrap, raises_level, steps).prop_map(|(bootstrapped, raises_level, ops)| {
+
+    (keys_elsewhere, raises_level, steps).prop_map(|(keys_elsewhere, raises_level, steps)| {
         let mut proposals = Vec::new();
-        proposals.extend(bootstrapped.map(bootstrap_proposal_with));
+        proposals.extend(keys_elsewhere.map(bootstrap_proposal_with));
         proposals.extend(raises_level.then(raise_level_proposal));
-        for (request_id, (mut op, repetition)) in (1..).zip(ops) {
-            let earlier = repetition.filter(|_| !proposals.is_empty());
-            if let Some(earlier) = earlier {
+
+        for (request_id, (mut op, repetition)) in (1..).zip(steps) {
+            if let Some(earlier) = repetition
+                && !proposals.is_empty()
+            {
                 proposals.push(earlier.get(&proposals).clone());
-                continue;
+            } else {
+                link_to_earlier(&mut op, &proposals);
+                proposals.push(proposal(request_id, op));
             }
-            link_to_earlier(&mut op, &proposals);
-            proposals.push(proposal(request_id, op));
         }
         proposals
     })
 }
 
-/// Rewrites the IDs in `op` so that they usually refer to an earlier proposal: the latest matching
-/// lock, migration or key creation. The ID 1 is left unchanged, so that some operations refer to
-/// the wrong proposal.
+/// Rewrites the random ID in `op`, so that it refers to the latest matching proposal in `earlier`:
+/// the start of a migration, the creation of the key, or the claim (lock) on the key name.
 fn link_to_earlier(op: &mut Op, earlier: &[Proposal]) {
-    if let Op::CompleteMigration { id } | Op::EndMigration { id, .. } = op {
-        let is_begin = |proposal: &&Proposal| matches!(proposal.op, Op::BeginMigration { .. });
-        if let (Some(beginning), 2..) = (earlier.iter().rfind(is_begin), *id) {
-            *id = beginning.request_id;
+    match op {
+        Op::CompleteMigration { id } | Op::EndMigration { id, .. } => {
+            link_to_latest(id, earlier, |op| matches!(op, Op::BeginMigration { .. }));
         }
-        return;
+        Op::AddVersion { name, key, .. } | Op::UseVersion { name, key, .. } => {
+            link_to_latest(key, earlier, |op| match op {
+                Op::CreateKey { name: created, .. } => *created == *name,
+                _ => false,
+            });
+        }
+        Op::ReleaseClaim { name, holder }
+        | Op::TakeOverClaim { name, holder }
+        | Op::CreateCopy { name, holder, .. }
+        | Op::DeleteCopy { name, holder } => {
+            link_to_latest(holder, earlier, |op| match op {
+                Op::AcquireClaim { name: claimed, .. }
+                | Op::TakeOverClaim { name: claimed, .. } => *claimed == *name,
+                _ => false,
+            });
+        }
+        _ => {}
     }
-    if let Op::AddVersion { name, key, .. } | Op::UseVersion { name, key, .. } = op {
-        let creates = |proposal: &&Proposal| match &proposal.op {
-            Op::CreateKey { name: created, .. } => created == name,
-            _ => false,
-        };
-        if let (Some(created), 2..) = (earlier.iter().rfind(creates), *key) {
-            *key = created.request_id;
-        }
-        return;
-    }
-    let (Op::ReleaseClaim { name, holder }
-    | Op::TakeOverClaim { name, holder }
-    | Op::CreateCopy { name, holder, .. }
-    | Op::DeleteCopy { name, holder }) = op
-    else {
-        return;
-    };
-    let claim = earlier.iter().rfind(|proposal| match &proposal.op {
-        Op::AcquireClaim { name: claimed, .. } | Op::TakeOverClaim { name: claimed, .. } => {
-            claimed == name
-        }
-        _ => false,
-    });
-    if let (Some(claim), 2..) = (claim, *holder) {
-        *holder = claim.request_id;
+}
+
+/// Sets `id` to the request ID of the latest proposal whose operation matches, if there is one.
+fn link_to_latest(id: &mut RequestId, earlier: &[Proposal], is_match: impl Fn(&Op) -> bool) {
+    if *id > UNLINKED_ID
+        && let Some(latest) = earlier.iter().rfind(|proposal| is_match(&proposal.op))
+    {
+        *id = latest.request_id;
     }
 }
 
@@ -285,7 +296,9 @@ fn name() -> impl Strategy<Value = String> {
 fn some_sealed() -> impl Strategy<Value = Sealed> {
     prop_oneof![
         20 => (1..4_u32, 0..2_u8).prop_map(|(epoch, filling)| sealed(epoch, filling)),
+        // Not a valid ciphertext.
         1 => Just(Sealed::from(vec![1, 2, 3])),
+        // Too large for a record.
         1 => Just(sealed_bytes(1, 0, 20_000)),
     ]
 }

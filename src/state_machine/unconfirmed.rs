@@ -81,7 +81,8 @@ impl UnconfirmedState {
         !self.withdrawn.contains(&RecordId::new(kind, name))
     }
 
-    /// Returns what the change of the record `id` has removed or restricted, if anything.
+    /// Returns the ID to add to `withdrawn` after the record `id` has changed, or `None` if the
+    /// change removes and restricts nothing.
     fn withdrawal(&self, id: &RecordId) -> Option<RecordId> {
         let before = &self.applied;
         let after = &self.later;
@@ -101,20 +102,28 @@ impl UnconfirmedState {
                 let mark = after.essential_mark(name);
                 mark.is_some_and(|mark| mark.ended_by.is_none())
             }
+            // A change to any part of a key withdraws the key as a whole.
             _ => {
-                let name = id.key_name()?;
-                let key = match parse_name(name) {
-                    // A new AWS secret record invalidates the earlier secrets that are derived from
-                    // its key.
-                    Some((clients_key, _)) if before.key(name).is_none() => clients_key,
-                    _ if self.is_restricted(name) => name,
-                    _ => return None,
-                };
+                let key = self.withdrawn_key(id.key_name()?)?;
                 return Some(RecordId::new(RecordKind::Key, key));
             }
         };
 
         (!is_kept).then(|| id.clone())
+    }
+
+    /// Returns the name of the key that must not be used after a record of the key `changed` has
+    /// changed, or `None` if all keys stay usable.
+    fn withdrawn_key<'a>(&self, changed: &'a str) -> Option<&'a str> {
+        // The secrets of AWS KMS clients are derived from a key, the clients key. They are replaced
+        // by creating another key with a special name, which makes the earlier secrets invalid.
+        if let Some((clients_key, _)) = parse_name(changed)
+            && self.applied.key(changed).is_none()
+        {
+            return Some(clients_key);
+        }
+
+        self.is_restricted(changed).then_some(changed)
     }
 
     /// Returns whether the key `name` of the applied state, or one of its versions, is disabled or
@@ -126,12 +135,19 @@ impl UnconfirmedState {
             return false;
         };
 
+        let is_same_key = after
+            .key(name)
+            .is_some_and(|later| later.request_id == key.request_id);
+        let became_disabled =
+            after.settings(name).is_disabled && !before.settings(name).is_disabled;
+        if !is_same_key || became_disabled {
+            return true;
+        }
+
         let decrypts = |stage| matches!(stage, VersionStage::Added | VersionStage::Used);
-        after.key(name).map(|key| key.request_id) != Some(key.request_id)
-            || (after.settings(name).is_disabled && !before.settings(name).is_disabled)
-            || after.version_records_of(name).any(|(number, version)| {
-                !decrypts(version.stage) && before.stage(name, number).is_some_and(decrypts)
-            })
+        after.version_records_of(name).any(|(number, version)| {
+            !decrypts(version.stage) && before.stage(name, number).is_some_and(decrypts)
+        })
     }
 }
 
@@ -188,7 +204,9 @@ mod tests {
             (vec![], true),
             (vec![new_key("other"), new_version(key, 3)], true),
             (vec![setting(SettingChange::RotateEvery(9))], true),
+            // The name belongs to another key afterwards.
             (vec![Op::DeleteKey { name: name() }, new_key("key")], false),
+            // The second entry may be uncommitted, so it doesn't undo the first.
             (
                 [SettingChange::Disable, SettingChange::Enable]
                     .map(setting)
@@ -196,6 +214,7 @@ mod tests {
                 false,
             ),
             (vec![disable_version], false),
+            // The AWS secrets that are derived from the key are replaced.
             (vec![new_key(&name_of("key", 1))], false),
         ] {
             let state = unconfirmed(&applied, &unapplied);
@@ -219,6 +238,7 @@ mod tests {
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         };
+        // `allow` and `deny` are lists of rules, separated by spaces.
         let policy = |name: &str, allow, deny| Op::PutPolicy {
             name: name.to_owned(),
             policy: PolicyRecord {

@@ -1,5 +1,9 @@
 //! Records when key versions were last used. The resolution is one hour, so one write covers many
 //! uses.
+//!
+//! A missing record proves that a key is unused only for the time in which the cluster saw all of
+//! its uses. Each key therefore has one more record, which says when that time began. It is stored
+//! like a use of the pseudo version [`RECORDING_START`].
 
 use std::ops::Bound;
 
@@ -84,7 +88,7 @@ impl State {
 impl Batch<'_> {
     pub(crate) fn record_uses(&mut self, uses: &[KeyUse]) -> Result<Outcome, Rejection> {
         for key_use in uses {
-            let exists = match key_use.number {
+            let is_recordable = match key_use.number {
                 FIRST_VERSION => self.state.key(&key_use.name).is_some(),
                 RECORDING_START => self.state.needs_recording_start(&key_use.name),
                 number => self.state.version(&key_use.name, number).is_some(),
@@ -92,8 +96,9 @@ impl Batch<'_> {
             let recorded = self.state.last_use(&key_use.name, key_use.number);
             let last = recorded.map_or(key_use.last, |recorded| recorded.merged_with(key_use.last));
 
-            // Skip a version that was deleted after its use.
-            if exists && recorded != Some(last) {
+            // Skip a version that was deleted after its use, a start of the recording that isn't
+            // needed, and a report that changes nothing.
+            if is_recordable && recorded != Some(last) {
                 self.put(&version_id(&key_use.name, key_use.number), last)?;
             }
         }
@@ -115,15 +120,17 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Removes the [`RECORDING_START`] of the keys that may have had unrecorded uses, as the
-    /// successful `op` shows.
+    /// Called after `op` has succeeded. Removes the [`RECORDING_START`] of each key that may have
+    /// had uses that this cluster didn't record, so that its recording starts again.
     pub(crate) fn restart_use_recording(&mut self, op: &Op) {
         match op {
+            // The excluded nodes may have served any key.
             Op::Exclude { .. } => {
                 for name in self.state.keys.clone().keys() {
                     self.remove_recording_start(name);
                 }
             }
+            // The key gets material that comes without records of its uses.
             Op::MergeKeys { name, .. }
             | Op::MergeVersion { name, .. }
             | Op::AddRemovedKey { name, .. } => self.remove_recording_start(name),

@@ -9,6 +9,10 @@
 //!
 //! The first version is stored in the key's record. It has a version record only while it is
 //! disabled, removed or erased, and that record holds only its stage.
+//!
+//! A KV secret is stored like a key, with one version for each of its values. A parameter
+//! `key: RequestId` is the ID of the request that created the key, which tells it apart from other
+//! keys that had the same name.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -146,9 +150,9 @@ impl State {
 
     /// Returns the next version number for the key `name`, or `None` if there is no such key.
     ///
-    /// The number also exceeds the version numbers of any removed keys that are part of this key.
-    /// Otherwise a node that lacks the new version would use a removed key's version with the same
-    /// number.
+    /// A removed key can be added to the current key of the same name, which then also decrypts its
+    /// ciphertexts. The number exceeds the version numbers of those added keys too. Otherwise a
+    /// node that lacks the new version would use an added key's version with the same number.
     pub fn next_version(&self, name: &str) -> Option<u32> {
         let key = self.key(name)?.request_id;
         let added = self
@@ -177,8 +181,9 @@ impl Batch<'_> {
         number: u32,
         record: &VersionRecord,
     ) -> Result<Outcome, Rejection> {
-        // The proposal was repeated after its response was lost. After a rejection, the proposer
-        // would write the value a second time.
+        // A write to a KV secret was repeated after its response was lost, and the secret has been
+        // removed since. Report success: after a rejection, the proposer would write the value a
+        // second time.
         if self
             .state
             .has_removed_secret_version(request_id, name, key, number)
@@ -272,57 +277,69 @@ impl Batch<'_> {
         self.check_key(name, key)?;
 
         let stage = self.state.stage(name, number).ok_or(Rejection::NotFound)?;
-        let stage = match (change, stage) {
-            (VersionChange::Restore, VersionStage::Erased) => return Err(Rejection::NotFound),
-            _ if StoredName::decode(name).is_secret() => {
-                match change.stage_of_secret(self.state, stage) {
-                    Some(stage) => stage,
-                    None => return Ok(Outcome::Done),
-                }
-            }
-            (_, VersionStage::Erased) => return Err(Rejection::NotFound),
-            (VersionChange::Disable, VersionStage::Added | VersionStage::Used) => {
-                if number == self.state.encrypting_version(name) {
-                    return Err(Rejection::Encrypts);
-                }
-                VersionStage::Disabled
-            }
-            // A version that has never been used for encryption must not become active here.
-            // Members that haven't applied this change would reject its ciphertexts.
-            (VersionChange::Enable, VersionStage::Disabled)
-                if number > self.state.encrypting_version(name) =>
-            {
-                VersionStage::Added
-            }
-            (VersionChange::Enable, VersionStage::Disabled) => VersionStage::Used,
-            (VersionChange::Remove(hours), VersionStage::Disabled) => {
-                self.check_not_essential(name)?;
-                let until = self.state.hour_after(hours);
-                VersionStage::Removed { until }
-            }
-            (VersionChange::Restore, VersionStage::Removed { .. }) => VersionStage::Disabled,
-            (VersionChange::Disable | VersionChange::Restore, VersionStage::Disabled)
-            | (VersionChange::Enable, VersionStage::Added | VersionStage::Used)
-            | (VersionChange::Remove(_), VersionStage::Removed { .. }) => return Ok(Outcome::Done),
-            (VersionChange::Restore, VersionStage::Added | VersionStage::Used) => {
-                return Err(Rejection::NotRemoved);
-            }
-            (
-                VersionChange::Remove(_) | VersionChange::Disable | VersionChange::Enable,
-                VersionStage::Added | VersionStage::Used | VersionStage::Removed { .. },
-            ) => return Err(Rejection::NotDisabled),
-        };
+        if change == VersionChange::Restore && stage == VersionStage::Erased {
+            return Err(Rejection::NotFound);
+        }
 
-        self.put_stage(name, number, stage)?;
+        let new_stage = if StoredName::decode(name).is_secret() {
+            change.stage_of_secret(self.state, stage)
+        } else {
+            self.stage_of_key_version(name, number, change, stage)?
+        };
+        if let Some(new_stage) = new_stage {
+            self.put_stage(name, number, new_stage)?;
+        }
         Ok(Outcome::Done)
     }
 
+    /// Returns the stage of a key's version after `change`, or `None` if it keeps its `stage`.
+    fn stage_of_key_version(
+        &self,
+        name: &str,
+        number: u32,
+        change: VersionChange,
+        stage: VersionStage,
+    ) -> Result<Option<VersionStage>, Rejection> {
+        use VersionChange::{Disable, Enable, Remove, Restore};
+        use VersionStage::{Added, Disabled, Erased, Removed, Used};
+
+        match (change, stage) {
+            (Disable, Added | Used) if number == self.state.encrypting_version(name) => {
+                Err(Rejection::Encrypts)
+            }
+            (Disable, Added | Used) | (Restore, Removed { .. }) => Ok(Some(Disabled)),
+            // A version that has never been used for encryption must not become active here.
+            // Members that haven't applied this change would reject its ciphertexts.
+            (Enable, Disabled) if number > self.state.encrypting_version(name) => Ok(Some(Added)),
+            (Enable, Disabled) => Ok(Some(Used)),
+            (Remove(hours), Disabled) => {
+                self.check_not_essential(name)?;
+                let until = self.state.hour_after(hours);
+                Ok(Some(Removed { until }))
+            }
+
+            // The change is already in effect.
+            (Disable | Restore, Disabled)
+            | (Enable, Added | Used)
+            | (Remove(_), Removed { .. }) => Ok(None),
+
+            (_, Erased) => Err(Rejection::NotFound),
+            (Restore, Added | Used) => Err(Rejection::NotRemoved),
+            (Remove(_), Added | Used) | (Disable | Enable, Removed { .. }) => {
+                Err(Rejection::NotDisabled)
+            }
+        }
+    }
+
+    /// Erases the key material of a removed version. `placeholder` replaces the material of a first
+    /// version. `wipes` is set for an explicit purge, which doesn't wait for the retention period
+    /// and makes all nodes clean their disks immediately.
     pub(crate) fn purge_version(
         &mut self,
         name: &str,
         key: RequestId,
         number: u32,
-        first: Option<&Sealed>,
+        placeholder: Option<&Sealed>,
         wipes: bool,
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, key)?;
@@ -333,7 +350,7 @@ impl Batch<'_> {
 
         if number == FIRST_VERSION {
             let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
-            self.replace_first_secret(&mut record, first)?;
+            self.replace_first_secret(&mut record, placeholder)?;
             self.put(name, record)?;
         }
 
@@ -414,14 +431,20 @@ impl Batch<'_> {
         number: u32,
         version: &VersionRecord,
     ) -> Result<(), Rejection> {
-        let has_no_secret = number == FIRST_VERSION || version.stage == VersionStage::Erased;
-        match (has_no_secret, version.sealed.is_empty()) {
-            (true, true) => Ok(()),
-            (true, false) => Err(Rejection::InvalidRecord),
-            (false, _) => self.check_sealed(&version.sealed),
+        let needs_secret = number != FIRST_VERSION && version.stage != VersionStage::Erased;
+        if needs_secret {
+            return self.check_sealed(&version.sealed);
+        }
+
+        if version.sealed.is_empty() {
+            Ok(())
+        } else {
+            Err(Rejection::InvalidRecord)
         }
     }
 
+    /// Replaces the ciphertext of a version, whose digest must be `expected`, with `sealed`: the
+    /// same material encrypted with the current root key.
     pub(crate) fn reseal_version(
         &mut self,
         name: &str,

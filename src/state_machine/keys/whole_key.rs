@@ -129,6 +129,7 @@ impl WholeKey {
             attributes,
         } = self;
 
+        // A removed key that was added to this key would need a value of its own.
         let is_added = |key: &RemovedKey| key.stage.added_to() == Some(record.request_id);
         versions.is_empty()
             && !record.needs_cluster()
@@ -267,6 +268,7 @@ impl Batch<'_> {
         let id = record.request_id;
         self.put(name, record)?;
         if let Some(attributes) = attributes {
+            // Attributes have the same record name for a current key as for a removed key.
             self.put(&removed_id(name, id), attributes)?;
         }
 

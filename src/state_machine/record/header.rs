@@ -11,6 +11,10 @@ use crate::command::{RequestId, RestoreId};
 use crate::level::Level;
 
 /// Singleton record with the cluster-wide metadata.
+///
+/// The fields with `#[serde(skip)]` are stored too. They were added after the first release, so
+/// [`Self::encode`] appends them to the other fields, and only if they are needed. Older releases
+/// can thus read a header that doesn't use them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Header {
     pub(crate) cluster_id: Option<ClusterId>,
@@ -78,12 +82,13 @@ impl Header {
         if erasure > 0 {
             return codec::encode_as(ERASURE_VERSION, &(self, extension(), erasure));
         }
-
-        match (self.level, self.hours, self.purges) {
-            (0, 0, 0) => codec::encode(self),
-            (level, 0, 0) => codec::encode_as(LEVEL_VERSION, &(self, level, &self.excluded)),
-            _ => codec::encode_as(HOURS_VERSION, &(self, extension())),
+        if self.hours > 0 || self.purges > 0 {
+            return codec::encode_as(HOURS_VERSION, &(self, extension()));
         }
+        if self.level > 0 {
+            return codec::encode_as(LEVEL_VERSION, &(self, self.level, &self.excluded));
+        }
+        codec::encode(self)
     }
 
     /// Decodes the output of [`Self::encode`].
@@ -92,7 +97,11 @@ impl Header {
             LEVEL_VERSION => {
                 let (header, level, excluded): (Self, _, _) =
                     codec::decode_as(LEVEL_VERSION, bytes)?;
-                Ok(header.with_extension((level, excluded, 0, 0)))
+                Ok(Self {
+                    level,
+                    excluded,
+                    ..header
+                })
             }
             HOURS_VERSION => {
                 let (header, extension): (Self, HeaderExtension) =

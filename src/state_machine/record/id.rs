@@ -182,24 +182,30 @@ mod tests {
         assert_eq!(id.to_bytes(), b"\x04my-key");
         assert_eq!(RecordId::new(RecordKind::Header, "").to_bytes(), [1]);
 
-        for bytes in [
-            b"".as_slice(),
-            b"\x00a",
-            b"\x0ca",
-            b"\x07a",
-            b"\x07a.00000000",
-            b"\x0aa.00000001",
-            b"\x0ba.00000000000000000000000000000001",
-            b"\x07a.0000000A",
-            b"\x07.00000002",
-            b"\x01a",
-            b"\x04",
-            b"\x04-",
-            b"\x04a b",
-            b"\x04\xff",
-        ] {
-            assert_eq!(RecordId::parse(bytes), None, "{bytes:?}");
+        // The first byte is the tag of the kind, see `RecordKind::tag`.
+        let invalid_ids: [(&str, &[u8]); 14] = [
+            ("no tag", b""),
+            ("unknown tag", b"\x00a"),
+            ("attributes without a request ID", b"\x0ca"),
+            ("version without a number", b"\x07a"),
+            ("version 0", b"\x07a.00000000"),
+            ("removed key with a short request ID", b"\x0aa.00000001"),
+            (
+                "removed version without a number",
+                b"\x0ba.00000000000000000000000000000001",
+            ),
+            ("version in upper case", b"\x07a.0000000A"),
+            ("version without a key name", b"\x07.00000002"),
+            ("header with a name", b"\x01a"),
+            ("key without a name", b"\x04"),
+            ("key named with a hyphen only", b"\x04-"),
+            ("key name with a space", b"\x04a b"),
+            ("key name that is not UTF-8", b"\x04\xff"),
+        ];
+        for (case, bytes) in invalid_ids {
+            assert_eq!(RecordId::parse(bytes), None, "{case}");
         }
+        // A key whose name is invalid and too long.
         assert_eq!(RecordId::parse(&[4; 300]), None);
 
         let version = RecordId::parse(b"\x07my-key.0000000a");
@@ -210,6 +216,8 @@ mod tests {
     }
 
     proptest! {
+        /// Each input is an index into `RecordKind::ALL`, a name, and a number that serves as the
+        /// version number and the request ID.
         #[test]
         fn ids_sort_as_their_bytes(
             a in (0..12_usize, "[a-b]{1,3}", 1..4_u32),

@@ -23,8 +23,10 @@ pub struct PolicyRecord {
     pub created_by: String,
 }
 
-/// Prefix of `created_by` in a policy whose rules for KV secrets are active. No identity starts
-/// with it, so a release without KV can't have stored it.
+/// Prefix of `created_by` in a policy whose rules for KV secrets are active.
+///
+/// This flag is stored in the text because the record can't get a new field. No identity starts
+/// with the prefix, so a policy from a release without KV secrets never has the flag.
 const GRANTS_SECRETS: &str = "kv:";
 
 impl PolicyRecord {
@@ -46,7 +48,8 @@ impl PolicyRecord {
         self.created_by.trim_start_matches(GRANTS_SECRETS)
     }
 
-    /// Returns the feature level that a node needs in order to protect the policy.
+    /// Returns the feature level that a node needs for this policy. Only admins may grant access to
+    /// KV secrets, but an older node would let other clients assign such a policy.
     pub(crate) fn level(&self) -> Level {
         if self.grants_secrets() {
             SECRETS_LEVEL

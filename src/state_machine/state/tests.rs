@@ -62,20 +62,32 @@ fn an_invalid_record_is_rejected_and_changes_nothing() {
     let before = state.clone();
     let (_, value) = before.records().last().expect("a key");
     let mut load_error = |id: &[u8], value: &[u8]| state.load(id, value).expect_err("an error");
+
+    // An encoded ID is one byte for the kind of the record, followed by its name.
+    let unknown_kind_id = b"\xffa";
+    let header_id = b"\x01";
+    let key_id = b"\x04b";
+
     assert!(matches!(
-        load_error(b"\xffa", &value),
+        load_error(unknown_kind_id, &value),
         CodecError::UnknownRecord(2)
     ));
-    load_error(b"\x01", &value);
+
+    // The value is a key, not a header.
+    load_error(header_id, &value);
+
+    let truncated = &value[..9];
     assert!(matches!(
-        load_error(b"\x04b", &value[..9]),
+        load_error(key_id, truncated),
         CodecError::Decode(_)
     ));
+
     let large = vec![1; RECORD_BYTES_MAX + 1];
     assert!(matches!(
-        load_error(b"\x04b", &large),
+        load_error(key_id, &large),
         CodecError::TooLarge { .. }
     ));
+
     assert_eq!(state, before);
 }
 
