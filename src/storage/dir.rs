@@ -357,15 +357,17 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), DirError> {
 /// [`DirError::Io`] if writing fails. The file then has either its old or its complete new content.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
     let temporary = temporary_path(path);
-    // The action and the path that an error message names.
-    let mut step = ("write", temporary.as_path());
-    atomic_file::replace(path, &temporary, 0o600, |file| {
+    // The action and the path that an error message names. Until the temporary file is complete, an
+    // error is about writing it. Afterwards, an error is about renaming it to `path`.
+    let mut current_step = ("write", temporary.as_path());
+    let result = atomic_file::replace(path, &temporary, 0o600, |file| {
         file.write_all(content)?;
         file.sync_all()?;
-        step = ("create", path);
+        current_step = ("create", path);
         Ok(())
-    })
-    .map_err(to_dir_error(step.0, step.1))?;
+    });
+    let (action, affected_path) = current_step;
+    result.map_err(to_dir_error(action, affected_path))?;
 
     sync_directory(parent_of(path))
 }

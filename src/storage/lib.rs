@@ -55,6 +55,7 @@ pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
 pub use log::history::{Contradiction, EntryFingerprint, LogHistory};
 pub use log::leaders::LeaderHistory;
 pub use log::sizes::LogSizes;
+use log::store::LogStoreParts;
 pub use log::store::{LogReader, LogStore};
 pub use log::table::next_index;
 pub use log::traced::TracedProposals;
@@ -212,15 +213,18 @@ impl Storage {
         // measurement is repeated later.
         let _ = handle.measure_free_space();
 
-        let log = LogStore::new(
-            (node_id, handle.write_delay.clone()),
+        let log = LogStore::new(LogStoreParts {
+            node_id,
+            write_delay: handle.write_delay.clone(),
             disk,
             witness,
-            (positions, history),
-            (watch, state.writer()),
+            positions,
+            history,
+            applied: watch,
+            state: state.writer(),
             traced,
             cleanup_tracker,
-        );
+        });
         Ok((Self { log, state, handle }, damage))
     }
 }
@@ -371,9 +375,10 @@ impl StorageHandle {
         result.is_ok() && self.disk.space().allows(purpose, bytes)
     }
 
-    /// Returns whether the reserve of a nearly full disk is large enough to store and apply
-    /// `entries`. Only entries that reads depend on, and those up to a revocation, may use the
-    /// reserve.
+    /// Returns whether a nearly full disk still has the space to store and apply `entries`.
+    ///
+    /// Such a disk rejects ordinary changes, to keep a reserve. The reserve is only for entries
+    /// that reads depend on, and for the entries up to one that revokes access.
     pub async fn has_reserve_for(&self, entries: &[Entry]) -> bool {
         let state = self.applied.load().state.clone();
         let needs_copy = entries.iter().any(|entry| may_copy_state(&state, entry));

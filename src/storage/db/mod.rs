@@ -239,10 +239,12 @@ fn open_original(engine: &dyn Engine, dir: &DataDir) -> Result<Box<dyn Database>
     })
 }
 
-/// Opens the database at `path`, which belongs to `dir`. If its files are corrupted, retries
-/// without the summary files, and then without the configuration file: sled rebuilds the summaries
-/// from the data file, and the configuration never changes. `remove` gets those files and the
-/// engine's error.
+/// Opens the database at `path`, which belongs to `dir`.
+///
+/// If its files are corrupted, retries without the summary files, and then without the
+/// configuration file. Neither is essential: sled rebuilds the summaries from the data file, and
+/// the configuration never changes. Before each retry, calls `remove` with the files that must go
+/// and with the engine's error message.
 fn open_or_repair(
     engine: &dyn Engine,
     dir: &DataDir,
@@ -250,10 +252,12 @@ fn open_or_repair(
     remove: impl Fn(&[PathBuf], &str) -> Result<(), OpenError>,
 ) -> Result<Box<dyn Database>, OpenError> {
     let path_text = || dir.path().display().to_string();
+    // One group of files for each retry. A group is listed only when its turn comes, and is skipped
+    // if it is empty.
     let mut auxiliary = [SUMMARY_PREFIX, CONFIG_FILE]
         .into_iter()
         .map(|prefix| files_with_prefix(path, prefix))
-        .filter(|files| !files.as_ref().is_ok_and(Vec::is_empty));
+        .filter(|files| !matches!(files, Ok(files) if files.is_empty()));
 
     loop {
         let reason = match engine.open(path) {

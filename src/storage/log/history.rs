@@ -99,7 +99,8 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
 
     // A migration to another keystore and back replaces all key records, but counts as only a few
     // deletions.
-    missing <= deletions || (remaining == 0 && deletions > 0)
+    let may_have_migrated = remaining == 0 && deletions > 0;
+    missing <= deletions || may_have_migrated
 }
 
 /// Counts the keys that exist in both states but have lost a version in `later`. This is only
@@ -182,13 +183,18 @@ impl LogHistory {
     /// Drops all entries, because a Raft snapshot up to `last` has replaced them.
     pub(crate) fn reset_to_snapshot(&self, last: LogId) {
         let mut state = self.lock_state();
+        let accepted = state.accepted.take();
         let is_own_snapshot = state.last() == Some(last);
-        state.leaders = match state.accepted.take() {
-            Some((accepted, leaders)) if accepted == last && !is_own_snapshot => {
-                leaders.up_to(last)
-            }
-            _ if is_own_snapshot => state.leaders.up_to(last),
-            _ => LeaderHistory::starting_at(last),
+
+        state.leaders = if is_own_snapshot {
+            state.leaders.up_to(last)
+        } else if let Some((accepted_last, accepted_leaders)) = accepted
+            && accepted_last == last
+        {
+            // The leader has sent its history with the snapshot, see `compare_snapshot`.
+            accepted_leaders.up_to(last)
+        } else {
+            LeaderHistory::starting_at(last)
         };
         state.fingerprints.clear();
     }
@@ -266,24 +272,27 @@ impl LogHistory {
         }
 
         if let Some(before) = before {
+            // The last fingerprint belongs to `before`, and the others to the entries that precede
+            // it.
             state.compare(before, fingerprints.last().copied())?;
-            for (index, fingerprint) in (0..before.index)
-                .rev()
-                .zip(fingerprints.iter().rev().skip(1))
-            {
+            let earlier_indexes = (0..before.index).rev();
+            let earlier_fingerprints = fingerprints.iter().rev().skip(1);
+            for (index, fingerprint) in earlier_indexes.zip(earlier_fingerprints) {
                 state.compare_fingerprint(index, *fingerprint, before)?;
             }
         }
 
-        let last = next_index(state.last()).max(next_index(state.committed));
-        let overlapping_entries = entries.iter().take_while(|entry| entry.log_id.index < last);
+        let own_end = next_index(state.last()).max(next_index(state.committed));
+        let overlapping_entries = entries
+            .iter()
+            .take_while(|entry| entry.log_id.index < own_end);
         for entry in overlapping_entries {
             state.compare(entry.log_id, Some(fingerprint_of(entry)))?;
         }
 
         let last_compared = entries.last().map(|entry| entry.log_id).or(before);
-        Ok(state.can_append_after(before)
-            && next_index(last_compared) >= next_index(state.committed))
+        let reaches_committed = next_index(last_compared) >= next_index(state.committed);
+        Ok(state.can_append_after(before) && reaches_committed)
     }
 
     /// Checks a Raft snapshot from the leader for conflicts with this node's log. `last` is the
@@ -301,14 +310,19 @@ impl LogHistory {
         leaders: LeaderHistory,
     ) -> Result<(), Contradiction> {
         let mut state = self.lock_state();
+        // The sender is a former leader, so Raft rejects the snapshot anyway.
         if state.vote.is_some_and(|own| *vote < own) {
             return Ok(());
         }
 
         if let Some(own) = state.committed {
-            let lacks_committed_entry = own.leader_id > last.leader_id
+            // A snapshot that reaches the index of the committed entry `own` must include that
+            // entry. It doesn't if it ends with an earlier leader, or if its leader history rules
+            // it out.
+            let must_include_own = own.index <= last.index;
+            let lacks_own = own.leader_id > last.leader_id
                 || leaders.contains_entry(own, &state.leaders, last) == Some(false);
-            if !is_successor || (own.index <= last.index && lacks_committed_entry) {
+            if !is_successor || (must_include_own && lacks_own) {
                 return Err(Contradiction { own, theirs: last });
             }
         }
@@ -361,6 +375,8 @@ impl HistoryState {
         }
     }
 
+    /// Checks that the leader's entry `theirs` doesn't conflict with this node's log. `fingerprint`
+    /// is that of the entry, or `None` if the leader hasn't sent it.
     fn compare(
         &self,
         theirs: LogId,
@@ -382,7 +398,8 @@ impl HistoryState {
         let is_same =
             *own == theirs && fingerprint.is_none_or(|fingerprint| fingerprint == *own_fingerprint);
         // An uncommitted entry may be replaced, but only by an entry with another log ID.
-        let may_be_replaced = *own != theirs && next_index(self.committed) <= own.index;
+        let is_uncommitted = own.index >= next_index(self.committed);
+        let may_be_replaced = is_uncommitted && *own != theirs;
         if is_same || may_be_replaced {
             Ok(())
         } else {
@@ -398,14 +415,16 @@ impl HistoryState {
         fingerprint: EntryFingerprint,
         theirs: LogId,
     ) -> Result<(), Contradiction> {
-        match (self.entry_at(theirs.index), self.entry_at(index)) {
-            (Some((own_last, _)), Some((own, own_fingerprint)))
-                if *own_last == theirs && *own_fingerprint != fingerprint =>
-            {
-                Err(Contradiction { own: *own, theirs })
-            }
-            _ => Ok(()),
+        let has_their_entry = self
+            .entry_at(theirs.index)
+            .is_some_and(|(own, _)| *own == theirs);
+        if has_their_entry
+            && let Some((own, own_fingerprint)) = self.entry_at(index)
+            && *own_fingerprint != fingerprint
+        {
+            return Err(Contradiction { own: *own, theirs });
         }
+        Ok(())
     }
 }
 

@@ -68,32 +68,43 @@ impl LeaderHistory {
         }
     }
 
-    /// Returns whether this log contains an entry from another node's log, or `None` if that is
-    /// unknown. `last` is the end of this log, and `others` is the other log's leader history.
+    /// Returns whether the log that this history describes contains `entry`, or `None` if the
+    /// history doesn't reach back far enough to tell. `last` is the last entry of this log.
+    ///
+    /// `entry` comes from another node's log, whose leader history is `others`.
     pub(crate) fn contains_entry(&self, entry: LogId, others: &Self, last: LogId) -> Option<bool> {
         let oldest = self.0.first()?;
         let Some(position) = self.position_of(entry.leader_id) else {
-            // The leader is not in the list. The answer is unknown only if the entry precedes the
-            // list.
-            let is_older = entry.leader_id < oldest.leader_id && entry.index < oldest.index;
-            return (!is_older).then_some(false);
+            let precedes_history = entry.leader_id < oldest.leader_id && entry.index < oldest.index;
+            return if precedes_history { None } else { Some(false) };
         };
 
-        let first = self.0.get(position)?;
+        // The entries of a leader end where those of the next leader begin.
         let next = self.0.get(position + 1);
         let end = next.map_or(last.index, |next| next.index.saturating_sub(1));
+        if entry.index > end {
+            return Some(false);
+        }
+
+        let Some(start) = self.known_start_of(entry.leader_id) else {
+            return Some(true);
+        };
 
         // A leader whose disk was replaced by an older copy may have led in the same term twice, so
-        // that its first entry differs between the logs. The first item of a list is not compared,
-        // because it may be in the middle of a leader's entries.
-        let begins_elsewhere = match others.position_of(entry.leader_id) {
-            Some(other_position) if other_position > 0 && position > 0 => {
-                others.0.get(other_position) != Some(first)
-            }
-            _ => false,
-        };
-        let is_before = position > 0 && entry.index < first.index;
-        Some(entry.index <= end && !is_before && !begins_elsewhere)
+        // that its first entry differs between the logs.
+        let has_same_start = others
+            .known_start_of(entry.leader_id)
+            .is_none_or(|other_start| other_start == start);
+        Some(entry.index >= start.index && has_same_start)
+    }
+
+    /// Returns the first entry of `leader`, or `None` if that is not known for certain. The first
+    /// item of the list doesn't count, because it may be in the middle of a leader's entries.
+    fn known_start_of(&self, leader: CommittedLeaderId<NodeId>) -> Option<LogId> {
+        match self.position_of(leader)? {
+            0 => None,
+            position => self.0.get(position).copied(),
+        }
     }
 
     fn position_of(&self, leader: CommittedLeaderId<NodeId>) -> Option<usize> {
@@ -111,6 +122,7 @@ mod tests {
         LogId::new(CommittedLeaderId::new(term, 1), index)
     }
 
+    /// Returns the history of a log with `entries`, which are pairs of term and index.
     fn leaders(entries: &[(u64, u64)]) -> LeaderHistory {
         let mut leaders = LeaderHistory::default();
         for (term, index) in entries {

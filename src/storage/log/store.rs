@@ -4,6 +4,10 @@
 //! acknowledged only after an fsync. The log never has a gap: appending is one atomic batch,
 //! truncating removes the newest entries first, and purging writes the purged position and then
 //! removes the oldest entries first.
+//!
+//! Each change also updates two files outside the database, which a start uses to detect and repair
+//! lost data: the witness file has the vote and the last log ID, and the mirror has a second copy
+//! of the log.
 
 use std::fmt::Debug;
 use std::io;
@@ -78,16 +82,35 @@ pub struct LogReader {
     recent: RecentEntries,
 }
 
+/// Arguments of [`LogStore::new`].
+pub(crate) struct LogStoreParts {
+    pub(crate) node_id: NodeId,
+    pub(crate) write_delay: WriteDelay,
+    pub(crate) disk: Disk,
+    pub(crate) witness: WitnessFile,
+    pub(crate) positions: LogPositions,
+    pub(crate) history: LogHistory,
+    pub(crate) applied: AppliedWatch,
+    pub(crate) state: StateWriter,
+    pub(crate) traced: TracedProposals,
+    pub(crate) cleanup_tracker: DiskCleanupTracker,
+}
+
 impl LogStore {
-    pub(crate) fn new(
-        (node_id, write_delay): (NodeId, WriteDelay),
-        disk: Disk,
-        witness: WitnessFile,
-        (positions, history): (LogPositions, LogHistory),
-        (applied, state): (AppliedWatch, StateWriter),
-        traced: TracedProposals,
-        cleanup_tracker: DiskCleanupTracker,
-    ) -> Self {
+    pub(crate) fn new(parts: LogStoreParts) -> Self {
+        let LogStoreParts {
+            node_id,
+            write_delay,
+            disk,
+            witness,
+            positions,
+            history,
+            applied,
+            state,
+            traced,
+            cleanup_tracker,
+        } = parts;
+
         Self {
             node_id,
             disk,
@@ -168,6 +191,7 @@ impl LogStore {
             check_consecutive(self.positions.last, &entries)?;
         }
 
+        // Make older releases reject the directory before it gets an entry that they can't read.
         let required = entries.iter().filter_map(requirement_of);
         if let Some(required) = required.max_by_key(|required| required.level) {
             self.disk.raise_level(required).await?;
@@ -192,7 +216,7 @@ impl LogStore {
             encoded.push((entry.log_id.index, entry_encoded));
         }
 
-        let oldest = entries.iter().filter_map(oldest_epoch).min();
+        let oldest_root_epoch = entries.iter().filter_map(oldest_epoch).min();
         let cleanup_tracker = self.cleanup_tracker.clone();
         let update_mirror = move |mirror: &LogMirror| mirror.append(&mirrored);
         let on_durable = self.durable_write_callback(positions, Step::EntriesSynced, update_mirror);
@@ -201,10 +225,12 @@ impl LogStore {
         let started = Instant::now();
         let disk = self.disk.clone();
 
+        // The first closure writes the entries, and the second acknowledges them after the fsync.
+        // The call returns as soon as the entries can be read.
         self.disk
             .write_then(
                 move |tables| {
-                    cleanup_tracker.reset_if_older_epoch(tables, oldest)?;
+                    cleanup_tracker.reset_if_older_epoch(tables, oldest_root_epoch)?;
                     let mut batch = Batch::default();
                     for (index, entry) in encoded {
                         batch.put(&tables.log, &index.to_be_bytes(), &entry)?;
@@ -271,6 +297,7 @@ impl LogStore {
             )));
         }
 
+        // Find the entry before `start`, which becomes the last one. It may have been purged.
         let last = match start.index.checked_sub(1) {
             Some(index) if index >= self.first_index.load(Ordering::Acquire) => {
                 let entry = self.reader().entry_at(index).await?;
@@ -344,13 +371,14 @@ impl LogStore {
         }
     }
 
+    /// Stores `end` as the purged position, which hides the entries up to it. Doesn't delete them.
     async fn mark_purged(&mut self, end: LogId) -> Result<(), DbError> {
         let mut positions = LogPositions {
             purged: Some(end),
             ..self.positions
         };
-        let covers_all = next_index(positions.last) <= next_index(positions.purged);
-        if covers_all {
+        let empties_log = next_index(positions.last) <= next_index(positions.purged);
+        if empties_log {
             positions.last = positions.purged;
             // The entries of the log may differ from those that the snapshot was built from.
             self.history.reset_to_snapshot(end);
@@ -363,9 +391,9 @@ impl LogStore {
         self.disk
             .write(move |tables| {
                 disk.mirror().purge_up_to(end.index);
-                // The last log ID may decrease: the last entry may have been an uncommitted one of
-                // a later leader.
-                if covers_all {
+                // Log IDs compare by leader first. If the old last entry was an uncommitted one of
+                // a later leader, the last log ID decreases, and the witness file must allow that.
+                if empties_log {
                     witness.rewind(&positions.witness_record())?;
                 }
 
@@ -388,8 +416,9 @@ impl LogStore {
 /// Deletes the purged entries from `oldest` to `end` in small batches, so that other writes aren't
 /// delayed. On failure, the disk thread logs the error, and the next start deletes the rest.
 async fn delete_purged_entries(disk: Disk, oldest: u64, end: u64) {
-    let batch = u64::try_from(LOG_FREE_BATCH).unwrap_or(u64::MAX);
-    for _ in 0..=end.saturating_sub(oldest) / batch {
+    let batch_size = u64::try_from(LOG_FREE_BATCH).unwrap_or(u64::MAX);
+    let last_batch = end.saturating_sub(oldest) / batch_size;
+    for _ in 0..=last_batch {
         let hooks = disk.clone();
         let removal = disk.write(move |tables| {
             if remove_oldest(&tables.log, end, LOG_FREE_BATCH)? {
@@ -507,7 +536,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// an older copy of itself.
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let mut vote = self.positions.vote;
-        if let Some(vote) = vote.as_mut().filter(|_| self.was_leader()) {
+        if self.was_leader()
+            && let Some(vote) = &mut vote
+        {
             vote.committed = false;
         }
         Ok(vote)

@@ -7,6 +7,9 @@
 //! * `purged`
 //! * `leaders`: the leader history up to `purged`; missing if an older version wrote the table
 //! * `committed`: written only by older versions; the witness file holds this log ID
+//!
+//! The witness file records outside the database which vote and which entry the database must have.
+//! Positions are compared through [`next_index`], for which a missing log ID precedes all entries.
 
 use keswick_state_machine::LoggedCommand;
 use keswick_state_machine::codec::{self, CodecError};
@@ -89,26 +92,7 @@ pub(crate) fn load(
         history.set_purged_leaders(leaders.unwrap_or_default().up_to(purged));
     }
 
-    let mut last = purged;
-    for stored in entries_after(tables, purged)? {
-        let (key, value) = stored?;
-        let entry = parse_entry(&key, &value)?;
-        let fingerprint = fingerprint_of(&entry);
-        let entry = entry.log_id;
-
-        if !follows(last, entry) || (last.is_none() && entry.index > 0) {
-            return Err(DbError::Damaged(describe_gap(last, entry)));
-        }
-        if applied.is_some_and(|applied| applied.index == entry.index && applied != entry) {
-            return Err(DbError::Damaged(format!(
-                "the applied state has another entry in place of {entry}"
-            )));
-        }
-
-        history.record_appended([(entry, fingerprint)]);
-        history.sizes().record_appended(entry.index, value.len());
-        last = Some(entry);
-    }
+    let last = load_entries(tables, purged, applied, history)?;
 
     // In a corrupted file, sled may find the last entry of a table although a scan doesn't reach
     // it.
@@ -133,9 +117,10 @@ pub(crate) fn load(
     // a power failure.
     let witnessed = witness.committed().filter(|log_id| {
         let end = next_index(Some(*log_id));
-        let is_stored =
-            end <= next_index(applied) || !history.fingerprints_up_to(*log_id).is_empty();
-        is_stored && end > next_index(committed)
+        let is_later = end > next_index(committed);
+        let is_applied = end <= next_index(applied);
+        let is_in_log = || !history.fingerprints_up_to(*log_id).is_empty();
+        (is_applied || is_in_log()) && is_later
     });
     let committed = witnessed.or(committed);
 
@@ -153,6 +138,39 @@ pub(crate) fn load(
     })
 }
 
+/// Adds the entries after `purged` to `history`, and checks that they have no gap and agree with
+/// the last `applied` entry. Returns the ID of the last entry, or `purged` if there is none.
+fn load_entries(
+    tables: &Tables,
+    purged: Option<LogId>,
+    applied: Option<LogId>,
+    history: &LogHistory,
+) -> Result<Option<LogId>, DbError> {
+    let mut last = purged;
+    for stored in entries_after(tables, purged)? {
+        let (key, value) = stored?;
+        let entry = parse_entry(&key, &value)?;
+        let fingerprint = fingerprint_of(&entry);
+        let entry = entry.log_id;
+
+        let lacks_start_of_log = last.is_none() && entry.index > 0;
+        if lacks_start_of_log || !follows(last, entry) {
+            return Err(DbError::Damaged(describe_gap(last, entry)));
+        }
+        if applied.is_some_and(|applied| applied.index == entry.index && applied != entry) {
+            return Err(DbError::Damaged(format!(
+                "the applied state has another entry in place of {entry}"
+            )));
+        }
+
+        history.record_appended([(entry, fingerprint)]);
+        history.sizes().record_appended(entry.index, value.len());
+        last = Some(entry);
+    }
+
+    Ok(last)
+}
+
 /// Iterates over the keys and values of the entries that follow `last`.
 pub(crate) fn entries_after(tables: &Tables, last: Option<LogId>) -> Result<Scan, DbError> {
     tables.log.scan(&next_index(last).to_be_bytes())
@@ -167,8 +185,8 @@ pub(crate) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
     Ok(Some(parse_entry(&key, &value)?.log_id))
 }
 
-/// Reads the part of the log that [`finish_purge`] reads. It can be corrupted even if all of its
-/// entries are deleted.
+/// Checks that the purged start of the log table is readable, because [`finish_purge`] will scan
+/// it. That part of the table can be corrupted even if all of its entries are deleted.
 pub(crate) fn check_purged_part(tables: &Tables, positions: LogPositions) -> Result<(), DbError> {
     for stored in tables.log.scan_all() {
         if parse_index(&stored?.0)? >= next_index(positions.purged) {

@@ -77,20 +77,25 @@ impl DiskCleanupTracker {
     /// Returns where the disk may still hold purged keys, or records encrypted with a root key
     /// older than `root`. `purges` is the number of key purges so far.
     pub(crate) fn old_records(&self, root: &RootKeyInfo, purges: u64) -> OldRecordLocation {
-        match &*self.mark() {
-            None if root.epoch == FIRST_EPOCH && purges == 0 => OldRecordLocation::Nowhere,
-            Some(mark)
-                if (mark.epoch, mark.key_id) == (root.epoch, root.key_id)
-                    && mark.purges >= purges =>
-            {
-                if mark.left.is_empty() {
-                    OldRecordLocation::Nowhere
-                } else {
-                    let paths = mark.left.iter().map(|name| self.directory.join(name));
-                    OldRecordLocation::Left(paths.collect())
-                }
-            }
-            _ => OldRecordLocation::InDatabase,
+        let mark = self.mark();
+        let Some(mark) = &*mark else {
+            // The disk was never cleaned. That is only needed after a rotation or a purge.
+            return if root.epoch == FIRST_EPOCH && purges == 0 {
+                OldRecordLocation::Nowhere
+            } else {
+                OldRecordLocation::InDatabase
+            };
+        };
+
+        let is_same_root = mark.epoch == root.epoch && mark.key_id == root.key_id;
+        let is_up_to_date = is_same_root && mark.purges >= purges;
+        if !is_up_to_date {
+            OldRecordLocation::InDatabase
+        } else if mark.left.is_empty() {
+            OldRecordLocation::Nowhere
+        } else {
+            let paths = mark.left.iter().map(|name| self.directory.join(name));
+            OldRecordLocation::Left(paths.collect())
         }
     }
 

@@ -54,6 +54,7 @@ impl IntactData {
             required: witness.record(),
             doubt: mirror.doubt,
         };
+        // In this file's comparisons of `Option`s, `None` is older than any vote or log ID.
         if mirror.vote < data.required.vote {
             data.doubt
                 .get_or_insert("the second copy of the log is outdated");
@@ -92,6 +93,7 @@ impl IntactData {
         for index in next_index(self.base.last_applied).. {
             match try_read(|| tables.log.get(&index.to_be_bytes())).flatten() {
                 Some(encoded) => self.add_entry(index, encoded),
+                // The mirror has supplied this entry.
                 None if self.entries.contains_key(&index) => {}
                 None => break,
             }
@@ -118,8 +120,11 @@ impl IntactData {
         (next_index(last)..).map_while(move |index| {
             let entry = self.entries.get(&index)?;
             let (log_id, _) = entry;
-            let previous = last.replace(*log_id);
-            follows(previous, *log_id).then_some(entry)
+            if !follows(last, *log_id) {
+                return None;
+            }
+            last = Some(*log_id);
+            Some(entry)
         })
     }
 
@@ -134,21 +139,29 @@ impl IntactData {
     /// Describes what is or may be missing, or returns `None` if the data has everything that the
     /// node acknowledged.
     pub(crate) fn missing(&self) -> Option<String> {
-        let last = self.last();
-        let required = self.required.last;
-        let first = next_index(last);
-        let gap = required.filter(|_| last < required).map(|required| {
-            let end = required.index.max(first);
-            format!("log entries {first} to {end} are missing")
-        });
-
-        match (gap, self.doubt) {
+        match (self.describe_gap(), self.doubt) {
             (Some(gap), Some(doubt)) => Some(format!("{gap}, and {doubt}")),
+            (Some(gap), None) => Some(gap),
             (None, Some(doubt)) => Some(format!(
                 "the latest vote and the latest changes may be missing, because {doubt}"
             )),
-            (gap, None) => gap,
+            (None, None) => None,
         }
+    }
+
+    /// Describes the acknowledged log entries that are missing, or returns `None` if there are
+    /// none.
+    fn describe_gap(&self) -> Option<String> {
+        let last = self.last();
+        let required = self.required.last?;
+        if last.is_some_and(|last| last >= required) {
+            return None;
+        }
+
+        // Log IDs compare by leader first, so `required` can be later and yet have a lower index.
+        let first = next_index(last);
+        let end = required.index.max(first);
+        Some(format!("log entries {first} to {end} are missing"))
     }
 
     /// Writes a new database, and durably replaces the database of `dir` with it. Returns the new
@@ -190,7 +203,8 @@ impl IntactData {
             )?;
         }
 
-        state::table::store_all(tables, 0, &self.base)?;
+        let first_generation = 0;
+        state::table::store_all(tables, first_generation, &self.base)?;
         let to_table_row = |(log_id, encoded): &(LogId, Vec<u8>)| -> KeyValuePair {
             (log_id.index.to_be_bytes().to_vec(), encoded.clone())
         };

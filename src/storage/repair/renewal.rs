@@ -89,7 +89,9 @@ pub struct Renewal {
 /// Copy of the state in a new database.
 struct StateCopy {
     db: ReplacementDb,
+    /// Number of the state table, which is the same as in the old database.
     generation: u64,
+    /// Checksum of the records that were written so far.
     tally: StateChecksum,
 }
 
@@ -103,9 +105,15 @@ struct RemainingData {
     mark: Option<LastCleanupRecord>,
 }
 
-/// The database to use after the swap attempt, and the value that [`Renewal::finish`] returns:
-/// `Ok(None)` after a swap, and `Ok(Some(_))` if it is too early for one.
-type SwapOutcome = (DurableDb, Result<Option<Renewal>, RenewalError>);
+/// Result of an attempt to swap the databases.
+enum SwapOutcome {
+    /// The new database is in use.
+    Swapped,
+    /// The log still has obsolete records, or is too large. The renewal can try again later.
+    TooEarly(Box<Renewal>),
+    /// The renewal has failed, and the old database stays in use.
+    Failed(RenewalError),
+}
 
 impl StorageHandle {
     /// Copies the state into a new database, without blocking other writes. After each batch,
@@ -134,6 +142,7 @@ impl StorageHandle {
             generation,
             applied,
         } = stored;
+        // The state has several root keys during a rotation.
         let [root] = applied.state.roots() else {
             return Err(RenewalError::Busy);
         };
@@ -211,17 +220,19 @@ impl Renewal {
         let disk = storage.disk.clone();
         let swap_job = storage.disk.run_on_state_thread(move || {
             let started = Instant::now();
-            let swap_result = disk.replace_db(action, move |db| renewal.swap_in(db))?;
-            if matches!(swap_result, Ok(None)) {
+            let outcome = disk.replace_db(action, move |db| renewal.swap_in(db))?;
+            if matches!(outcome, SwapOutcome::Swapped) {
                 tracing::info!(
                     "a new database has replaced the old one, and writes waited for {} ms",
                     started.elapsed().as_millis()
                 );
             }
-            Ok(swap_result)
+            Ok(outcome)
         });
-        if let Some(unfinished) = swap_job.await?? {
-            return Ok(Some(unfinished));
+        match swap_job.await? {
+            SwapOutcome::Swapped => {}
+            SwapOutcome::TooEarly(renewal) => return Ok(Some(*renewal)),
+            SwapOutcome::Failed(error) => return Err(error),
         }
 
         let cleanup_job = jobs.run(action, move || {
@@ -251,52 +262,55 @@ impl Renewal {
         Ok((self, true))
     }
 
-    /// Completes the new database and swaps it with `db`. The outer error is fatal: it means that
-    /// neither database is usable.
-    fn swap_in(self, db: DurableDb) -> Result<SwapOutcome, DbError> {
+    /// Completes the new database and swaps it with `db`. Returns the database to use from now on.
+    ///
+    /// An error is fatal: it means that neither database is usable.
+    fn swap_in(self, db: DurableDb) -> Result<(DurableDb, SwapOutcome), DbError> {
         let remaining = match self.collect_remaining_data(&db) {
             Ok(Some(remaining)) => remaining,
-            Ok(None) => return Ok((db, Ok(Some(self)))),
-            Err(error) => return Ok((db, Err(error))),
+            Ok(None) => return Ok((db, SwapOutcome::TooEarly(Box::new(self)))),
+            Err(error) => return Ok((db, SwapOutcome::Failed(error))),
         };
 
         let storage = self.storage;
         let copy = self.copy;
         let mark = remaining.mark.clone();
         let generation = copy.generation;
-        let expected = (
-            remaining.applied.last_applied,
-            remaining.log.last().map(|(index, _)| index.clone()),
-        );
+        let expected_applied = remaining.applied.last_applied;
+        let expected_last_key = remaining.log.last().map(|(index, _)| index.clone());
 
         // A panic of sled in the new database doesn't affect the old one.
         let path = match catch_panic("write a new database", || copy.complete(remaining)) {
             Ok(path) => path,
-            Err(error) => return Ok((db, Err(error.into()))),
+            Err(error) => return Ok((db, SwapOutcome::Failed(error.into()))),
         };
         storage.disk.reached(Step::RenewalCopyClosed);
 
         let (db, swap_result) = db.swap_with(&path, || {
             storage.disk.reached(Step::RenewalExchanged);
         })?;
-        if swap_result.is_ok() {
-            // sled can silently lose its latest writes on open, so check the last applied log ID,
-            // which was written last. If the check fails, the old database still exists.
-            let applied = position(&db.tables().state(generation)?)?.last_applied;
-            if (applied, db.tables().log.last_key()?) != expected {
-                return Err(incomplete_copy_error());
-            }
-
-            if let Some(mark) = mark {
-                storage.cleanup_tracker.set(mark);
-            }
-            // The mirror was in the directory of the old database.
-            let vote = get(&db.tables().meta, VOTE, "the vote")?;
-            let log = db.tables().log.scan_all();
-            storage.disk.mirror().rewrite(vote, log);
+        if let Err(error) = swap_result {
+            return Ok((db, SwapOutcome::Failed(error.into())));
         }
 
-        Ok((db, swap_result.map(|()| None).map_err(Into::into)))
+        // sled can silently lose its latest writes on open, so check the last applied log ID, which
+        // was written last. If the check fails, the old database still exists.
+        let applied = position(&db.tables().state(generation)?)?.last_applied;
+        let last_key = db.tables().log.last_key()?;
+        if applied != expected_applied || last_key != expected_last_key {
+            return Err(incomplete_copy_error());
+        }
+
+        if let Some(mark) = mark {
+            storage.cleanup_tracker.set(mark);
+        }
+
+        // Write the log mirror again, because it was in the directory of the old database.
+        let vote = get(&db.tables().meta, VOTE, "the vote")?;
+        let log = db.tables().log.scan_all();
+        storage.disk.mirror().rewrite(vote, log);
+
+        Ok((db, SwapOutcome::Swapped))
     }
 
     /// Reads the data that the new database still lacks. The caller must have exclusive access to

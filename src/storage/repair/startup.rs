@@ -1,5 +1,9 @@
-//! Opens the database at startup. It is verified before anything is written to it, and rebuilt if
-//! it is corrupted.
+//! Opens the database at startup.
+//!
+//! Opening a database writes to it, so a temporary copy is verified first. The copy is checked
+//! against two files outside the database: the witness file, which has the vote and the last log
+//! ID, and the log mirror, a second copy of the log. A corrupted database is rebuilt and verified
+//! again. Only then is the database itself opened.
 
 use std::sync::Arc;
 
@@ -60,6 +64,8 @@ pub(crate) fn open(
 ) -> Result<OpenedDb, OpenError> {
     let path = dir.path().to_owned();
     let has_renewal_database = working_copy::has_renewal_database(&path);
+    // A renewal rewrites the database into a second one. If it was interrupted, that one may be the
+    // only intact database, so it is kept until this one has been verified.
     if has_renewal_database {
         tracing::warn!(
             other = %path.join(working_copy::COPY_DIR).display(),
@@ -155,10 +161,9 @@ fn verify(
 /// Rebuilds the database if `error` may be caused by corruption, and returns a description of what
 /// happened.
 ///
-/// An error about a newer release may be corruption too, because wrong bytes can look like newer
-/// data. In that case the database is rebuilt only if nothing is lost. This protects data that
-/// really is newer: it is unreadable in the log mirror or the Raft snapshot too, and so counts as
-/// lost.
+/// Corrupted bytes can look like the data of a newer release, so such an error also leads to a
+/// rebuild, but only if the rebuild loses nothing. Data that really is newer is safe from that:
+/// this release can't read it in the log mirror or the Raft snapshot either, so it counts as lost.
 fn rebuild(
     mut error: OpenError,
     engine: &Arc<dyn Engine>,
@@ -167,6 +172,7 @@ fn rebuild(
     boot_id: Option<&str>,
     on_loss: OnDataLoss,
 ) -> Result<String, OpenError> {
+    // Borrow the reason mutably, so that it can be extended if `error` is returned after all.
     let (reason, may_be_newer) = match &mut error {
         OpenError::Unusable { reason, .. }
         | OpenError::Untrustworthy { reason, .. }
@@ -218,7 +224,8 @@ fn check_same_content(
 ) -> Result<(), DbError> {
     let vote = log::table::get(&tables.meta, log::table::VOTE, "the vote")?;
     let newest = log::table::newest_entry(&tables.log)?;
-    let has_last = positions.last == positions.purged || newest == positions.last;
+    let is_log_empty = positions.last == positions.purged;
+    let has_last = is_log_empty || newest == positions.last;
     if has_last && vote == positions.vote && stored_state.is_position_of(tables)? {
         return Ok(());
     }

@@ -57,16 +57,18 @@ impl AppliedState {
     /// Applies `entry`. Returns the new state, the changed records, and the reply.
     pub(crate) fn apply(mut self, entry: Entry) -> Result<(Self, RecordChanges, Reply), DbError> {
         let bytes_before = self.state.stored_size().bytes;
-        let moved_bytes = bytes_moved_by(&self.state, &entry);
+        let estimated_moved_bytes = bytes_moved_by(&self.state, &entry);
         let mut changes = RecordChanges::default();
         let reply = self.apply_one(entry, &mut changes)?;
 
-        // Count the old records too, because the write reads them. Limit `moved_bytes` to the size
-        // of the actual changes, because a rejected proposal has moved nothing.
+        // The database write also reads the old records, so add their size. Deleted records show as
+        // a smaller state. Moved records don't, so they are estimated from the entry. That estimate
+        // is limited to the actual changes, because a rejected proposal has moved nothing.
         let freed_bytes = bytes_before.saturating_sub(self.state.stored_size().bytes);
-        let old_bytes =
-            usize::try_from(freed_bytes).unwrap_or(DB_BATCH_BYTES) + moved_bytes.min(changes.bytes);
-        changes.bytes += old_bytes;
+        let deleted_bytes = usize::try_from(freed_bytes).unwrap_or(DB_BATCH_BYTES);
+        let moved_bytes = estimated_moved_bytes.min(changes.bytes);
+        changes.bytes += deleted_bytes + moved_bytes;
+
         if changes.bytes as u64 > atomic_bytes_max(&self.state) {
             changes = RecordChanges::whole_state();
         }
@@ -136,8 +138,10 @@ impl RecordChanges {
     /// together they could exceed an atomic batch. That never applies if the whole state is
     /// written, which has no size limit.
     pub(crate) fn is_too_large_with(&self, later: &Self) -> bool {
-        let is_large = self.is_full_batch() || self.bytes + later.bytes > 2 * DB_BATCH_BYTES;
-        is_large && !self.is_whole_state && !later.is_whole_state
+        if self.is_whole_state || later.is_whole_state {
+            return false;
+        }
+        self.is_full_batch() || self.bytes + later.bytes > 2 * DB_BATCH_BYTES
     }
 
     /// Returns the records as keys and values for the database, or `None` if the whole state must

@@ -1,5 +1,10 @@
 //! Storage format of the applied state, and the checks made when it is read.
 //! `storage::state::writer` decides which table is written, and when.
+//!
+//! A state table has the records of the state, and their [`Position`] in the log. The tables are
+//! numbered by *generation*, and one of them is active. A change normally goes to the active table
+//! in one atomic batch. A change that is too large for that is stored by writing the whole state to
+//! the next generation, which then becomes active.
 
 use keswick_base::disk_budget;
 use keswick_state_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
@@ -27,9 +32,9 @@ const POSITION: &[u8] = &[0];
 /// needs about eight times this amount of memory for a batch.
 const ATOMIC_CHANGE_BYTES: u64 = 6 << 20;
 
-/// Divisor that raises the size limit of an atomic batch with the size of the state: by the state's
-/// predicted peak memory divided by this number. The prediction includes room for reading a
-/// snapshot, of which such a batch uses a part.
+/// The size limit of an atomic batch grows by one byte for this many bytes of the state's predicted
+/// peak memory. That prediction reserves memory for reading a snapshot, and a batch may use a part
+/// of the reserve.
 const STATE_PER_ATOMIC_CHANGE: u64 = 32;
 
 /// Bytes that are counted for each changed record, in addition to its values.
@@ -87,7 +92,8 @@ pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
         return Ok(stored);
     }
 
-    // Check for undecodable records first, because that gives a more specific error.
+    // The state is unusable. Decode it anyway, because an undecodable record gives a more specific
+    // error than the checksum.
     stored.load()?;
     Err(DbError::Damaged(format!(
         "the applied state is incomplete: found {tally:?}, expected {expected:?}"
@@ -179,7 +185,8 @@ pub(crate) fn change_record(
     id: &[u8],
     value: Option<&[u8]>,
 ) -> Result<usize, DbError> {
-    // Count the parts first, because that is much cheaper than reading a record that doesn't exist.
+    // The table splits each value into parts, so a record exists if it has any. Counting them is
+    // much cheaper than trying to read a record that doesn't exist.
     let old_part_count = table.stored_part_count(id)?;
     let old = if old_part_count > 0 {
         table.get(id)?
@@ -219,6 +226,7 @@ pub(crate) fn store_all(
     let mut tally = StateChecksum::default();
     for (id, value) in applied.state.records() {
         let id = id.to_bytes();
+        // The table is empty, so there is no old value with parts to remove.
         batch.put_without_lookup(0, &id, &value)?;
         tally.add(&id, &value);
         if batch.bytes() >= DB_BATCH_BYTES {

@@ -1,4 +1,8 @@
 //! Tests with a corrupted database: rebuilds, refusals, and recoveries of what is left.
+//!
+//! In a data directory, `db/db` is sled's data file, and the mirror is a second copy of the log. A
+//! start rebuilds a corrupted database from the mirror and a Raft snapshot if nothing is lost, and
+//! keeps the corrupted one in `before-recovery`. A recovery also accepts a loss.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +23,8 @@ impl DiskHooks for AfterReboot {
 }
 
 /// Opens a storage at `path`, and fills it with votes, replaced entries, a Raft snapshot and a
-/// purged log.
+/// purged log. The snapshot ends at entry 119, the log is purged up to entry 100, and the entries
+/// 120 to 199 are of term 2.
 async fn filled_storage(path: &Path) -> Storage {
     let mut storage = open(path);
     storage.log.save_vote(&Vote::new(1, 4)).await.expect("vote");
@@ -86,6 +91,10 @@ fn invert_byte(file: &Path, number: usize, count: usize) {
     std::fs::write(file, bytes).expect("written");
 }
 
+fn invert_middle_byte(file: &Path) {
+    invert_byte(file, 0, 1);
+}
+
 fn empty_data_file(path: &Path) {
     std::fs::write(path.join("db/db"), []).expect("written");
 }
@@ -137,6 +146,7 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
         let files = || ["", "db", "snapshots"].map(|name| files_in(&path.join(name)));
         let corrupted = files();
 
+        // The storage opens if the byte was unused. Otherwise the closure checks the refusal.
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks)).unwrap_or_else(|error| {
             let text = error.to_string();
             // Wrong bytes from sled can look like the data of a newer release.
@@ -149,6 +159,8 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
             }
             assert!(files() == corrupted, "{number}: the files have changed");
             refusal_count += 1;
+
+            // Undo the corruption. The refusal must have left a database that is complete again.
             invert_byte(&path.join("db/db"), number, 8);
             open(&path)
         });
@@ -201,12 +213,17 @@ async fn after_a_power_cut_only_a_recovery_rebuilds_the_database() {
         copy_directory(&original, path);
         empty_data_file(path);
     }
+
+    // The process was killed, but the machine kept running, so the mirror has all writes.
     assert_complete(open(&killed), &before).await;
+
+    // After a reboot, the mirror may lack its end.
     let message = Storage::open(&cut, Arc::new(AfterReboot))
         .err()
         .expect("a refusal")
         .to_string();
     assert!(message.contains("the latest vote"), "{message}");
+
     let environment = DiskEnvironment::for_server(Arc::new(AfterReboot));
     let (storage, damage) =
         Storage::open_with(&cut, environment, OnDataLoss::Continue).expect("a storage");
@@ -220,7 +237,7 @@ async fn a_recovery_continues_with_the_entries_before_the_first_missing_one() {
     let path = folder.path();
     let before = fill_and_close(path).await;
     empty_data_file(path);
-    invert_byte(mirror_files(path).last().expect("a file"), 0, 1);
+    invert_middle_byte(mirror_files(path).last().expect("a file"));
     let message = open_error_message(path);
     let (mut storage, damage) = Storage::open_for_recovery(path).expect("a storage");
     let after = content(&mut storage).await;
@@ -244,6 +261,7 @@ async fn a_recovery_uses_the_readable_part_of_a_database_without_a_mirror() {
         .handle
         .disk
         .write_durably(|tables| {
+            // Corrupt the log by storing entry 151 under index 150.
             let key = 150_u64.to_be_bytes();
             put(&tables.log, &key, &encode_entry(&entry(2, 151))?)
         })
@@ -283,7 +301,9 @@ async fn a_log_entry_with_wrong_content_is_detected_and_replaced() {
 
 #[tokio::test]
 async fn an_undecodable_log_entry_is_replaced_whatever_release_it_seems_to_be_from() {
+    // Codec version 1, the log ID (term 2, node 1, index 150), and the unknown payload variant 200.
     let unknown_payload = [1, 2, 1, 150, 200];
+    // Codec version 99.
     let newer_encoding = [99; 5];
     for wrong in [unknown_payload, newer_encoding] {
         let folder = tempfile::tempdir().expect("folder");
@@ -327,13 +347,14 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
     for (bytes, file) in outdated {
         std::fs::write(file, bytes).expect("written");
     }
+    // The first start finds the outdated mirror and replaces it, so the second finds a current one.
     for is_outdated in [true, false] {
         let storage = open(path);
         assert_eq!(storage.handle.was_used_by_older_release(), is_outdated);
         assert_complete(storage, &before).await;
     }
 
-    invert_byte(&mirror_files(path)[0], 0, 1);
+    invert_middle_byte(&mirror_files(path)[0]);
     assert_complete(open(path), &before).await;
     assert!(!path.join("before-recovery").exists());
 
@@ -370,13 +391,13 @@ async fn a_copy_for_reading_opens_despite_a_corrupted_version_or_node_id() {
     let folder = tempfile::tempdir().expect("folder");
     let before = fill_and_close(folder.path()).await;
     for name in ["VERSION", "node.json"] {
-        invert_byte(&folder.path().join(name), 0, 1);
+        invert_middle_byte(&folder.path().join(name));
         assert!(open_error_message(folder.path()).contains("--save FILE"));
         assert!(DataDirCopy::create(folder.path()).is_err());
         let (copy, damage) = DataDirCopy::create_for_reading(folder.path()).expect("a copy");
         assert!(damage.is_some());
         assert_complete(open(copy.path()), &before).await;
         copy.discard().expect("removed");
-        invert_byte(&folder.path().join(name), 0, 1);
+        invert_middle_byte(&folder.path().join(name));
     }
 }

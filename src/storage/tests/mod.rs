@@ -62,6 +62,7 @@ fn command(index: u64, op: Op) -> EntryPayload<TypeConfig> {
 /// Returns a key record with `sealed_bytes` of fake ciphertext under the first root key.
 fn key(sealed_bytes: usize) -> KeyRecord {
     let mut sealed = vec![7; sealed_bytes.max(100)];
+    // Format version 1, and root key epoch 1 in four bytes.
     sealed[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
     KeyRecord {
         request_id: 0,
@@ -75,7 +76,8 @@ fn key(sealed_bytes: usize) -> KeyRecord {
 }
 
 /// Returns the entry at `index` of a log that initializes a cluster, then creates keys and deletes
-/// some.
+/// some. The arithmetic only serves to mix blank entries, deletions and keys of many sizes in a
+/// repeatable way.
 fn entry(term: u64, index: u64) -> Entry {
     let payload = match index {
         0 => EntryPayload::Membership(Membership::new(vec![BTreeSet::from([1, 2, 3])], ())),
@@ -273,6 +275,7 @@ async fn reads_for_replication_are_bounded_and_never_empty() {
 }
 
 async fn assert_reads_are_bounded(storage: &mut Storage, all: &[Entry]) {
+    // Each entry has two fifths of the limit. The third exceeds it, and is the last one returned.
     let limited = storage.log.limited_get_log_entries(1, 6).await;
     assert_eq!(limited.expect("read"), all[1..4]);
     let last = storage.log.limited_get_log_entries(5, 6).await;
@@ -415,6 +418,7 @@ async fn sled_creates_no_blob_files() {
             .blocking_append([entry.clone()])
             .await
             .expect("append");
+        // The state accepts keys only after a bootstrap, so apply one instead of the first entry.
         let applied = match index {
             0 => vec![Entry {
                 log_id,

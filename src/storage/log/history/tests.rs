@@ -1,10 +1,14 @@
 //! Tests with leaders whose logs match this node's log or diverge from it.
+//!
+//! `log_id` and `entry` take the term first and the index second. `LogHistory::compare` returns
+//! `Ok(true)` if the leader has shown that it has all committed entries, `Ok(false)` if that is
+//! still open, and an error if the logs contradict each other.
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
 use keswick_state_machine::{
-    Command, KeyKind, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, VersionRecord,
+    Command, KeyKind, KeyRecord, Op, Proposal, RootKeyInfo, Sealed, SealedVersion, VersionRecord,
     VersionStage,
 };
 use openraft::CommittedLeaderId;
@@ -95,7 +99,7 @@ fn different_entries_with_the_same_log_id_are_detected() {
     let other = LogHistory::default();
     let others: Vec<Entry> = (0..12)
         .map(|index| match index {
-            // The last entry is equal, but its predecessor differs.
+            // Entry 9 is the same in both logs, but entry 8 before it differs.
             0..=7 | 9 => entry(3, index, index.into()),
             _ => entry(3, index, 100 + u128::from(index)),
         })
@@ -124,11 +128,15 @@ fn a_snapshot_must_include_all_committed_entries() {
     let vote = Vote::new_committed(4, 2);
 
     for (last, is_accepted) in [
+        // The snapshot ends with the committed entry, after it, or before it.
         (log_id(3, 6), true),
         (log_id(4, 20), true),
         (log_id(3, 3), true),
+        // An earlier leader can't have written an entry after the committed one.
         (log_id(2, 20), false),
+        // A later leader can't have written an entry before the committed one.
         (log_id(4, 3), false),
+        // This node has committed an entry of another term at that index.
         (log_id(2, 5), false),
     ] {
         let result = history.compare_snapshot(&vote, last, true, LeaderHistory::default());
@@ -143,6 +151,9 @@ fn a_snapshot_must_include_all_committed_entries() {
         own: log_id(3, 6),
         theirs: log_id(4, 20),
     });
+
+    // A snapshot that can't be a successor of the state is an error, unless a former leader sent
+    // it.
     assert_eq!(compare(&vote, false, &[]), contradiction);
     let old = Vote::new_committed(2, 2);
     assert_eq!(compare(&old, false, &[]), Ok(()));
@@ -164,12 +175,14 @@ fn the_leader_list_is_kept_when_a_snapshot_replaces_the_log() {
         history.leaders_up_to(log_id(4, 11)).first_entries(),
         first_entries
     );
+
     // The node's own Raft snapshot replaces the log.
     history.reset_to_snapshot(log_id(4, 11));
     assert_eq!(
         history.leaders_up_to(log_id(4, 11)).first_entries(),
         first_entries
     );
+
     // A Raft snapshot from a leader replaces the log.
     let last = log_id(6, 50);
     let leaders = [
@@ -183,6 +196,7 @@ fn the_leader_list_is_kept_when_a_snapshot_replaces_the_log() {
     assert_eq!(history.compare_snapshot(&vote, last, true, others), Ok(()));
     history.reset_to_snapshot(last);
     assert_eq!(history.leaders_up_to(last).first_entries(), leaders);
+
     // A Raft snapshot without a list of leaders replaces the log.
     history.reset_to_snapshot(log_id(6, 70));
     assert_eq!(
@@ -199,15 +213,19 @@ fn dropped_fingerprints_are_not_compared() {
     assert!(history.fingerprints_up_to(log_id(3, 8)).is_empty());
     assert_eq!(history.fingerprints_up_to(log_id(3, 7)).len(), 8);
     assert!(history.fingerprints_up_to(log_id(4, 7)).is_empty());
+
     history.reset_to_snapshot(log_id(3, 7));
     assert!(history.fingerprints_up_to(log_id(3, 7)).is_empty());
     assert_eq!(
         history.compare(&vote, Some(log_id(2, 3)), &[], &[]),
         Ok(false)
     );
+
     // These entries follow a Raft snapshot.
     history.record_appended(fingerprints(&[entry(4, 30, 1), entry(4, 31, 2)]));
     assert_eq!(history.fingerprints_up_to(log_id(4, 31)).len(), 2);
+
+    // The oldest fingerprints are dropped at the limit.
     let count = u64::try_from(HISTORY_FINGERPRINTS_MAX).expect("a small number");
     let entries: Vec<Entry> = (32..40 + count).map(|index| entry(4, index, 3)).collect();
     history.record_appended(fingerprints(&entries));
@@ -215,6 +233,15 @@ fn dropped_fingerprints_are_not_compared() {
     assert_eq!(history.fingerprints_up_to(log_id(4, 39 + count)).len(), 8);
 }
 
+/// Returns bytes that look like a ciphertext of the first root key.
+fn dummy_ciphertext() -> Sealed {
+    let mut bytes = vec![7; 100];
+    // Format version 1, and epoch 1 in four bytes.
+    bytes[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
+    bytes.into()
+}
+
+/// Returns the state after `ops`, each of which is paired with its request ID.
 fn state_after(ops: &[(u128, Op)]) -> State {
     let mut state = State::default();
     for (request_id, op) in ops {
@@ -240,13 +267,11 @@ fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
         keys_elsewhere: false,
     };
     let create = |name: &str| {
-        let mut sealed = vec![7; 100];
-        sealed[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
         let record = KeyRecord {
             request_id: 0,
             versions: vec![SealedVersion {
                 version: 1,
-                sealed: sealed.into(),
+                sealed: dummy_ciphertext(),
             }],
             created_at: Timestamp::ZERO,
             kind: KeyKind::Encryption,
@@ -286,12 +311,10 @@ fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
     // Versions only disappear together with their key.
     let level = KEY_VERSIONS_LEVEL;
     let rotate = |id: u128, number: u32| {
-        let mut sealed = vec![7; 100];
-        sealed[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
         let record = VersionRecord {
             request_id: 0,
             stage: VersionStage::Added,
-            sealed: sealed.into(),
+            sealed: dummy_ciphertext(),
             created_at: Timestamp::ZERO,
         };
         let added = Op::AddVersion {
@@ -340,13 +363,11 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
     };
 
     let restore = |restore_id, name: &str| {
-        let mut sealed = vec![7; 100];
-        sealed[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
         let record = KeyRecord {
             request_id: 9,
             versions: vec![SealedVersion {
                 version: 1,
-                sealed: sealed.into(),
+                sealed: dummy_ciphertext(),
             }],
             created_at: Timestamp::ZERO,
             kind: KeyKind::Encryption,

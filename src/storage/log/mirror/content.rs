@@ -1,4 +1,8 @@
 //! Reads the log mirror, and compares the database's log with it.
+//!
+//! The mirror is a second copy of the Raft log and the vote, in numbered files of records. It is
+//! only synced when the storage is closed. It is therefore known to be complete only if it was
+//! closed, or if the machine hasn't been restarted since it was written.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -33,8 +37,11 @@ pub(crate) struct MirrorContent {
 /// What the last record of a file says about the rest of the mirror.
 #[derive(PartialEq, Eq)]
 enum FileEnd {
+    /// The file was still being written.
     Open,
+    /// The next file follows.
     Continued,
+    /// The mirror was synced and closed.
     Closed,
 }
 
@@ -47,6 +54,7 @@ impl MirrorContent {
         content
     }
 
+    /// Reads records until one is unreadable. The error is the reason for [`Self::doubt`].
     fn read_files(&mut self, directory: &Path, boot_id: Option<&str>) -> Result<(), &'static str> {
         let numbers = file_numbers(directory).unwrap_or_default();
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else {
@@ -70,6 +78,7 @@ impl MirrorContent {
             while !input.fill_buf().map_err(|_| CORRUPTED)?.is_empty() {
                 match record::read(&mut input, &mut buffer).ok_or(CORRUPTED)? {
                     Record::Entry(index, _) => {
+                        // An entry replaces all entries from its index on.
                         self.entries.split_off(&index);
                         self.entries.insert(index, (Rc::clone(&file), offset));
                     }
@@ -127,12 +136,17 @@ impl MirrorContent {
         witness: WitnessRecord,
         purged: Option<LogId>,
     ) -> bool {
-        let last = witness.last.filter(|_| witness.last > purged);
-        let lacks_last = last.is_some_and(|last| !self.entries.contains_key(&last.index));
-        match self.doubt {
-            None => lacks_last || self.vote < witness.vote,
-            Some(doubt) => doubt == NO_MIRROR,
+        if let Some(doubt) = self.doubt {
+            return doubt == NO_MIRROR;
         }
+
+        // In the comparisons of `Option`s, `None` is older than any log ID or vote.
+        let lacks_last_entry = witness.last.is_some_and(|last| {
+            let is_purged = Some(last) <= purged;
+            !is_purged && !self.entries.contains_key(&last.index)
+        });
+        let lacks_vote = self.vote < witness.vote;
+        lacks_last_entry || lacks_vote
     }
 
     /// Checks that the entries that both the database's `log` and the mirror have are equal.
@@ -147,23 +161,29 @@ impl MirrorContent {
                 continue;
             };
 
-            // An equal entry after a replaced one shows that the replacement was corruption. A
-            // different entry with the same log ID is corrupted itself.
-            let corrupted_entry = if mirrored == value {
-                first_replaced
-            } else {
-                let log_id = parse_entry(&key, &value)?.log_id;
-                first_replaced.get_or_insert(log_id);
-                (parse_entry(&key, &mirrored)?.log_id == log_id).then_some(log_id)
-            };
-            if let Some(corrupted_entry) = corrupted_entry {
-                return Err(DbError::Damaged(format!(
-                    "log entry {} differs from its second copy",
-                    corrupted_entry.index
-                )));
+            if mirrored == value {
+                // An equal entry can't follow a replaced one, so the earlier entry was not replaced
+                // but corrupted.
+                if let Some(earlier) = first_replaced {
+                    return Err(mismatch_error(earlier));
+                }
+                continue;
             }
+
+            let log_id = parse_entry(&key, &value)?.log_id;
+            if parse_entry(&key, &mirrored)?.log_id == log_id {
+                return Err(mismatch_error(log_id));
+            }
+            first_replaced.get_or_insert(log_id);
         }
 
         Ok(())
     }
+}
+
+fn mismatch_error(entry: LogId) -> DbError {
+    DbError::Damaged(format!(
+        "log entry {} differs from its second copy",
+        entry.index
+    ))
 }
