@@ -1,6 +1,12 @@
 //! Simulates a crash at every step by copying the data directory. Each copy must open with
 //! everything that was acknowledged until then. A simulated power loss also drops some unsynced
 //! data. `cluster-tests/rigs/crash/power-cut.sh` tests a power loss at every system call.
+//!
+//! Each test runs a scenario on a storage with [`CrashHooks`]. The hooks copy the directory
+//! whenever the storage reports a [`Step`], and note the writes that the scenario had seen
+//! acknowledged by then. Afterwards, [`check`] opens each copy and looks for those writes.
+//!
+//! `entries(2, 0..30)` are the log entries 0 to 29 in term 2, and `log_id(2, 29)` is the last one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -38,12 +44,23 @@ pub(super) fn copy_directory(from: &Path, to: &Path) {
 #[derive(Clone, Default, Debug)]
 struct AcknowledgedWrites {
     vote: Option<Vote>,
+    /// Last log entry that must survive a crash.
     last: Option<LogId>,
     /// Number of entries that the state or the log must cover.
     applied: u64,
 }
 
 const SECTOR_BYTES: usize = 512;
+
+/// What survives a power loss of the changes since the last fsync.
+#[derive(Clone, Copy)]
+enum Survivors {
+    Nothing,
+    AllSectors,
+    RandomSectors,
+    /// The file has its new length, but none of the changed sectors.
+    OnlyLength,
+}
 
 /// Simulates a power loss by tracking the durable content of the data file.
 #[derive(Default)]
@@ -58,19 +75,29 @@ struct PowerLossSimulator {
 impl PowerLossSimulator {
     /// Returns what a power loss leaves of `current`. Each unsynced sector may or may not survive.
     fn cut(&mut self, current: &[u8]) -> Vec<u8> {
-        // Mode 0 keeps only the durable content, 1 keeps all sectors, and 2 keeps a random half.
-        // Mode 3 keeps the new length, but no new sector.
-        let mode = self.next() % 4;
+        let survivors = match self.next() % 4 {
+            0 => Survivors::Nothing,
+            1 => Survivors::AllSectors,
+            2 => Survivors::RandomSectors,
+            _ => Survivors::OnlyLength,
+        };
         let mut surviving = self.durable.clone();
-        if mode == 0 || current.len() < surviving.len() {
+        let has_shrunk = current.len() < surviving.len();
+        if matches!(survivors, Survivors::Nothing) || has_shrunk {
             return surviving;
         }
+
         surviving.resize(current.len(), 0);
         for (old, new) in surviving
             .chunks_mut(SECTOR_BYTES)
             .zip(current.chunks(SECTOR_BYTES))
         {
-            if mode == 1 || (mode == 2 && self.next().is_multiple_of(2)) {
+            let sector_survives = match survivors {
+                Survivors::AllSectors => true,
+                Survivors::RandomSectors => self.next().is_multiple_of(2),
+                Survivors::Nothing | Survivors::OnlyLength => false,
+            };
+            if sector_survives {
                 old.copy_from_slice(new);
             }
         }
@@ -88,16 +115,19 @@ impl PowerLossSimulator {
 
 /// Hooks that copy the data directory at every step.
 struct CrashHooks {
+    /// Data directory of the running storage.
     from: PathBuf,
+    /// Folder that receives the copies.
     to: PathBuf,
     /// Set to simulate a power loss instead of a killed process.
     power: Option<Mutex<PowerLossSimulator>>,
     acknowledged: Mutex<AcknowledgedWrites>,
+    /// For each copy: its step, its path, and the writes that it must have.
     copies: Mutex<Vec<(Step, PathBuf, AcknowledgedWrites)>>,
 }
 
 impl DiskHooks for CrashHooks {
-    /// Returns no ID, so that a rebuild of the database can't hide what a copy has lost.
+    /// Returns no boot ID, so that a rebuild of the database can't hide what a copy has lost.
     fn boot_id(&self) -> Option<String> {
         None
     }
@@ -221,11 +251,18 @@ async fn check(path: &Path, acknowledged: &AcknowledgedWrites, states: &BTreeMap
     let mut storage = open(path);
     let found = content(&mut storage).await;
     let context = format!("{}: {acknowledged:?}", path.display());
+
+    // Nothing acknowledged is lost. In these comparisons, `None` is less than any value. After the
+    // installation of a snapshot, the state can be ahead of the log.
+    let newest_entry = found.last.max(found.applied);
     assert!(found.vote >= acknowledged.vote, "{context}");
+    assert!(newest_entry >= acknowledged.last, "{context}");
     assert!(
-        found.last.max(found.applied) >= acknowledged.last,
+        entry_count(newest_entry) >= acknowledged.applied,
         "{context}"
     );
+
+    // The state matches its position in the log, and only applied entries are purged.
     assert_eq!(
         &found.state,
         &states[&entry_count(found.applied)],
@@ -235,10 +272,8 @@ async fn check(path: &Path, acknowledged: &AcknowledgedWrites, states: &BTreeMap
         entry_count(found.purged) <= entry_count(found.applied),
         "{context}"
     );
-    assert!(
-        entry_count(found.last.max(found.applied)) >= acknowledged.applied,
-        "{context}"
-    );
+
+    // After openraft's startup, the state is still correct, and no snapshot is ahead of it.
     StorageHelper::new(&mut storage.log, &mut storage.state)
         .get_initial_state()
         .await
@@ -254,6 +289,8 @@ async fn check(path: &Path, acknowledged: &AcknowledgedWrites, states: &BTreeMap
         entry_count(started.snapshot.and_then(|meta| meta.last_log_id))
             <= entry_count(started.applied)
     );
+
+    // The result of the startup survives another restart.
     storage.handle.close().await.expect("close");
     let mut reopened = open(path);
     assert_eq!(
@@ -305,6 +342,7 @@ async fn without_fsyncs_a_loss_of_power_loses_what_was_acknowledged() {
     let (copy_count, mut loss_count) = (copies.len(), 0);
     for (_, path, acknowledged) in copies {
         let states = Arc::clone(&states);
+        // `check` panics if data is lost, which a separate task turns into an error.
         let check_task = task::spawn(async move { check(&path, &acknowledged, &states).await });
         loss_count += usize::from(check_task.await.is_err());
     }
@@ -335,6 +373,8 @@ async fn write_a_log(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
     crashes.acknowledge(|acknowledged| acknowledged.vote = Some(Vote::new(1, 1)));
     crashes.commit(&mut storage, entries(1, 0..20)).await;
     crashes.append(&mut storage, entries(1, 20..30)).await;
+
+    // A new leader replaces the entries from index 23 on, so those no longer have to survive.
     storage.log.save_vote(&Vote::new(2, 2)).await.expect("vote");
     crashes.acknowledge(|acknowledged| {
         acknowledged.vote = Some(Vote::new(2, 2));
@@ -342,6 +382,7 @@ async fn write_a_log(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
     });
     storage.log.truncate(log_id(1, 23)).await.expect("truncate");
     crashes.commit(&mut storage, entries(2, 23..40)).await;
+
     build_snapshot(&mut storage).await;
     storage.log.purge(log_id(2, 35)).await.expect("purge");
     crashes.commit(&mut storage, entries(2, 40..50)).await;
@@ -358,8 +399,8 @@ const STEPS_OF_A_RENEWAL: [Step; 4] = [
     Step::RenewalOldRemoved,
 ];
 
-/// Renews the database while entries arrive, then continues with the new one. Returns the state
-/// after each entry.
+/// Renews the database, which replaces it with a fresh copy, while entries arrive. Then continues
+/// with the new database. Returns the state after each entry.
 async fn renew_a_database(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
     let mut storage = crashes.open();
     storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
@@ -400,21 +441,24 @@ async fn a_loss_of_power_at_any_step_of_a_renewal_leaves_one_whole_database() {
 }
 
 /// Installs a Raft snapshot at index 99 over a shorter or diverging log, with a crash at every
-/// step.
-async fn crash_at_any_step_of_an_installation(own: Vec<Entry>, uncommitted: Vec<Entry>) {
+/// step. The follower's log starts out with the `committed` entries, followed by the `uncommitted`
+/// ones.
+async fn crash_at_any_step_of_an_installation(committed: Vec<Entry>, uncommitted: Vec<Entry>) {
     let folder = tempfile::tempdir().expect("folder");
     let mut leader = open(&folder.path().join("leader"));
     commit(&mut leader, entries(2, 0..100)).await;
     let snapshot = build_snapshot(&mut leader).await;
+
     let crashes = CrashHooks::new(folder.path());
     let mut storage = open_with(&crashes.from, Arc::<CrashHooks>::clone(&crashes));
-    if !own.is_empty() {
-        crashes.commit(&mut storage, own).await;
+    if !committed.is_empty() {
+        crashes.commit(&mut storage, committed).await;
         build_snapshot(&mut storage).await;
     }
     if !uncommitted.is_empty() {
         crashes.append(&mut storage, uncommitted).await;
     }
+
     // Entries that a later leader overwrites were never committed, so they may be lost.
     crashes.acknowledge(|acknowledged| acknowledged.last = None);
     storage
@@ -429,6 +473,7 @@ async fn crash_at_any_step_of_an_installation(own: Vec<Entry>, uncommitted: Vec<
     });
     crashes.commit(&mut storage, entries(4, 100..105)).await;
     storage.log.wait_for_purged_deletion().await;
+
     let steps = [
         Step::SnapshotStored,
         Step::InstallTreeWritten,
@@ -504,12 +549,15 @@ async fn entries_are_purged_only_after_the_state_is_durable() {
 }
 
 /// Hooks that send a message when the given step is done.
-struct StepNotifier(Step, tokio::sync::mpsc::UnboundedSender<()>);
+struct StepNotifier {
+    step: Step,
+    sender: tokio::sync::mpsc::UnboundedSender<()>,
+}
 
 impl DiskHooks for StepNotifier {
     fn reached(&self, step: Step) {
-        if step == self.0 {
-            let _ = self.1.send(());
+        if step == self.step {
+            let _ = self.sender.send(());
         }
     }
 }
@@ -518,7 +566,11 @@ impl DiskHooks for StepNotifier {
 async fn the_state_is_written_in_the_background() {
     let folder = tempfile::tempdir().expect("folder");
     let (sender, mut written) = tokio::sync::mpsc::unbounded_channel();
-    let mut storage = open_with(folder.path(), Arc::new(StepNotifier(Step::Applied, sender)));
+    let notifier = StepNotifier {
+        step: Step::Applied,
+        sender,
+    };
+    let mut storage = open_with(folder.path(), Arc::new(notifier));
     for index in 0..3 {
         commit_only(&mut storage, entries(1, index..index + 1)).await;
 
@@ -548,7 +600,7 @@ async fn a_large_change_is_visible_before_its_write_ends() {
     let (sender, receiver) = std::sync::mpsc::channel();
     let mut storage = open_with(folder.path(), Arc::new(BlockedStateWrites(receiver.into())));
 
-    // The keys of these entries exceed one batch of the database.
+    // Let the last two entries create 40 large keys each, which exceed one batch of the database.
     let mut log = entries(1, 0..4);
     for entry in &mut log[2..] {
         let proposals = (0..40).map(|number| Proposal {

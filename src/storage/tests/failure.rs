@@ -53,6 +53,7 @@ async fn assert_nothing_is_acknowledged_after(break_disk: impl FnOnce(&FailingDi
     let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&disk));
     storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
     commit(&mut storage, entries(1, 0..8)).await;
+
     break_disk(&disk);
     storage
         .log
@@ -60,6 +61,8 @@ async fn assert_nothing_is_acknowledged_after(break_disk: impl FnOnce(&FailingDi
         .await
         .expect_err("append acknowledged");
     let reason = storage.handle.wait_for_failure().await;
+
+    // The disk recovers, but every operation still fails with the first error.
     *disk.write.lock().expect("lock") = None;
     *disk.fsync.lock().expect("lock") = None;
     let mut refusals = vec![
@@ -85,6 +88,7 @@ async fn assert_nothing_is_acknowledged_after(break_disk: impl FnOnce(&FailingDi
         Err(DbError::Failed(_))
     ));
     storage.handle.close().await.expect_err("not durable");
+
     let mut storage = open(folder.path());
     let content = content(&mut storage).await;
     assert_eq!(content.vote, Some(Vote::new(1, 1)));
@@ -115,7 +119,9 @@ async fn a_subscriber_receives_no_changes_that_failed_to_be_stored() {
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..3)).await;
     let subscription = storage.handle.disk.change_recorder().subscribe();
-    // The position includes the membership, so this oversized member makes storing it fail.
+
+    // The membership is stored with each write of the state, so an oversized member makes that
+    // write fail.
     let member = Member {
         name: "n".repeat(ENCODED_BYTES_MAX),
         ..Member::default()
@@ -214,10 +220,10 @@ async fn corrupted_auxiliary_files_are_quarantined() {
     let garbled = |content: &[u8]| content.iter().map(|byte| byte ^ 0x5a).collect();
     let empty = |_: &[u8]| Vec::new();
     let damages: [Damage; 3] = [cut, garbled, empty];
-    let both = [summary.as_str(), "conf"];
+    let file_sets: [&[&str]; 3] = [&[summary.as_str()], &["conf"], &[summary.as_str(), "conf"]];
 
     for (number, damage) in damages.into_iter().enumerate() {
-        for files in [&both[..1], &both[1..], &both[..]] {
+        for files in file_sets {
             let path = folder.path().join(format!("{number}-{}", files.concat()));
             copy_directory(&original, &path);
             for file in files {

@@ -1,7 +1,12 @@
 //! Tests changes of the state that are too large for one batch of the database.
+//!
+//! The state is stored in a table with a "generation" number, starting at 0. Small changes update
+//! that table. For a log entry whose changes exceed one batch, the storage writes the state to a
+//! table of the next generation, and drops the former table.
 
 use super::*;
 
+/// Log indexes of the entries that create the large keys. Each key is named after its index.
 const LARGE_KEYS: std::ops::Range<u64> = 10..510;
 
 /// Creates keys of 7.5 MB in total.
@@ -38,6 +43,7 @@ fn deletion() -> Entry {
     }
 }
 
+/// Returns the generation numbers of all state tables in the database.
 fn generations(storage: &Storage) -> Vec<u64> {
     let list = |db: &db::DurableDb| Ok(db.tables().state_generations());
     storage.handle.disk.with_db("list", list).expect("tables")
@@ -70,6 +76,7 @@ async fn a_start_replays_a_large_change_into_a_new_table() {
     let mut storage = open(folder.path());
     create_large_keys(&mut storage).await;
 
+    // Commit the deletion without applying it, so that the next start has to.
     let committed = Some(deletion().log_id);
     let log = &mut storage.log;
     log.blocking_append([deletion()]).await.expect("append");

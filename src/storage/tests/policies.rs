@@ -1,4 +1,8 @@
 //! Checks that watchers of policies and identities are notified of those changes, and of no others.
+//!
+//! A watcher receives the "revision" of the last policy change, which is the number of log entries
+//! applied by then: the entry at index 4 gives revision 5. `policies.since(revision)` lists the
+//! records that have changed after a revision, or returns `None` if any of them may have changed.
 
 use keswick_state_machine::{PolicyRecord, RecordId, RecordKind};
 

@@ -1,4 +1,12 @@
-//! Tests of database renewal: the new database has the same content, and no old records.
+//! Tests of database renewal, which replaces the database with a fresh copy of its content.
+//!
+//! The old database file still has the bytes of "old records": keys that were encrypted with a
+//! former root key. The tests fill their ciphertexts with [`OLD_FILL_BYTE`], and search the disk
+//! for that byte before and after a renewal.
+//!
+//! A renewal has two steps. `begin_renewal` makes the copy, and `finish` swaps it in and returns
+//! `None`. While the Raft log or snapshot still has old records, `finish` returns the unfinished
+//! renewal instead.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,6 +23,7 @@ const OLD_FILL_BYTE: u8 = 0xa7;
 /// found on disk.
 fn marked_key(epoch: u8, fill_byte: u8) -> KeyRecord {
     let mut sealed = vec![fill_byte; 100];
+    // A ciphertext starts with the format version 1, and the epoch as four big-endian bytes.
     sealed[..5].copy_from_slice(&[1, 0, 0, 0, epoch]);
     KeyRecord {
         versions: vec![SealedVersion {
@@ -25,9 +34,16 @@ fn marked_key(epoch: u8, fill_byte: u8) -> KeyRecord {
     }
 }
 
+/// Returns the log entry at `index` that creates the key `name`.
 fn create(index: u64, name: &str, record: KeyRecord) -> Entry {
     let name = name.to_owned();
     operation(index, Op::CreateKey { name, record })
+}
+
+/// Returns the log entry at `index` that deletes the key `name`.
+fn delete(index: u64, name: &str) -> Entry {
+    let name = name.to_owned();
+    operation(index, Op::DeleteKey { name })
 }
 
 fn operation(index: u64, op: Op) -> Entry {
@@ -58,7 +74,6 @@ fn files_with_old_records(path: &Path) -> Vec<PathBuf> {
 /// Initializes a cluster, creates and deletes keys, and rotates the root key. The last entry has
 /// index 8.
 async fn rotate(storage: &mut Storage) {
-    let name = "old".to_owned();
     let root = RootKeyInfo {
         epoch: 2,
         key_id: [4; 8],
@@ -70,13 +85,8 @@ async fn rotate(storage: &mut Storage) {
         create(2, "old", marked_key(1, OLD_FILL_BYTE)),
         create(3, "deleted", marked_key(1, OLD_FILL_BYTE)),
         operation(4, Op::BeginRootRotation { root }),
-        operation(
-            5,
-            Op::DeleteKey {
-                name: "deleted".to_owned(),
-            },
-        ),
-        operation(6, Op::DeleteKey { name }),
+        delete(5, "deleted"),
+        delete(6, "old"),
     ];
     commit(storage, log).await;
     commit(
@@ -127,20 +137,16 @@ async fn a_renewed_database_has_the_same_content_and_no_older_records() {
     assert_eq!(old_records(&storage), OldRecordLocation::InDatabase);
 
     let renewal = storage.handle.begin_renewal().await.expect("a copy");
-    // The log still has old records.
+    // The log still has old records, so the renewal can't finish yet.
     let renewal = renewal
         .finish()
         .await
         .expect("no error")
         .expect("too early");
+
     // Writes continue during the renewal.
     let created = create(9, "meanwhile", marked_key(2, 2));
-    let deleted = operation(
-        10,
-        Op::DeleteKey {
-            name: "new".to_owned(),
-        },
-    );
+    let deleted = delete(10, "new");
     commit(&mut storage, vec![created, deleted]).await;
     remove_log(&mut storage).await;
     let later = vec![create(11, "later", marked_key(2, 3))];
@@ -163,6 +169,7 @@ async fn a_renewed_database_has_the_same_content_and_no_older_records() {
     let names = ["later", "meanwhile"];
     let applied = storage.handle.applied().load_full();
     assert!(applied.state.keys_from("").map(|(name, _)| name).eq(names));
+
     // The new database accepts further writes.
     apply_rest(&mut storage).await;
     commit(&mut storage, vec![create(13, "last", marked_key(2, 5))]).await;
@@ -176,7 +183,9 @@ async fn a_late_record_under_the_old_root_key_is_noticed_and_removed() {
     rotate(&mut storage).await;
     renew(&mut storage).await;
     assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
-    // This entry comes from a node that doesn't know of the rotation yet. The state rejects it.
+
+    // This entry comes from a node that doesn't know of the rotation yet. The state rejects it, but
+    // its old record is now in the log.
     commit(
         &mut storage,
         vec![create(9, "late", marked_key(1, OLD_FILL_BYTE))],
@@ -195,6 +204,9 @@ async fn replaced_and_quarantined_files_are_kept_and_reported() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     rotate(&mut storage).await;
+
+    // A recovery leaves the replaced database behind, and a damaged snapshot is quarantined. Both
+    // may have old records, but the operator may need them.
     let replaced = folder.path().join(REPLACED_DIR);
     let damaged = folder.path().join("quarantine/1-1-1.snap");
     std::fs::create_dir(&replaced).expect("a directory");
@@ -203,10 +215,14 @@ async fn replaced_and_quarantined_files_are_kept_and_reported() {
     renew(&mut storage).await;
     let left = vec![replaced.clone(), damaged.clone()];
     assert_eq!(old_records(&storage), OldRecordLocation::Left(left));
+
+    // A restart notices that the operator has deleted a path.
     std::fs::remove_dir(&replaced).expect("removed");
     storage = reopen_and_compare(folder.path(), storage).await;
     let left = vec![damaged.clone()];
     assert_eq!(old_records(&storage), OldRecordLocation::Left(left));
+
+    // So does a running storage.
     std::fs::remove_file(&damaged).expect("removed");
     storage.handle.prune_leftover_paths();
     assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
@@ -217,21 +233,27 @@ async fn replaced_and_quarantined_files_are_kept_and_reported() {
 async fn the_replaced_database_is_kept_until_the_new_one_is_read() {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path();
-    let (database, other) = (path.join("db"), path.join(COPY_DIR));
+    let database = path.join("db");
+    // The swap moves the replaced database to the directory in which the copy was built.
+    let replaced = path.join(COPY_DIR);
     let mut storage = open(path);
     rotate(&mut storage).await;
     let before = content(&mut storage).await;
     storage.handle.close().await.expect("close");
+
     // Simulate a crash right after the swap, with the new database lost.
-    std::fs::rename(&database, &other).expect("renamed");
+    std::fs::rename(&database, &replaced).expect("renamed");
     let error = open_error_message(path);
     assert!(error.contains("are missing"), "{error}");
+
+    // The failed start has kept the replaced database, so move it back.
     std::fs::remove_dir_all(&database).expect("removed");
-    std::fs::rename(&other, &database).expect("the replaced database");
-    // Simulate the same crash with the new database intact.
-    copy_directory(&database, &other);
+    std::fs::rename(&replaced, &database).expect("the replaced database");
+
+    // Simulate the same crash with the new database intact. The start removes the replaced one.
+    copy_directory(&database, &replaced);
     assert_eq!(content(&mut open(path)).await, before);
-    assert!(!other.exists());
+    assert!(!replaced.exists());
 }
 
 #[tokio::test]
@@ -280,16 +302,19 @@ async fn a_renewal_on_a_full_or_failing_disk_leaves_the_database_unchanged() {
     let mut storage = open_with(folder.path(), Arc::<FaultyDisk>::clone(&disk));
     rotate(&mut storage).await;
     let before = content(&mut storage).await;
+
     disk.is_full.store(true, Ordering::Relaxed);
     let error = storage.handle.begin_renewal().await.err();
     assert!(
         matches!(error, Some(RenewalError::InsufficientSpace { free: 0, .. })),
         "{error:?}"
     );
+
     disk.is_full.store(false, Ordering::Relaxed);
     disk.is_broken.store(true, Ordering::Relaxed);
     let error = storage.handle.begin_renewal().await.err();
     assert!(matches!(error, Some(RenewalError::Db(_))), "{error:?}");
+
     disk.is_broken.store(false, Ordering::Relaxed);
     assert!(storage.handle.failure().is_none());
     assert_eq!(content(&mut storage).await, before);
@@ -297,7 +322,8 @@ async fn a_renewal_on_a_full_or_failing_disk_leaves_the_database_unchanged() {
     assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
 }
 
-/// Hooks that block the state thread after it has stored changes.
+/// Hooks that block the thread which writes the state. Once the test has set a receiver, the next
+/// write waits for a message on it.
 #[derive(Default)]
 struct StateThreadBlocker(std::sync::Mutex<Option<std::sync::mpsc::Receiver<()>>>);
 
@@ -327,6 +353,8 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
         .await
         .expect("append");
 
+    // Applying `late` blocks the state thread, and the renewal needs that thread for its swap. Only
+    // the last vote releases the thread, so the test times out if votes wait for the renewal.
     let (release, gate) = std::sync::mpsc::channel();
     *blocker.0.lock().expect("lock") = Some(gate);
     let Storage { log, state, .. } = &mut storage;

@@ -1,5 +1,7 @@
 //! Tests of Raft snapshots: corrupted ones, mismatched ones, and installation concurrent with log
 //! operations.
+//!
+//! `entries(2, 0..100)` are the log entries 0 to 99 in term 2, and `log_id(2, 99)` is the last one.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -22,22 +24,21 @@ fn send(snapshot: &Snapshot, to: &StorageHandle) -> RaftSnapshotFile {
     let mut buffer = [0; 1000];
     let mut offset = 0;
     loop {
-        match snapshot
+        let length = snapshot
             .snapshot
             .read_at(offset, &mut buffer)
-            .expect("read")
-        {
-            0 => break,
-            read => {
-                received.append(&buffer[..read]).expect("append");
-                offset += read as u64;
-            }
+            .expect("read");
+        if length == 0 {
+            break;
         }
+        received.append(&buffer[..length]).expect("append");
+        offset += length as u64;
     }
     assert_eq!(received.bytes(), snapshot.snapshot.bytes());
     received
 }
 
+/// Returns the names of the snapshot files in the data directory `path`, sorted.
 fn files(path: &Path) -> Vec<String> {
     let mut names: Vec<String> = std::fs::read_dir(path.join("snapshots"))
         .expect("folder")
@@ -77,6 +78,7 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
         "a snapshot may change any policy"
     );
     let changed = follower.handle.applied().load_full();
+    // It is unknown which policies have changed since the follower's own 10 entries.
     assert_eq!(changed.policies.since(10), None);
 
     follower.log.purge(log_id(2, 99)).await.expect("purge");
@@ -111,6 +113,7 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
     commit(&mut follower, entries(1, 0..10)).await;
     let before = content(&mut follower).await;
 
+    // Make an empty file, two truncated ones, an extended one, and about 40 with a flipped bit.
     let intact = std::fs::read(snapshot.snapshot.path()).expect("read");
     let mut damaged = vec![
         Vec::new(),
@@ -135,6 +138,7 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
             .expect_err("damaged");
     }
 
+    // An intact file is rejected if it is not the snapshot that the leader has announced.
     let mut other = snapshot.meta.clone();
     other.last_log_id = Some(log_id(2, 98));
     let received = send(&snapshot, &follower.handle);
@@ -257,9 +261,13 @@ async fn a_snapshot_older_than_the_log_is_built_again() {
     let newer = build_snapshot(&mut storage).await;
     storage.log.purge(log_id(1, 15)).await.expect("purge");
     storage.handle.close().await.expect("close");
+
+    // Damage the newer snapshot. The older one ends at index 9, so the purged log can't continue
+    // it, and the storage reports no snapshot.
     std::fs::write(newer.snapshot.path(), b"").expect("write");
     let mut storage = open(folder.path());
     assert_eq!(content(&mut storage).await.snapshot, None);
+
     openraft::StorageHelper::new(&mut storage.log, &mut storage.state)
         .get_initial_state()
         .await
@@ -273,8 +281,12 @@ async fn leftover_files_are_removed_and_open_snapshots_stay_readable() {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path();
     let mut storage = open(path);
+
+    // An abandoned transfer leaves no file.
     drop(storage.handle.receive_snapshot().expect("file"));
     assert!(files(path).is_empty());
+
+    // Only two of five snapshots are kept. The first stays readable, because it is still open.
     commit(&mut storage, entries(1, 0..3)).await;
     let first = build_snapshot(&mut storage).await;
     for end in 4..8 {
@@ -284,10 +296,13 @@ async fn leftover_files_are_removed_and_open_snapshots_stay_readable() {
     assert_eq!(files(path).len(), 2);
     first.snapshot.verify(&first.meta).expect("still readable");
     storage.handle.close().await.expect("close");
+
+    // A start removes a half-written file, and tolerates a snapshot whose name claims a later
+    // position in the log than its content has.
     std::fs::write(path.join("snapshots/9.tmp"), b"half").expect("write");
-    let ahead = path.join(format!("snapshots/{:020}-9-1.snap", 99));
-    let newest = path.join("snapshots").join(&files(path)[0]);
-    std::fs::copy(newest, &ahead).expect("copy");
+    let misnamed = path.join(format!("snapshots/{:020}-9-1.snap", 99));
+    let existing = path.join("snapshots").join(&files(path)[0]);
+    std::fs::copy(existing, &misnamed).expect("copy");
     open(path);
     assert!(!path.join("snapshots/9.tmp").exists());
 }
@@ -319,6 +334,7 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
         .expect("append");
     let received = Box::new(send(&snapshot, &handle));
 
+    // Start the purge first. It must wait for the installation.
     {
         let purge = log.purge(log_id(2, 99));
         tokio::pin!(purge);
@@ -329,6 +345,7 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
         installed.expect("install");
     }
 
+    // `InstallFlipSynced` means that the switch to the snapshot's state is durable.
     let steps = recorder.0.lock().expect("lock").clone();
     let position_of = |wanted| steps.iter().position(|step| *step == wanted).expect("step");
     assert!(position_of(Step::InstallFlipSynced) < position_of(Step::PurgeSynced));
@@ -343,6 +360,7 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
         .expect_err("never applied");
 }
 
+/// Polls `future` once. Returns `None` if it is still pending.
 async fn poll_once<F: Future + OptionalSend + Unpin>(future: &mut F) -> Option<F::Output> {
     tokio::select! {
         biased;

@@ -1,5 +1,9 @@
 //! Checks that data from a newer version of this program is rejected by its version number, and
 //! left unchanged.
+//!
+//! Stored values and snapshot files each have a format version. In addition, a cluster has a
+//! feature level, which decides the formats that its nodes write. The file `VERSION` in the data
+//! directory names the oldest release that supports that level.
 
 use keswick_state_machine::MinimumRelease;
 use keswick_state_machine::codec::VERSION;
@@ -11,10 +15,17 @@ use crate::db::{DurableDb, SledEngine, Tables};
 use crate::error::DbError;
 use crate::log::table::{PURGED, VOTE};
 
+/// A format version that this program doesn't know.
 const NEWER: u8 = 99;
 
-/// Modifies the database directly, bypassing the storage. Removes the log mirror, from which a
-/// start would undo the change.
+/// Offset of the format version in a snapshot file. It follows the magic bytes `kes-snap`.
+const SNAPSHOT_VERSION_OFFSET: usize = 8;
+
+/// Key under which a state table stores its position in the log.
+const STATE_POSITION_KEY: &[u8] = &[0];
+
+/// Modifies the database directly, bypassing the storage. Removes the mirror, a second copy of
+/// the log, because a start would use it to undo the change.
 fn edit(path: &Path, change: impl FnOnce(&Tables) -> Result<(), DbError>) {
     corruption::remove_mirror(path);
     let dir = DataDir::open(path).expect("directory");
@@ -24,7 +35,7 @@ fn edit(path: &Path, change: impl FnOnce(&Tables) -> Result<(), DbError>) {
     db.close().expect("close");
 }
 
-/// Overwrites the encoding version of a stored value.
+/// Overwrites the encoding version of a stored value, which is its first byte.
 fn set_version(table: &Table, key: &[u8], version: u8) -> Result<(), DbError> {
     let mut value = table.get(key)?.expect("a value");
     value[0] = version;
@@ -36,6 +47,7 @@ fn set_version(table: &Table, key: &[u8], version: u8) -> Result<(), DbError> {
 /// Function that returns the table and key of a stored value.
 type ValueLocator = fn(&Tables) -> (Table, Vec<u8>);
 
+/// One stored value of each kind, with its name in error messages.
 const VALUE_LOCATORS: [(&str, ValueLocator); 5] = [
     ("a log entry", |tables| {
         (tables.log.clone(), 15_u64.to_be_bytes().to_vec())
@@ -45,7 +57,7 @@ const VALUE_LOCATORS: [(&str, ValueLocator); 5] = [
         (tables.meta.clone(), PURGED.to_vec())
     }),
     ("the position of the state", |tables| {
-        (tables.state(0).expect("state"), vec![0])
+        (tables.state(0).expect("state"), STATE_POSITION_KEY.to_vec())
     }),
     ("a record of the state", |tables| {
         let table = tables.state(0).expect("state");
@@ -72,6 +84,7 @@ async fn data_with_a_newer_encoding_version_is_rejected_and_left_unchanged() {
             let (table, key) = locate(tables);
             set_version(&table, &key, NEWER)
         });
+        // Open twice, to show that the first attempt has not changed the data.
         for _ in 0..2 {
             let error = open_error_message(&path);
             let expected = format!("{what}: unsupported encoding version {NEWER}");
@@ -100,7 +113,7 @@ async fn a_snapshot_with_a_newer_format_version_is_rejected_and_kept() {
 
     let path = snapshot.snapshot.path();
     let mut bytes = std::fs::read(path).expect("read");
-    bytes[8] = NEWER;
+    bytes[SNAPSHOT_VERSION_OFFSET] = NEWER;
     std::fs::write(path, &bytes).expect("write");
 
     let error = snapshot
@@ -134,6 +147,8 @@ async fn the_version_file_is_updated_before_newer_data_is_written() {
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..20)).await;
     assert_eq!(version_first_line(folder.path()), "keswick data 1");
+
+    // Appending an entry that raises the feature level updates the file, before it is applied.
     let level = supported();
     let raised = Entry {
         log_id: log_id(1, 20),
@@ -145,6 +160,8 @@ async fn the_version_file_is_updated_before_newer_data_is_written() {
         version_first_line(folder.path()),
         format!("keswick {} or newer", own.release)
     );
+
+    // This release can still open the directory.
     apply_rest(&mut storage).await;
     assert_eq!(storage.handle.applied().load().state.level(), level);
     let before = content(&mut storage).await;
@@ -177,6 +194,9 @@ async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
 
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
+
+    // `Op::Note` stands in for an operation of a newer release: it needs `TEST_ONLY_LEVEL`.
+    // Encode and decode the command, as if the leader had sent it.
     let text = "new".to_owned();
     let note = command(20, Op::Note { text });
     let EntryPayload::Normal(note) = note else {
@@ -198,6 +218,7 @@ async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
     let mut log = storage.log.get_log_reader().await;
     assert_eq!(log.try_get_log_entries(0..).await.expect("entries"), all);
 
+    // Applying stops before the newer entry at index 20, and never returns.
     let Storage {
         mut state, handle, ..
     } = storage;
@@ -222,6 +243,7 @@ async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
     let join_error = apply_task.await.expect_err("an aborted task");
     assert!(join_error.is_cancelled(), "{join_error}");
 
+    // This release can no longer open the directory.
     handle.close().await.expect("close");
     let error = open_error_message(folder.path());
     assert!(
