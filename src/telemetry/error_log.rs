@@ -159,16 +159,19 @@ struct EventLayer {
 
 impl EventLayer {
     fn is_enabled_for(&self, metadata: &Metadata<'_>) -> bool {
-        is_loggable(metadata) || metadata.is_span() && self.traces.is_enabled_for(metadata)
+        if metadata.is_span() {
+            self.traces.is_enabled_for(metadata)
+        } else {
+            is_loggable(metadata)
+        }
     }
 }
 
 /// Returns whether an event is eligible for the error log. Events from libraries are eligible only
 /// if they are errors.
 fn is_loggable(metadata: &Metadata<'_>) -> bool {
-    // In `tracing`, a more severe level compares as smaller.
-    let is_own = metadata.target().starts_with("keswick") && *metadata.level() <= Level::DEBUG;
-    let is_error = *metadata.level() <= Level::ERROR && !is_routine(metadata.target());
+    let is_own = metadata.target().starts_with("keswick") && *metadata.level() != Level::TRACE;
+    let is_error = *metadata.level() == Level::ERROR && !is_routine(metadata.target());
     metadata.is_event() && (is_own || is_error)
 }
 

@@ -27,13 +27,17 @@ const MODULES: [&str; 18] = [
     "wire",
 ];
 
-/// Returns the module whose log level applies to a top-level `folder` of the crate `keswick_NAME`.
-/// Some crates and folders share the level of another.
+/// Returns the name of the log module for code in the top-level `folder` of a crate. `crate_name`
+/// is given without its prefix `keswick_`.
+///
+/// Usually a crate is its own log module. The exceptions are listed here.
 fn module_of<'a>(crate_name: &'a str, folder: &'a str) -> &'a str {
     match (crate_name, folder) {
+        // Folders that are log modules of their own.
         ("access", "audit" | "authz") | ("api", "ingress") | ("keys", "cache" | "gateway") => {
             folder
         }
+        // Crates and folders that belong to a log module with another name.
         ("access" | "keys", _) => "api",
         ("cluster", _) | ("keystore", "migration") => "gateway",
         ("state_machine", _) => "machine",
@@ -162,40 +166,48 @@ mod tests {
 
     use super::*;
 
+    /// Returns the names of the folders in `path`.
+    fn folders(path: &str) -> Vec<String> {
+        std::fs::read_dir(path)
+            .expect("a folder")
+            .flatten()
+            .filter(|entry| entry.path().is_dir())
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .collect()
+    }
+
+    /// Returns the name of the crate in `path`, as it appears in module paths.
+    fn crate_name_in(path: &str) -> String {
+        let manifest = std::fs::read_to_string(format!("{path}/Cargo.toml"))
+            .expect("every folder of code is a crate");
+        // The first string in a manifest is the name of the package.
+        let package = manifest.split('"').nth(1).expect("a name");
+        package.replace('-', "_")
+    }
+
+    /// All code of the program belongs to a log module, and each log module has some code.
     #[test]
     fn the_modules_are_the_folders_of_the_source() {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-        let mut modules = BTreeSet::new();
-        let folders = |path: &str| {
-            std::fs::read_dir(path)
-                .expect("a folder")
-                .flatten()
-                .filter(|entry| entry.path().is_dir())
-                .filter_map(|entry| entry.file_name().into_string().ok())
-                .collect::<Vec<_>>()
-        };
 
-        for name in folders(source)
-            .iter()
-            .filter(|name| !["docs", "test_services"].contains(&name.as_str()))
-        {
-            let manifest = std::fs::read_to_string(format!("{source}/{name}/Cargo.toml"))
-                .expect("every folder of code is a crate");
-            // The first string in a manifest is the name of the package.
-            let root = manifest
-                .split('"')
-                .nth(1)
-                .expect("a name")
-                .replace('-', "_");
-            for folder in folders(&format!("{source}/{name}"))
-                .into_iter()
-                .chain([String::new()])
-            {
-                let target = format!("{root}::{folder}");
-                modules.insert(Module::of_target(&target).expect(&target).name());
+        // Collect a `tracing` target for the root of each crate, and for each of its folders.
+        let mut targets = Vec::new();
+        for crate_folder in folders(source) {
+            if ["docs", "test_services"].contains(&crate_folder.as_str()) {
+                continue;
             }
+            let path = format!("{source}/{crate_folder}");
+            let crate_name = crate_name_in(&path);
+            for folder in folders(&path) {
+                targets.push(format!("{crate_name}::{folder}"));
+            }
+            targets.push(crate_name);
         }
 
+        let modules: BTreeSet<&str> = targets
+            .iter()
+            .map(|target| Module::of_target(target).expect(target).name())
+            .collect();
         assert!(modules.into_iter().eq(MODULES));
     }
 

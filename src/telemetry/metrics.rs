@@ -59,6 +59,7 @@ const CODES: usize = 600;
 /// The metrics of a node.
 pub struct Metrics {
     uptime: Uptime,
+    /// Number of requests in progress.
     active: AtomicI64,
     /// Number of responses, indexed by status code.
     responses: Box<[Counter]>,
@@ -70,8 +71,8 @@ pub struct Metrics {
     key_uses: KeyUseCounters,
     logins: LoginCounters,
     pauses: Pauses,
-    /// Counters of successful and of failed metric exports.
-    exports: [Counter; 2],
+    accepted_exports: Counter,
+    failed_exports: Counter,
 }
 
 /// A snapshot of statistics collected by other components.
@@ -119,7 +120,8 @@ impl Metrics {
             key_uses: KeyUseCounters::new(),
             logins: LoginCounters::default(),
             pauses: Pauses::default(),
-            exports: Default::default(),
+            accepted_exports: Counter::default(),
+            failed_exports: Counter::default(),
         }
     }
 
@@ -219,9 +221,11 @@ impl Metrics {
 
     /// Counts a metrics export. `is_accepted` is whether the receiver has accepted it.
     fn count_export(&self, is_accepted: bool) {
-        let [ok, failed] = &self.exports;
-        let counter = if is_accepted { ok } else { failed };
-        counter.inc();
+        if is_accepted {
+            self.accepted_exports.inc();
+        } else {
+            self.failed_exports.inc();
+        }
     }
 
     /// Returns the current values of all metrics.
@@ -240,9 +244,8 @@ impl Metrics {
             "kes_metric_exports_total",
             "Number of metric exports over OTLP, by outcome.",
             |family| {
-                let [ok, failed] = &self.exports;
-                family.add(&[("outcome", "failed")], failed.get() as f64);
-                family.add(&[("outcome", "ok")], ok.get() as f64);
+                family.add(&[("outcome", "failed")], self.failed_exports.get() as f64);
+                family.add(&[("outcome", "ok")], self.accepted_exports.get() as f64);
             },
         );
 
@@ -250,18 +253,16 @@ impl Metrics {
         self.key_uses.add_to(&mut families);
         self.logins.add_to(&mut families, &stats.login_mounts);
 
-        let cluster = stats.cluster.as_ref();
-        let certificates = cluster.map_or(&[][..], |cluster| &cluster.certificates);
-        let certificates = certificates
-            .iter()
-            .copied()
-            .chain(stats.resources.expiries())
-            .collect::<Vec<_>>();
+        let mut certificates: Vec<(&str, i64)> = Vec::new();
+        if let Some(cluster) = &stats.cluster {
+            certificates.extend_from_slice(&cluster.certificates);
+        }
+        certificates.extend(stats.resources.expiries());
         self.tls.add_to(&mut families, &certificates);
 
         stats.resources.add_to(&mut families);
         stats.keystore.add_to(&mut families);
-        if let Some(cluster) = cluster {
+        if let Some(cluster) = &stats.cluster {
             cluster.add_to(&mut families);
             families.gauge(
                 "kes_cluster_recent_crashes",

@@ -137,11 +137,10 @@ impl Record {
 
 /// Redacts secret keys in `line`. Users sometimes pass one where a name is expected.
 fn redact_secrets(line: String) -> String {
-    let masked = match redact_keys(&line) {
-        Cow::Borrowed(_) => None,
-        Cow::Owned(masked) => Some(masked),
-    };
-    masked.unwrap_or(line)
+    if let Cow::Owned(redacted) = redact_keys(&line) {
+        return redacted;
+    }
+    line
 }
 
 /// Inserts `a.b` as `{"a":{"b":…}}`.
@@ -156,6 +155,7 @@ fn insert_nested(object: &mut Map<String, Value>, name: &str, value: &str) {
         .or_insert_with(|| Value::Object(Map::new()));
     match entry {
         Value::Object(inner) => insert_nested(inner, rest, value),
+        // An earlier field has the group's name. The later value replaces it.
         other => *other = value.into(),
     }
 }
@@ -169,13 +169,14 @@ fn push_value(line: &mut String, value: &str) {
                 || c == '\\'
                 || c.is_whitespace()
                 || is_deceptive(c)
-                || c == '\u{fffd}'
+                || c == char::REPLACEMENT_CHARACTER
         });
     if !needs_quotes {
         line.push_str(value);
         return;
     }
 
+    // Use the escapes of Go's string literals. Writing to a String cannot fail.
     line.push('"');
     for c in value.chars() {
         match c {

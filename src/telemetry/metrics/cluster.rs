@@ -1,4 +1,8 @@
 //! Metrics of a cluster node: Raft and storage.
+//!
+//! A "proposal" is one change that a node submits to Raft, and a log entry holds a batch of them.
+//! There are two kinds of snapshots: Raft snapshots, which replace the start of the log
+//! ([`StorageStats`]), and scheduled snapshots, which are backups ([`SnapshotStats`]).
 
 use std::time::Duration;
 
@@ -124,6 +128,7 @@ pub const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "sto
 impl ClusterStats {
     pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         self.add_role_metrics(families);
+        self.add_resource_metrics(families);
         self.add_key_availability(families);
         self.add_log(families);
         self.add_proposals(families);
@@ -189,6 +194,14 @@ impl ClusterStats {
         );
 
         families.gauge(
+            "kes_raft_contact_age_seconds",
+            "Seconds since the last contact with a quorum, -1 if there was none.",
+            self.contact_age.map_or(-1.0, |age| age.as_secs_f64()),
+        );
+    }
+
+    fn add_resource_metrics(&self, families: &mut MetricFamilyBuilder) {
+        families.gauge(
             "kes_cluster_keys",
             "Number of keys that the cluster stores.",
             self.keys as f64,
@@ -211,12 +224,6 @@ impl ClusterStats {
             "kes_cluster_root_keys_available",
             "1 if this node could read its root keys at a restart, otherwise 0.",
             f64::from(u8::from(self.has_root_keys)),
-        );
-
-        families.gauge(
-            "kes_raft_contact_age_seconds",
-            "Seconds since the last contact with a quorum, -1 if there was none.",
-            self.contact_age.map_or(-1.0, |age| age.as_secs_f64()),
         );
     }
 

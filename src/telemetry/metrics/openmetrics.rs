@@ -72,6 +72,8 @@ fn write_histogram(text: &mut String, name: &str, metric: &Metric) -> std::fmt::
     write_sample(text, &format!("{name}_sum"), metric, None, sum)
 }
 
+/// Writes the line `name{label="value",…} value`. The `bound` of a histogram bucket becomes the
+/// label `le`.
 fn write_sample(
     text: &mut String,
     name: &str,
@@ -93,7 +95,8 @@ fn write_sample(
         text.push('"');
         separator = ',';
     }
-    if separator == ',' {
+    let has_labels = !metric.get_label().is_empty() || bound.is_some();
+    if has_labels {
         text.push('}');
     }
 

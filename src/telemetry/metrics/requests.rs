@@ -18,7 +18,7 @@ pub struct MeasuredRoute {
     pub counted: bool,
 }
 
-/// Classes of status codes.
+/// Labels of the classes of status codes. `2xx` stands for every code below 400.
 const CLASSES: [&str; 3] = ["2xx", "4xx", "5xx"];
 
 /// Reason why a request was rejected before its handler completed.
@@ -42,6 +42,7 @@ pub enum Rejection {
     NotServing,
 }
 
+/// Label of each rejection. The order is that of the enum, whose value serves as the index.
 const REJECTIONS: [(Rejection, &str); 8] = [
     (Rejection::Route, "route"),
     (Rejection::Method, "method"),
@@ -79,6 +80,7 @@ impl RequestMetrics {
 
     /// Records a response's status and latency. `route` is the route index.
     pub(super) fn record_response(&self, route: usize, status: u16, time: Duration) {
+        // The class is an index into `CLASSES`.
         let class = match status {
             ..400 => 0,
             400..500 => 1,
@@ -94,6 +96,7 @@ impl RequestMetrics {
     }
 
     pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
+        // Sum up the routes that MinIO KES counts: into one histogram, and into a total per class.
         let mut all_times = HistogramView::empty(&LATENCY);
         let mut totals = [0; CLASSES.len()];
         for route in self.routes.iter().filter(|route| route.route.counted) {

@@ -17,6 +17,11 @@ const ROUTES: [MeasuredRoute; 2] = [
     },
 ];
 
+/// Index in `ROUTES` of the route that the metrics of MinIO KES include.
+const COUNTED_ROUTE: usize = 0;
+/// Index in `ROUTES` of the route that they exclude.
+const UNCOUNTED_ROUTE: usize = 1;
+
 fn metrics() -> Metrics {
     Metrics::new(Uptime::start(), ROUTES.into_iter())
 }
@@ -31,9 +36,9 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     for status in [200, 404, 503] {
         metrics.request_started();
         metrics.request_ended(Some(status));
-        metrics.record_response(0, status, Duration::from_micros(70));
+        metrics.record_response(COUNTED_ROUTE, status, Duration::from_micros(70));
     }
-    metrics.record_response(1, 200, Duration::from_secs(2));
+    metrics.record_response(UNCOUNTED_ROUTE, 200, Duration::from_secs(2));
     metrics.count_rejection(Rejection::Policy);
     metrics.record_handshake(HandshakeOutcome::Ok, Duration::from_millis(3));
     metrics.set_certificate_expiry(Some(1_900_000_000));
@@ -140,10 +145,9 @@ fn labelled_counters_appear_with_their_first_count() {
     ] {
         metrics.request_started();
         metrics.request_ended(Some(status));
-        metrics.record_response(0, status, time);
+        metrics.record_response(COUNTED_ROUTE, status, time);
     }
-    // MinIO KES doesn't count this route.
-    metrics.record_response(1, 200, Duration::from_millis(20));
+    metrics.record_response(UNCOUNTED_ROUTE, 200, Duration::from_millis(20));
 
     let stats = NodeStats {
         error_events: 3,
@@ -184,26 +188,42 @@ fn routes_have_their_own_times() {
     }
 }
 
-/// Parses the families by name, each with its type and its label names.
-fn parse_families(text: &str) -> BTreeMap<String, (String, Vec<String>)> {
-    let mut families: BTreeMap<String, (String, Vec<String>)> = BTreeMap::new();
+/// The type and the label names of a metric family.
+#[derive(PartialEq, Debug)]
+struct FamilyShape {
+    kind: String,
+    labels: Vec<String>,
+}
+
+/// Returns the label names in a line such as `name{a="1",b="2"} 7`. Omits `le`, which is the bound
+/// of a histogram bucket.
+fn label_names(line: &str) -> Vec<String> {
+    let after_brace = line.split_once('{').map_or("", |(_, rest)| rest);
+    let pairs = after_brace.rsplit_once('}').map_or("", |(pairs, _)| pairs);
+    pairs
+        .split("\",")
+        .filter_map(|pair| pair.split_once('='))
+        .map(|(name, _value)| name.to_owned())
+        .filter(|name| name != "le")
+        .collect()
+}
+
+/// Parses the Prometheus text format into the shape of each family, by name.
+fn parse_families(text: &str) -> BTreeMap<String, FamilyShape> {
+    let mut families = BTreeMap::new();
     let mut current = String::new();
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').expect("a type");
             name.clone_into(&mut current);
-            let previous = families.insert(name.to_owned(), (kind.to_owned(), Vec::new()));
+            let shape = FamilyShape {
+                kind: kind.to_owned(),
+                labels: Vec::new(),
+            };
+            let previous = families.insert(name.to_owned(), shape);
             assert!(previous.is_none(), "{name} twice");
         } else if !line.starts_with('#') {
-            let labels = line.split_once('{').map_or("", |(_, labels)| labels);
-            let labels = labels.rsplit_once('}').map_or("", |(labels, _)| labels);
-            let names = labels
-                .split("\",")
-                .filter_map(|pair| Some(pair.split_once('=')?.0))
-                .filter(|name| *name != "le")
-                .map(str::to_owned)
-                .collect();
-            families.get_mut(&current).expect("a family").1 = names;
+            families.get_mut(&current).expect("a family").labels = label_names(line);
         }
     }
     families
@@ -215,7 +235,7 @@ fn the_default_format_has_one_metric_per_family() {
     let (metrics, stats) = populated_metrics();
     let all = parse_families(&text(&metrics, Format::Text, &stats));
     let basic = parse_families(&text(&metrics, Format::Basic, &stats));
-    for (name, (_, labels)) in &all {
+    for (name, FamilyShape { labels, .. }) in &all {
         let is_minio_kes_family = name.starts_with("kes_http_request_") && labels[..] == ["code"];
         assert_eq!(
             basic.contains_key(name),
@@ -234,6 +254,7 @@ fn the_documentation_has_every_family() {
     let document = include_str!("../../docs/reference/metrics.md");
     let mut documented = BTreeMap::new();
     for row in document.lines().filter(|line| line.starts_with("| `kes_")) {
+        // The first three columns are the name, the type and the labels.
         let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
         let name = cells[0].trim_matches('`').to_owned();
         let labels = cells[2]
@@ -241,8 +262,13 @@ fn the_documentation_has_every_family() {
             .map(|label| label.trim().trim_matches('`'))
             .filter(|label| !label.is_empty())
             .map(str::to_owned);
-        documented.insert(name, (cells[1].to_owned(), labels.collect::<Vec<_>>()));
+        let shape = FamilyShape {
+            kind: cells[1].to_owned(),
+            labels: labels.collect(),
+        };
+        documented.insert(name, shape);
     }
+
     let exported = parse_families(&text(&metrics, Format::Text, &stats));
     for (name, family) in &exported {
         assert_eq!(documented.get(name), Some(family), "{name}");
@@ -262,6 +288,7 @@ fn text_and_openmetrics_have_the_same_series() {
             .lines()
             .filter(|line| !line.starts_with('#'))
             .map(|line| line.rsplit_once(' ').expect("a value").0.to_owned())
+            // The two formats spell the bounds of buckets differently.
             .filter(|name| !name.contains("le=\""))
             .collect();
         series.sort_unstable();

@@ -25,6 +25,7 @@ pub enum HandshakeOutcome {
     TimedOut,
 }
 
+/// Label of each outcome. The order is that of the enum, whose value serves as the index.
 const HANDSHAKES: [(HandshakeOutcome, &str); 7] = [
     (HandshakeOutcome::Ok, "ok"),
     (HandshakeOutcome::NoCertificate, "no_certificate"),

@@ -35,10 +35,9 @@ pub(crate) fn renewing_client<T: Clone + 'static>(
     build: fn(&ExportSettings) -> Result<T, String>,
 ) -> Result<Reloaded<T>, ExportSettingsError> {
     let owned_settings = settings.clone();
-    Reloaded::new(Vec::from_iter(settings.ca.clone()), move || {
-        build(&owned_settings)
-    })
-    .map_err(|reason| ExportSettingsError::new(settings, reason))
+    let watched_files: Vec<_> = settings.ca.iter().cloned().collect();
+    Reloaded::new(watched_files, move || build(&owned_settings))
+        .map_err(|reason| ExportSettingsError::new(settings, reason))
 }
 
 /// Reads the configured CA certificates. Returns `None` if the system's are trusted.

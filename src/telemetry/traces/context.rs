@@ -14,12 +14,17 @@ pub(super) fn start(span: Span, trace: TraceId, parent: Option<TraceContext>) ->
         Some(parent) => {
             // Ignore the error: the span is not being recorded.
             let _ = span.set_parent(remote_context(parent));
-            // Create the span's context now, so that it can be propagated.
-            drop(span.context());
+            assign_ids(&span);
         }
-        None => ids::in_trace(trace, || drop(span.context())),
+        None => ids::in_trace(trace, || assign_ids(&span)),
     }
     span
+}
+
+/// Makes `span` get its trace ID and span ID now, so that they can be propagated.
+/// `tracing_opentelemetry` generates them only when the span's context is first requested.
+fn assign_ids(span: &Span) {
+    drop(span.context());
 }
 
 /// Returns the trace context of `span` for outgoing calls, or `None` if the span is not recorded.
@@ -38,12 +43,14 @@ pub fn context_of(span: &Span) -> Option<TraceContext> {
     })
 }
 
+/// Returns the OpenTelemetry context of a `parent` span that is not open in this task.
 fn remote_context(parent: TraceContext) -> Context {
+    let is_remote = true;
     Context::new().with_remote_span_context(SpanContext::new(
         trace::TraceId::from_bytes(parent.trace.to_bytes()),
         trace::SpanId::from_bytes(parent.span.to_bytes()),
         TraceFlags::default().with_sampled(parent.is_sampled),
-        true,
+        is_remote,
         TraceState::NONE,
     ))
 }

@@ -76,16 +76,16 @@ impl SpanProcessor for Queue {
     fn on_start(&self, _: &mut Span, _: &Context) {}
 
     fn on_end(&self, span: SpanData) {
-        let is_queued = match self.sender.get() {
-            Some(sender) => {
-                let is_queued = sender.try_send(span).is_ok();
-                if TRACE_QUEUE_SPANS - sender.capacity() >= TRACE_BATCH_SPANS {
-                    self.batch_ready.notify_one();
-                }
-                is_queued
-            }
-            None => false,
+        let Some(sender) = self.sender.get() else {
+            self.counters.drop_spans(1);
+            return;
         };
+
+        let is_queued = sender.try_send(span).is_ok();
+        let queue_length = TRACE_QUEUE_SPANS - sender.capacity();
+        if queue_length >= TRACE_BATCH_SPANS {
+            self.batch_ready.notify_one();
+        }
         if !is_queued {
             self.counters.drop_spans(1);
         }
@@ -150,6 +150,7 @@ impl Worker {
     }
 }
 
+/// State of the export task.
 struct Export {
     spans: mpsc::Receiver<SpanData>,
     batch_ready: Arc<Notify>,
@@ -174,19 +175,28 @@ impl Export {
             self.export().await;
         }
 
-        // Export the remaining spans. Those that end from now on are dropped.
+        self.export_remaining().await;
+    }
+
+    /// Closes the queue and exports the spans in it. Spans that end from now on are dropped.
+    async fn export_remaining(&mut self) {
         self.spans.close();
         loop {
-            let free_slots = TRACE_BATCH_SPANS.saturating_sub(self.batch.len());
-            let received_count = match free_slots {
-                0 => 0,
-                free_slots => self.spans.recv_many(&mut self.batch, free_slots).await,
-            };
+            self.fill_from_closed_queue().await;
             if self.batch.is_empty() {
                 return;
             }
-            if received_count == 0 || self.batch.len() == TRACE_BATCH_SPANS {
-                self.export().await;
+            self.export().await;
+        }
+    }
+
+    /// Collects spans until the batch is full or the closed queue is empty.
+    async fn fill_from_closed_queue(&mut self) {
+        while self.batch.len() < TRACE_BATCH_SPANS {
+            let free_slots = TRACE_BATCH_SPANS - self.batch.len();
+            let received_count = self.spans.recv_many(&mut self.batch, free_slots).await;
+            if received_count == 0 {
+                return;
             }
         }
     }
@@ -194,6 +204,7 @@ impl Export {
     /// Collects spans until the batch is full or the first span has waited `TRACE_BATCH_DELAY`.
     /// Cancel-safe: collected spans stay in the batch.
     async fn fill(&mut self) {
+        // Wait for the first span.
         if self.batch.is_empty() {
             self.spans
                 .recv_many(&mut self.batch, TRACE_BATCH_SPANS)
@@ -201,10 +212,11 @@ impl Export {
         }
 
         let deadline = Instant::now() + TRACE_BATCH_DELAY;
-        let mut is_due = false;
-        while self.batch.len() < TRACE_BATCH_SPANS && !is_due {
-            // A notification may be stale, so the batch may not be full afterwards.
-            is_due = timeout_at(deadline, self.batch_ready.notified())
+        let mut is_past_deadline = false;
+        while self.batch.len() < TRACE_BATCH_SPANS && !is_past_deadline {
+            // Sleep until the queue has a full batch, or until the deadline. The notification may
+            // be left over from an earlier batch, in which case the loop waits again.
+            is_past_deadline = timeout_at(deadline, self.batch_ready.notified())
                 .await
                 .is_err();
             while self.batch.len() < TRACE_BATCH_SPANS

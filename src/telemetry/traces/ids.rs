@@ -1,4 +1,7 @@
 //! Generates trace and span IDs, reusing the trace ID that a request already has.
+//!
+//! The OpenTelemetry SDK takes the trace ID of a root span from its [`IdGenerator`], whose methods
+//! have no arguments. [`in_trace`] therefore passes the request's ID in a thread-local variable.
 
 use std::cell::Cell;
 

@@ -17,6 +17,7 @@ const RANKS: u64 = 1 << 63;
 /// Maps a trace ID to the number that decides sampling. This matches OpenTelemetry's
 /// `TraceIdRatioBased` sampler, so services with the same ratio sample the same traces.
 fn rank(trace: TraceId) -> u64 {
+    // Take the last eight bytes of the ID, without their lowest bit.
     let [.., a, b, c, d, e, f, g, h] = trace.to_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1
 }
@@ -78,6 +79,7 @@ mod tests {
             let header = format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}");
             RequestTrace::begin(Some(&header))
         };
+        // The flags `01` mean that the caller samples the request, and `00` that it doesn't.
         for (ratio, follows_caller, flags, expected) in [
             (0.0, true, "01", true),
             (1.0, true, "00", false),

@@ -5,15 +5,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::Format;
 use super::format_bound;
 
-/// Label names and values.
-type Labels = Vec<(String, String)>;
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Label {
+    name: String,
+    value: String,
+}
 
-/// A parsed metric family.
+/// One line of the form `name{label="value",…} number`.
+#[derive(PartialEq, Debug)]
+struct Sample {
+    name: String,
+    labels: Vec<Label>,
+    value: f64,
+}
+
+/// A parsed metric family: the type from its `# TYPE` line, and the samples that follow it.
 #[derive(Default, Debug)]
 struct Family {
     kind: String,
-    /// Name, labels and value of each sample.
-    samples: Vec<(String, Labels, f64)>,
+    samples: Vec<Sample>,
+}
+
+/// One bucket of a histogram.
+struct Bucket {
+    /// Upper bound, as written in the label `le`.
+    bound: String,
+    cumulative_count: f64,
 }
 
 fn is_name(name: &str) -> bool {
@@ -24,43 +41,63 @@ fn is_name(name: &str) -> bool {
         && characters.all(|character| character.is_ascii_alphanumeric() || character == '_')
 }
 
-/// Parses `name{label="value",…} number`.
-fn parse_sample(line: &str) -> (String, Labels, f64) {
-    let end = line.find(['{', ' ']).expect("the end of a name");
-    let (name, mut rest) = line.split_at(end);
-    assert!(is_name(name), "{line}");
-    let mut labels = Vec::new();
-    if let Some(inner) = rest.strip_prefix('{') {
-        rest = inner;
-        loop {
-            let (label, after) = rest.split_once("=\"").expect("a label");
-            assert!(is_name(label), "{line}");
-            let mut value = String::new();
-            let mut characters = after.char_indices();
-            let end = loop {
-                match characters.next().expect("the end of a value") {
-                    (index, '"') => break index + 1,
-                    (_, '\\') => match characters.next().expect("an escape").1 {
-                        'n' => value.push('\n'),
-                        other @ ('\\' | '"') => value.push(other),
-                        other => panic!("\\{other} in {line}"),
-                    },
-                    (_, other) => value.push(other),
-                }
-            };
-            labels.push((label.to_owned(), value));
-            rest = &after[end..];
-            match rest.strip_prefix(',') {
-                Some(next) => rest = next,
-                None => break,
-            }
+/// Parses a label value that follows its opening quote. Returns the unescaped value, and the text
+/// after the closing quote.
+fn parse_label_value(text: &str) -> (String, &str) {
+    let mut value = String::new();
+    let mut characters = text.chars();
+    loop {
+        match characters.next().expect("the end of a value") {
+            '"' => return (value, characters.as_str()),
+            '\\' => match characters.next().expect("an escape") {
+                'n' => value.push('\n'),
+                other @ ('\\' | '"') => value.push(other),
+                other => panic!("\\{other} in {text}"),
+            },
+            other => value.push(other),
         }
-        rest = rest.strip_prefix('}').expect("the end of labels");
     }
-    let value = rest.strip_prefix(' ').expect("one space").parse();
-    (name.to_owned(), labels, value.expect("a number"))
 }
 
+/// Parses the labels that follow an opening brace. Returns them, and the text after the closing
+/// brace.
+fn parse_labels(mut text: &str) -> (Vec<Label>, &str) {
+    let mut labels = Vec::new();
+    loop {
+        let (name, after_name) = text.split_once("=\"").expect("a label");
+        assert!(is_name(name), "{text}");
+        let (value, after_value) = parse_label_value(after_name);
+        labels.push(Label {
+            name: name.to_owned(),
+            value,
+        });
+
+        let Some(next_label) = after_value.strip_prefix(',') else {
+            let rest = after_value.strip_prefix('}').expect("the end of labels");
+            return (labels, rest);
+        };
+        text = next_label;
+    }
+}
+
+fn parse_sample(line: &str) -> Sample {
+    let end = line.find(['{', ' ']).expect("the end of a name");
+    let (name, after_name) = line.split_at(end);
+    assert!(is_name(name), "{line}");
+
+    let (labels, after_labels) = match after_name.strip_prefix('{') {
+        Some(text) => parse_labels(text),
+        None => (Vec::new(), after_name),
+    };
+    let number = after_labels.strip_prefix(' ').expect("one space");
+    Sample {
+        name: name.to_owned(),
+        labels,
+        value: number.parse().expect("a number"),
+    }
+}
+
+/// Parses a whole output into its families, by name.
 fn parse_families(text: &str) -> BTreeMap<String, Family> {
     let body = text.strip_suffix("# EOF\n").expect("the end of the text");
     let mut families: BTreeMap<String, Family> = BTreeMap::new();
@@ -104,29 +141,47 @@ fn suffixes(kind: &str) -> &'static [&'static str] {
     }
 }
 
+/// Checks that the bounds and counts of the buckets ascend, and that the last bucket has all
+/// observations.
 fn check_histogram(name: &str, family: &Family) {
-    let mut series: BTreeMap<Labels, Vec<(String, f64)>> = BTreeMap::new();
-    for (sample, labels, value) in &family.samples {
-        if sample.ends_with("_bucket") {
-            let (bound, labels) = labels.split_last().expect("a bound");
-            assert_eq!(bound.0, "le");
-            let buckets = series.entry(labels.to_vec()).or_default();
-            buckets.push((bound.1.clone(), *value));
+    // Group the buckets by their labels, apart from the last label, which is the bound.
+    let mut series: BTreeMap<Vec<Label>, Vec<Bucket>> = BTreeMap::new();
+    for sample in &family.samples {
+        if sample.name.ends_with("_bucket") {
+            let (bound, other_labels) = sample.labels.split_last().expect("a bound");
+            assert_eq!(bound.name, "le");
+            let buckets = series.entry(other_labels.to_vec()).or_default();
+            buckets.push(Bucket {
+                bound: bound.value.clone(),
+                cumulative_count: sample.value,
+            });
         }
     }
+
     for (labels, buckets) in series {
         let bounds: Vec<f64> = buckets
             .iter()
-            .map(|(bound, _)| bound.replace("+Inf", "inf").parse().expect("a bound"))
+            .map(|bucket| {
+                bucket
+                    .bound
+                    .replace("+Inf", "inf")
+                    .parse()
+                    .expect("a bound")
+            })
             .collect();
         assert!(bounds.windows(2).all(|pair| pair[0] < pair[1]), "{name}");
         assert!(
-            buckets.windows(2).all(|pair| pair[0].1 <= pair[1].1),
+            buckets.is_sorted_by_key(|bucket| bucket.cumulative_count),
             "{name}"
         );
-        let (last, count) = buckets.last().expect("a bucket");
-        assert_eq!(last, "+Inf");
-        let total = (format!("{name}_count"), labels, *count);
+
+        let last = buckets.last().expect("a bucket");
+        assert_eq!(last.bound, "+Inf");
+        let total = Sample {
+            name: format!("{name}_count"),
+            labels,
+            value: last.cumulative_count,
+        };
         assert!(family.samples.contains(&total), "{total:?}");
     }
 }
@@ -141,31 +196,35 @@ fn a_strict_parser_accepts_the_whole_output() {
     let families = parse_families(&text);
     assert!(families.len() > 50, "{}", families.len());
 
-    let mut names = BTreeSet::new();
+    let mut seen_series = BTreeSet::new();
     for (name, family) in &families {
         assert!(!family.samples.is_empty(), "{name}");
-        for (sample, labels, value) in &family.samples {
-            let suffix = sample
+        for sample in &family.samples {
+            let sample_name = &sample.name;
+            let suffix = sample_name
                 .strip_prefix(name.as_str())
                 .expect("the name of the family");
             assert!(
                 suffixes(&family.kind).contains(&suffix),
-                "{sample} is a {}",
+                "{sample_name} is a {}",
                 family.kind
             );
             assert!(
-                names.insert((sample.clone(), labels.clone())),
-                "{sample} twice"
+                seen_series.insert((sample_name, &sample.labels)),
+                "{sample_name} twice"
             );
-            assert!(family.kind != "counter" || *value >= 0.0, "{sample}");
+            if family.kind == "counter" {
+                assert!(sample.value >= 0.0, "{sample_name}");
+            }
         }
         if family.kind == "histogram" {
             check_histogram(name, family);
         }
     }
 
+    // The name of this follower has every character that needs escaping.
     let lag = &families["kes_raft_follower_lag_entries"].samples[0];
-    assert_eq!(lag.1[0].1, "node \"2\"\\\n");
+    assert_eq!(lag.labels[0].value, "node \"2\"\\\n");
     // Dashboards for MinIO KES query this name.
     assert_eq!(families["kes_http_request_success"].kind, "unknown");
     assert_eq!(families["kes_raft_elections"].kind, "counter");
