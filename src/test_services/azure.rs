@@ -1,5 +1,9 @@
 //! Fake Azure Key Vault for tests, with the login and metadata services on the same server. It
 //! imitates the known behavior of the real services, which can't be run locally.
+//!
+//! Key Vault removes a secret in two steps. A deletion hides the secret but keeps its name taken,
+//! and a purge then frees the name. Each step takes time, during which the service responds with
+//! `ObjectIsBeingDeleted`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -30,16 +34,21 @@ pub struct Version {
 /// Versions of a secret, keyed by their random IDs. Listings return them in ID order.
 pub type Versions = BTreeMap<String, Version>;
 
+/// Contents and settings of the fake.
 pub struct State {
+    /// All secrets that are not purged, including the deleted ones.
     pub secrets: BTreeMap<String, Versions>,
+    /// Names of the secrets that are deleted, but not purged.
     pub deleted: BTreeSet<String>,
     /// Unix time of the latest deletion of each secret.
     pub deleted_at: BTreeMap<String, i64>,
     /// Tags of each secret.
     pub tags: BTreeMap<String, Value>,
-    /// Number of purges or writes that fail with `ObjectIsBeingDeleted` after a deletion.
+    /// How long a deletion or purge takes, measured in requests: this many of the following purges
+    /// or writes of the secret fail with `ObjectIsBeingDeleted`.
     pub deletion_timeout: usize,
     pub may_purge: bool,
+    /// Expiry time of each issued token.
     pub tokens: BTreeMap<String, Instant>,
     pub token_life: Duration,
     pub log_ins: Vec<FakeRequest>,
@@ -101,7 +110,8 @@ impl Default for State {
 
 impl Service for State {
     fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
-        let now = self.started.0 + self.started.1.elapsed();
+        let (start_time, start_instant) = self.started;
+        let now = start_time + start_instant.elapsed();
         let date = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
         self.respond_at(request, now).header("Date", &date)
     }
@@ -120,6 +130,8 @@ impl State {
         let host = request.header("host").unwrap_or_default();
         let base = format!("http://{host}");
         let parts: Vec<&str> = request.path.trim_matches('/').split('/').collect();
+
+        // These requests need no token.
         match (request.method.as_str(), &parts[..]) {
             ("POST", ["tenant", "oauth2", "v2.0", "token"]) => return self.log_in(request, &base),
             ("GET", ["metadata" | "msi", ..]) => return self.managed_identity_login(request),
@@ -133,6 +145,7 @@ impl State {
                 .header("WWW-Authenticate", &challenge);
         }
 
+        // The suffix matches both `wrapkey` and `unwrapkey`.
         let lacks_algorithm =
             request.path.ends_with("wrapkey") && body_field(request, "alg") != "RSA-OAEP-256";
         if request.parameter("api-version") != Some("7.5")
@@ -183,42 +196,44 @@ impl State {
         }
     }
 
+    /// Handles an OAuth login with a client secret or a client assertion.
     fn log_in(&mut self, request: &FakeRequest, base: &str) -> FakeResponse {
         self.log_ins.push(request.clone());
         let body = String::from_utf8_lossy(&request.body).into_owned();
         let scope = format!("{base}/.default")
             .replace(':', "%3A")
             .replace('/', "%2F");
-        let is_authenticated = body.contains("client_secret=geheim%26%2B&")
-            || body.ends_with("client_secret=geheim%26%2B")
-            || body.ends_with("client_assertion=assertion");
+        // This is `CLIENT_SECRET`, percent-encoded.
+        let secret_field = "client_secret=geheim%26%2B";
+        let has_secret = body.contains(&format!("{secret_field}&")) || body.ends_with(secret_field);
+        let is_authenticated = has_secret || body.ends_with("client_assertion=assertion");
         let is_complete = request.has_content_type("application/x-www-form-urlencoded")
             && body.contains("grant_type=client_credentials")
             && body.contains("client_id=");
         if is_authenticated && is_complete && body.contains(&format!("scope={scope}")) {
             self.issue_token("expires_in", &json!(self.token_life.as_secs()))
         } else {
+            let description = "AADSTS7000215: Invalid client secret provided.";
             FakeResponse::json(
                 401,
-                &json!({ "error": "invalid_client", "error_description": "AADSTS7000215: Invalid \
-                                                                          client secret \
-                                                                          provided." }),
+                &json!({ "error": "invalid_client", "error_description": description }),
             )
         }
     }
 
+    /// Handles the login of a managed identity. App Service has its endpoint at `/msi`, and virtual
+    /// machines have theirs at `/metadata`.
     fn managed_identity_login(&mut self, request: &FakeRequest) -> FakeResponse {
         self.log_ins.push(request.clone());
         let life = self.token_life.as_secs();
-        let is_authenticated = if request.path.starts_with("/msi") {
+        let is_app_service = request.path.starts_with("/msi");
+        let is_authenticated = if is_app_service {
             request.header("x-identity-header") == Some("header")
         } else {
             request.header("metadata") == Some("true")
         };
-        let is_complete = request
-            .parameter("api-version")
-            .and(request.parameter("resource"))
-            .is_some();
+        let is_complete =
+            request.parameter("api-version").is_some() && request.parameter("resource").is_some();
         if !is_authenticated || !is_complete || request.parameter("client_id") == Some("unknown") {
             return FakeResponse::json(
                 400,
@@ -226,7 +241,7 @@ impl State {
             );
         }
 
-        if request.path.starts_with("/msi") {
+        if is_app_service {
             // This endpoint reports only `expires_on`, in seconds since the Unix epoch.
             let expiry = Timestamp::now().as_second().cast_unsigned() + life;
             self.issue_token("expires_on", &json!(expiry.to_string()))
@@ -303,9 +318,10 @@ impl State {
 
     /// Returns the versions of a secret, or `None` if it is missing or deleted.
     fn live_versions(&self, name: &str) -> Option<&Versions> {
-        self.secrets
-            .get(name)
-            .filter(|_| !self.deleted.contains(name))
+        if self.deleted.contains(name) {
+            return None;
+        }
+        self.secrets.get(name)
     }
 
     fn versions(&self, request: &FakeRequest, name: &str, base: &str) -> FakeResponse {

@@ -57,8 +57,9 @@ impl Bao {
 
     /// Sets the server's `seal` (auto-unseal) configuration block, effective from the next start.
     pub fn set_seal_config(&mut self, seal: &str) {
-        let end = self.config.find("seal \"").unwrap_or(self.config.len());
-        self.config.replace_range(end.., seal);
+        // Replace everything from the former block on, or append if there is no such block.
+        let start = self.config.find("seal \"").unwrap_or(self.config.len());
+        self.config.replace_range(start.., seal);
     }
 
     /// Adds a TLS listener, effective from the next start, and returns its port. The arguments are
@@ -122,8 +123,8 @@ impl Bao {
         }
     }
 
-    /// Makes the other servers connect to the port that `proxy` returns for this prepared server's
-    /// own cluster port.
+    /// Makes the other servers reach this one through a proxy. Call this before the first start.
+    /// `proxy` receives this server's cluster port, and returns the port of the proxy.
     pub fn route_cluster_traffic(&mut self, proxy: impl FnOnce(u16) -> u16) {
         let setting = |port| format!("cluster_addr = \"http://127.0.0.1:{port}\"");
         let own_port = self.cluster_port;
@@ -279,7 +280,8 @@ impl Bao {
         } else {
             path.to_owned()
         };
-        // Version 2 of the engine initializes in the background.
+        // Version 2 of the engine initializes in the background. Once it is usable, listing the
+        // empty mount gives 404.
         wait_for("the engine", WAIT_TIMEOUT, || {
             let (status, _) =
                 self.try_root_request("GET", &format!("{list_path}?list=true"), &json!(null))?;
@@ -291,6 +293,7 @@ impl Bao {
     /// ID.
     pub fn app_role(&self, policy: &str, role: &Value) -> (String, String) {
         self.put("sys/policies/acl/kes", &json!({ "policy": policy }));
+        // Ignore the error: an earlier call may have enabled the login method.
         let _ = self.try_root_request("PUT", "sys/auth/approle", &json!({ "type": "approle" }));
         self.put("auth/approle/role/kes", role);
         let id = self.root_request("GET", "auth/approle/role/kes/role-id", &json!(null));
@@ -319,7 +322,8 @@ impl Bao {
 
     /// Sends a request with the root token. Panics unless it succeeds.
     pub fn root_request(&self, method: &str, path: &str, body: &Value) -> Value {
-        // On a busy machine, the active node of a cluster can miss its lease of half a second.
+        // Retry during an election. On a busy machine, the active node of a cluster can lose its
+        // leadership, because it must reach the other nodes every half second.
         let election_errors = ["leadership lost", "not active", "not the leader"];
         let (status, response) = wait_for("an active node", WAIT_TIMEOUT, || {
             let (status, response) = self

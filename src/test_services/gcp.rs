@@ -38,7 +38,8 @@ pub struct State {
     pub deletes_late: bool,
     /// Names whose deletion has not taken effect yet.
     pending_deletions: Vec<String>,
-    /// Kinds of calls that fail with `PERMISSION_DENIED`.
+    /// Calls that fail with `PERMISSION_DENIED`: `create`, `add`, `access`, `list`, `describe` or
+    /// `delete`.
     pub forbidden: Vec<&'static str>,
     /// Tokens that were issued and not revoked.
     tokens: Vec<String>,
@@ -67,6 +68,32 @@ pub struct State {
     /// Time until listings show a new secret.
     listing_lag: Delay,
     wrapped: WrappedSecrets,
+}
+
+/// A call of the Secret Manager API.
+#[derive(Clone, Copy)]
+enum Call {
+    Create,
+    AddVersion,
+    /// Reads the payload of a version.
+    Access,
+    List,
+    Describe,
+    Delete,
+}
+
+impl Call {
+    /// Returns the name of the call in [`State::forbidden`].
+    fn name(self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::AddVersion => "add",
+            Self::Access => "access",
+            Self::List => "list",
+            Self::Describe => "describe",
+            Self::Delete => "delete",
+        }
+    }
 }
 
 /// Returns whether `request` is an API call, as opposed to a token request.
@@ -257,51 +284,59 @@ impl State {
             );
         };
 
+        // The rest of the path is `/NAME/versions/VERSION:ACTION`. Missing parts become empty.
         let path = path.trim_start_matches('/');
         let (path, action) = path.split_once(':').unwrap_or((path, ""));
         let (name, version) = path.split_once("/versions/").unwrap_or((path, ""));
-        let kind = match (request.method.as_str(), name, action) {
-            ("POST", "", "") => "create",
-            ("POST", _, "addVersion") => "add",
-            ("GET", _, "access") => "access",
-            ("GET", "", "") => "list",
-            ("GET", _, "") => "describe",
-            ("DELETE", _, "") => "delete",
+        let call = match (request.method.as_str(), name, action) {
+            ("POST", "", "") => Call::Create,
+            ("POST", _, "addVersion") => Call::AddVersion,
+            ("GET", _, "access") => Call::Access,
+            ("GET", "", "") => Call::List,
+            ("GET", _, "") => Call::Describe,
+            ("DELETE", _, "") => Call::Delete,
             _ => return FakeResponse::empty(404),
         };
 
+        let kind = call.name();
         if self.forbidden.contains(&kind) {
             let message = format!("Permission '{kind}' denied for resource.");
             return error(403, "PERMISSION_DENIED", &message);
         }
 
-        let quota = match kind {
-            "access" => &mut self.access_quota,
-            "list" | "describe" => &mut self.read_quota,
-            _ => &mut self.write_quota,
+        let quota = match call {
+            Call::Access => &mut self.access_quota,
+            Call::List | Call::Describe => &mut self.read_quota,
+            Call::Create | Call::AddVersion | Call::Delete => &mut self.write_quota,
         };
         if quota.take().is_err() {
             return error(429, "RESOURCE_EXHAUSTED", "Quota exceeded.");
         }
 
-        match kind {
-            "create" => self.create(request),
-            "add" => self.add(name, &request.json()),
-            "access" => self.access(name, version),
-            "list" => self.list(request),
-            "describe" => match self.secrets.get(name) {
+        match call {
+            Call::Create => self.create(request),
+            Call::AddVersion => self.add(name, &request.json()),
+            Call::Access => self.access(name, version),
+            Call::List => self.list(request),
+            Call::Describe => match self.secrets.get(name) {
                 Some(secret) => secret_metadata_response(name, secret),
                 None => not_found_response(&resource(name)),
             },
-            _ if self.deletes_late && self.secrets.contains_key(name) => {
-                self.pending_deletions.push(name.to_owned());
-                FakeResponse::json(200, &json!({}))
-            }
-            _ => match self.secrets.remove(name) {
-                Some(_) => FakeResponse::json(200, &json!({})),
-                None => not_found_response(&resource(name)),
-            },
+            Call::Delete => self.delete(name),
         }
+    }
+
+    fn delete(&mut self, name: &str) -> FakeResponse {
+        if !self.secrets.contains_key(name) {
+            return not_found_response(&resource(name));
+        }
+
+        if self.deletes_late {
+            self.pending_deletions.push(name.to_owned());
+        } else {
+            self.secrets.remove(name);
+        }
+        FakeResponse::json(200, &json!({}))
     }
 
     fn create(&mut self, request: &FakeRequest) -> FakeResponse {
@@ -371,6 +406,8 @@ impl State {
         if names.is_empty() {
             return FakeResponse::json(200, &json!({}));
         }
+
+        // Unless the client asks only for names, each entry comes with large annotations.
         let entries: Vec<Value> = names
             .iter()
             .map(|name| match request.parameter("fields") {

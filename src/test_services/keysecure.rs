@@ -53,8 +53,11 @@ impl Service for State {
         if expires_at.is_none_or(|expires_at| *expires_at <= Instant::now()) {
             return error_response(401, "NCERRUnauthorized: Unauthorized");
         }
+
+        // Skip `api/v1/vault` at the start of the path.
+        let route = &parts[3..];
         let by_name = request.parameter("type") == Some("name");
-        match (request.method.as_str(), &parts[3..]) {
+        match (request.method.as_str(), route) {
             ("POST", ["secrets"]) => self.create(request.json()),
             ("POST", ["secrets", name, "export"]) if by_name => self.export(name),
             ("DELETE", ["secrets", name]) if by_name => self.delete(name),
@@ -92,9 +95,12 @@ impl State {
     }
 
     fn export(&self, name: &str) -> FakeResponse {
-        match self.secrets.get(name).filter(|_| self.may_export) {
-            Some(secret) => FakeResponse::json(200, &json!({ "material": secret["material"] })),
-            None => error_response(404, "NCERRResourceNotFound: Resource not found"),
+        // A missing permission gives the same response as a missing secret.
+        match self.secrets.get(name) {
+            Some(secret) if self.may_export => {
+                FakeResponse::json(200, &json!({ "material": secret["material"] }))
+            }
+            _ => error_response(404, "NCERRResourceNotFound: Resource not found"),
         }
     }
 

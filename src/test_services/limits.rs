@@ -11,9 +11,10 @@ const TICK: Duration = Duration::from_millis(10);
 /// Makes the paused clock of a test (`start_paused`) advance in small steps whenever all tasks are
 /// idle.
 ///
-/// Without the steps, the clock would jump to a request's timeout while the request is in a socket.
-/// With them, a minute passes in milliseconds, and a busy machine stops the clock together with the
-/// test.
+/// When all tasks are idle, Tokio moves a paused clock to the next timer. That could be the timeout
+/// of a request whose bytes are still in a socket, so this function keeps a much nearer timer
+/// running. A minute still passes in milliseconds, and a busy machine can't cause a timeout,
+/// because the clock only advances while the test runs.
 pub fn scale_time() {
     tokio::spawn(async {
         loop {
@@ -50,8 +51,11 @@ impl Quota {
             return Ok(());
         };
         let now = Instant::now();
-        let current = self.used.filter(|(end, _)| now < *end);
-        let (end, used) = current.unwrap_or((now + period, 0));
+        let (end, used) = match self.used {
+            Some((end, used)) if now < end => (end, used),
+            // This request starts a new period.
+            _ => (now + period, 0),
+        };
         if used >= requests {
             self.rejected += 1;
             return Err((end - now).as_secs() + 1);

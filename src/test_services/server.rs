@@ -50,14 +50,15 @@ impl FakeRequest {
         let signed = authorization
             .split(',')
             .find_map(|field| field.trim().strip_prefix("SignedHeaders="));
+        let signed_names: Vec<&str> = signed.unwrap_or_default().split(';').collect();
+        let must_be_signed = |name: &str| {
+            name.starts_with("x-amz-")
+                || matches!(name, "host" | "content-type" | "content-md5" | "range")
+        };
         self.headers
             .iter()
-            .map(|(name, _)| name.as_str())
-            .filter(|name| {
-                name.starts_with("x-amz-")
-                    || matches!(*name, "host" | "content-type" | "content-md5" | "range")
-            })
-            .all(|name| signed.is_some_and(|signed| signed.split(';').any(|other| other == name)))
+            .filter(|(name, _)| must_be_signed(name))
+            .all(|(name, _)| signed_names.contains(&name.as_str()))
     }
 
     /// Returns the value of the query parameter `name`, without percent-decoding.
@@ -236,8 +237,9 @@ impl FakeServer {
         self.address
     }
 
-    /// Returns the base URL, without a trailing slash. It has a host name only if the certificate
-    /// needs one, because the paused clock of a test doesn't wait for the thread of a lookup.
+    /// Returns the base URL, without a trailing slash. Only a TLS server uses the name `localhost`,
+    /// which its certificate needs. Other servers avoid the DNS lookup: it runs on another thread,
+    /// and the paused clock of a test would advance in the meantime.
     pub fn url(&self) -> String {
         match self.scheme {
             "http" => format!("http://{}", self.address),
@@ -333,7 +335,7 @@ async fn accept(
         connections.spawn(async move {
             let _ = socket.set_nodelay(true);
             let _ = match tls {
-                None => serve(Plain(socket), &*handler, &script).await,
+                None => serve(socket, &*handler, &script).await,
                 Some(tls) => match tls.accept(socket).await {
                     Ok(stream) => serve(stream, &*handler, &script).await,
                     Err(error) => Err(error),
@@ -349,51 +351,15 @@ trait Resettable {
     fn reset(&self) -> io::Result<()>;
 }
 
-struct Plain(TcpStream);
-
-impl Resettable for Plain {
+impl Resettable for TcpStream {
     fn reset(&self) -> io::Result<()> {
-        socket2::SockRef::from(&self.0).set_linger(Some(Duration::ZERO))
+        socket2::SockRef::from(self).set_linger(Some(Duration::ZERO))
     }
 }
 
 impl Resettable for tokio_rustls::server::TlsStream<TcpStream> {
     fn reset(&self) -> io::Result<()> {
         socket2::SockRef::from(self.get_ref().0).set_linger(Some(Duration::ZERO))
-    }
-}
-
-impl AsyncRead for Plain {
-    fn poll_read(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-        buffer: &mut tokio::io::ReadBuf<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Plain {
-    fn poll_write(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-        bytes: &[u8],
-    ) -> std::task::Poll<io::Result<usize>> {
-        std::pin::Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_shutdown(context)
     }
 }
 
@@ -407,6 +373,8 @@ async fn serve<S: AsyncRead + AsyncWrite + Resettable + Unpin>(
     while let Some(request) = read_request(&mut stream, &mut unread).await? {
         let guard = InFlightGuard::begin(script);
         let fault = next_fault(script, &request);
+
+        // These faults keep the request from reaching the handler.
         match fault {
             Some(Fault::Answer(response)) => {
                 drop(guard);
@@ -417,7 +385,10 @@ async fn serve<S: AsyncRead + AsyncWrite + Resettable + Unpin>(
             Some(Fault::Reset) => return stream.reset(),
             _ => {}
         }
+
         let response = handler(&request);
+
+        // These faults affect only the response: the request has taken effect.
         match fault {
             Some(Fault::HangAfter) => std::future::pending().await,
             Some(Fault::ResetAfter) => return stream.reset(),
@@ -435,6 +406,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Resettable + Unpin>(
     Ok(())
 }
 
+/// Logs `request`, and takes the first queued fault whose filter matches it, if any.
 fn next_fault(script: &Mutex<Script>, request: &FakeRequest) -> Option<Fault> {
     let mut script = lock(script);
     let question_mark = if request.query.is_empty() { "" } else { "?" };
@@ -456,10 +428,12 @@ async fn read_request(
     unread: &mut Vec<u8>,
 ) -> io::Result<Option<FakeRequest>> {
     let end = loop {
-        match unread.windows(4).position(|window| window == b"\r\n\r\n") {
-            Some(index) => break index + 4,
-            None if stream.read_buf(unread).await? == 0 => return Ok(None),
-            None => {}
+        // An empty line ends the headers.
+        if let Some(index) = unread.windows(4).position(|window| window == b"\r\n\r\n") {
+            break index + 4;
+        }
+        if stream.read_buf(unread).await? == 0 {
+            return Ok(None);
         }
     };
     let head = String::from_utf8_lossy(&unread[..end]).into_owned();

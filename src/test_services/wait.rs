@@ -34,7 +34,8 @@ pub fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<
             return None;
         }
 
-        // A probe that starts a process must leave processor time to the server that it waits for.
+        // Sleep for as long as the probe took. An expensive probe, such as one that starts a
+        // process, would otherwise take the processor away from the server that it waits for.
         std::thread::sleep(probe_start.elapsed().clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
