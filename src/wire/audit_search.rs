@@ -1,4 +1,8 @@
 //! Request and response of `/v1/log/search`, a route that MinIO KES doesn't have.
+//!
+//! The route searches one server's audit log. The response is a series of [`SearchPart`]s, with
+//! either the matching records or their counts per [`Activity`]. It also reports "gaps": reasons
+//! why requests may be missing, for example because old log files were deleted.
 
 use std::collections::BTreeMap;
 
@@ -88,11 +92,13 @@ pub struct SearchPart {
 }
 
 impl SearchPart {
-    /// Returns the index in `gaps` of the time before the oldest file of the audit log, or `None`
-    /// if there is no such gap.
+    /// Returns the index of the entry in `gaps` which reports that the searched period begins
+    /// before the oldest file of the audit log. Returns `None` if there is no such entry.
     pub fn retention_gap(&self) -> Option<usize> {
         match self.first_gap_is_retention {
-            Some(is_first) => (is_first && !self.gaps.is_empty()).then_some(0),
+            Some(true) if !self.gaps.is_empty() => Some(0),
+            Some(_) => None,
+            // Older releases omit the field, so recognize the gap by its text.
             None => self.gaps.iter().position(|gap| is_retention_gap(gap)),
         }
     }
@@ -190,6 +196,7 @@ pub struct RecordPeriod {
 impl RecordPeriod {
     /// Extends the period so that it includes `time`.
     pub fn include(&mut self, time: &str) {
+        // Times in this format sort chronologically as text, and after the empty text.
         if self.first.is_empty() || time < &*self.first {
             time.clone_into(&mut self.first);
         }

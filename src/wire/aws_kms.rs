@@ -112,36 +112,26 @@ impl AwsRequest {
             &self.destination_encryption_algorithm,
         ];
 
-        let features = [
-            (self.dry_run == Some(true), "DryRun is not supported"),
-            (
-                is_set(&self.policy),
-                "Policy is not supported; the policies of the server decide who may use a key",
-            ),
-            (
-                self.multi_region == Some(true),
-                "MultiRegion is not supported",
-            ),
-            (
-                is_set(&self.custom_key_store_id) || is_set(&self.xks_key_id),
-                "CustomKeyStoreId and XksKeyId are not supported",
-            ),
-            (
-                self.recipient.is_some(),
-                "Recipient is not supported; responses cannot be encrypted for an enclave",
-            ),
-            (
-                algorithms
-                    .into_iter()
-                    .flatten()
-                    .any(|name| name != "SYMMETRIC_DEFAULT"),
-                "only the encryption algorithm SYMMETRIC_DEFAULT is supported",
-            ),
-        ];
-
-        features
+        let has_other_algorithm = algorithms
             .into_iter()
-            .find_map(|(is_requested, message)| is_requested.then_some(message))
+            .flatten()
+            .any(|name| name != "SYMMETRIC_DEFAULT");
+
+        if self.dry_run == Some(true) {
+            Some("DryRun is not supported")
+        } else if is_set(&self.policy) {
+            Some("Policy is not supported; the policies of the server decide who may use a key")
+        } else if self.multi_region == Some(true) {
+            Some("MultiRegion is not supported")
+        } else if is_set(&self.custom_key_store_id) || is_set(&self.xks_key_id) {
+            Some("CustomKeyStoreId and XksKeyId are not supported")
+        } else if self.recipient.is_some() {
+            Some("Recipient is not supported; responses cannot be encrypted for an enclave")
+        } else if has_other_algorithm {
+            Some("only the encryption algorithm SYMMETRIC_DEFAULT is supported")
+        } else {
+            None
+        }
     }
 }
 

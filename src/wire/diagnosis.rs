@@ -2,6 +2,9 @@
 //!
 //! Nodes of different releases exchange [`NodeReport`], so the default of each field must mean that
 //! nothing is wrong.
+//!
+//! The server that receives the request queries the other members of its cluster, and returns all
+//! reports as one [`Survey`].
 
 mod former_data;
 mod resources;
@@ -172,6 +175,7 @@ impl NodeReport {
     /// derived from the text in `not_ready`.
     pub fn has_no_key_shares(&self, split_keys: usize) -> bool {
         match &self.entered_key_shares {
+            // A key that has enough shares is not listed, so all split keys must be.
             Some(counts) => counts.len() >= split_keys && counts.iter().all(|count| *count == 0),
             None => {
                 let details = self.not_ready.get(Phase::Sealed.as_str());

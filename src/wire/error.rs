@@ -92,11 +92,9 @@ pub fn invalid_pattern(pattern: &str) -> String {
 /// closing brace, not after it.
 pub fn error_body(message: &str) -> Vec<u8> {
     let quoted = go_json::string(message);
-    let mut body = Vec::with_capacity(quoted.len() + 13);
-    body.extend_from_slice(b"{\"message\":");
-    body.extend_from_slice(quoted.as_bytes());
-    body.extend_from_slice(b"\n}");
-    body
+    ["{\"message\":", quoted.as_str(), "\n}"]
+        .concat()
+        .into_bytes()
 }
 
 /// Extracts the message from an error response, in either the current or a legacy format.

@@ -1,5 +1,8 @@
 //! Reports of a key migration: the entries that it has skipped, and the keys that a roll-back has
 //! written back or may have lost.
+//!
+//! A migration copies keys to another keystore, or into the cluster. It ends with a "cut-over",
+//! which switches to the destination, or with a "roll-back", which returns to the source.
 
 use std::fmt;
 
@@ -60,6 +63,7 @@ impl SkippedEntries {
             SkipReason::Deleted => &mut self.deleted,
             SkipReason::Foreign => &mut self.foreign,
         };
+        // The names are sorted. A failed search returns the position for the new name.
         let Err(index) = list
             .names
             .binary_search_by(|known| known.as_str().cmp(name))
@@ -109,7 +113,8 @@ impl MigrationReport {
 /// Names the keys and entries. A precision limits the number of names in each list.
 impl fmt::Display for MigrationReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A cut-over only skips entries, and a roll-back skips none.
+        // No separator is needed between the two parts: only a cut-over reports skipped entries,
+        // and only a roll-back reports the other lists.
         self.skipped.fmt(f)?;
         write_lists(
             f,
@@ -131,10 +136,10 @@ impl fmt::Display for MigrationReport {
 fn write_lists(f: &mut fmt::Formatter<'_>, lists: [(&str, &TruncatedKeyList); 2]) -> fmt::Result {
     let mut separator = "";
     for (label, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
-        let listed_names = f
-            .precision()
-            .and_then(|limit| list.names.get(..limit))
-            .unwrap_or(&list.names);
+        let listed_names = match f.precision() {
+            Some(limit) if limit < list.names.len() => &list.names[..limit],
+            _ => &list.names[..],
+        };
         write!(f, "{separator}{label}: {}", listed_names.join(", "))?;
 
         let unlisted_count = list.count.saturating_sub(listed_names.len() as u64);

@@ -68,7 +68,10 @@ pub(crate) fn objects<'de, T: Members<'de>, A: MapAccess<'de>>(
     map: &mut A,
     limit: usize,
 ) -> Result<Option<Vec<T>>, A::Error> {
-    map.next_value_seed(Objects(limit, PhantomData))
+    map.next_value_seed(Objects {
+        limit,
+        item_type: PhantomData,
+    })
 }
 
 /// Deserializes bytes, for use with `deserialize_with`.
@@ -76,6 +79,7 @@ pub(crate) fn base64<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Vec<u
     Bytes.deserialize(value)
 }
 
+/// Deserializes an object by passing each field to [`Members::read`], and `null` as the default.
 struct ObjectVisitor<T>(PhantomData<T>);
 
 impl<'de, T: Members<'de>> Visitor<'de> for ObjectVisitor<T> {
@@ -108,8 +112,11 @@ impl<'de, T: Members<'de>> DeserializeSeed<'de> for ObjectVisitor<T> {
     }
 }
 
-/// Deserializes an array of objects or `null`, and keeps at most the given number of objects.
-struct Objects<T>(usize, PhantomData<T>);
+/// Deserializes an array of objects or `null`, and keeps at most `limit` objects.
+struct Objects<T> {
+    limit: usize,
+    item_type: PhantomData<T>,
+}
 
 impl<'de, T: Members<'de>> DeserializeSeed<'de> for Objects<T> {
     type Value = Option<Vec<T>>;
@@ -133,7 +140,7 @@ impl<'de, T: Members<'de>> Visitor<'de> for Objects<T> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
         let mut objects = Vec::new();
         while let Some(object) = array.next_element_seed(ObjectVisitor(PhantomData))? {
-            if objects.len() < self.0 {
+            if objects.len() < self.limit {
                 objects.push(object);
             }
         }

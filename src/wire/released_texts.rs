@@ -1,8 +1,11 @@
 //! Recognizes facts in the wording of Keswick's own messages and paths. No other code may depend on
 //! that wording.
 //!
-//! Released servers report these facts only as text, so the texts must not change. Error bodies
-//! and messages between nodes have no other form today either. Give a new fact a field instead.
+//! Servers that are already released report some facts only as text, such as why a member is
+//! unreachable. Clients and other nodes search for the texts in this module, so they must not
+//! change. Current servers also have only text in error bodies, and in refusals between nodes.
+//!
+//! Don't add to this module: report a new fact in a field of its own.
 
 use keswick_base::absence::{Absence, AbsenceCause};
 use keswick_base::cluster_error::DISK_IS_HUNG;
@@ -20,7 +23,8 @@ pub const POLICY_IN_USE: &str = "is in use by";
 /// Part of an error message about a change that may have taken effect. An explanation follows.
 pub const UNKNOWN_RESULT: &str = "; the result is unknown: ";
 
-/// Response of a node that waits for key shares to another node.
+/// Message with which a node refuses the calls of other nodes while it is sealed, that is, while it
+/// waits for the key shares of its root key.
 pub const NODE_IS_SEALED: &str = "the node is sealed";
 
 /// End of the reason why a member counts as unreachable although a node responds at its address.
@@ -29,8 +33,8 @@ pub const OTHER_DATA_DIRECTORY: &str = "has another data directory than this mem
 /// Start of the text about a slow or failed lookup. The host name follows.
 pub const NAME_LOOKUP: &str = "the lookup of the name";
 
-/// Value of `problem` at a node that has lost its data directory. Its phase is `disk full`, which
-/// older clients understand.
+/// Value of `problem` in the status of a node that has lost its data directory. Such a node reports
+/// the phase `disk full`, because older clients know that phase.
 pub const DIRECTORY_LOST: &str = "the data directory was deleted or moved; do not restart this \
                                   node, and see 'A deleted data directory' in repair/recovery.md";
 
@@ -65,7 +69,7 @@ pub(crate) fn absence_cause(cause: &str, error: &str) -> AbsenceCause {
         .map_or(AbsenceCause::Other, |(_, cause)| cause)
 }
 
-/// Converts the `message` with which another node has refused a call.
+/// Returns why another node is unavailable, given the `message` with which it has refused a call.
 pub fn absence_of_refusal(message: String) -> Absence {
     let cause = match &*message {
         NODE_IS_SEALED => AbsenceCause::Sealed,
@@ -103,13 +107,18 @@ pub fn is_certificate_alert(message: &str) -> bool {
     })
 }
 
-/// Returns whether no key share has been entered for any of the `split_keys` root keys of a node.
-/// `details` is its text for the phase `sealed`, which has "root key ID has 0 of 3 key shares" or
-/// similar for each key that lacks shares.
+/// Returns whether no key share has been entered for any root key of a sealed node.
+///
+/// `split_keys` is the number of root keys that were split into shares. `details` is the node's
+/// text for the phase `sealed`. It has a phrase like "root key ID has 0 of 3 key shares" for each
+/// key that still lacks shares, and none for a key that has enough.
 pub(crate) fn has_no_key_shares(details: &str, split_keys: usize) -> bool {
     let incomplete_keys = details.matches(" has ").count();
     let keys_without_shares = details.matches(" has 0 of ").count();
-    keys_without_shares >= split_keys.max(incomplete_keys)
+
+    let lists_every_key = keys_without_shares >= split_keys;
+    let lists_no_entered_share = keys_without_shares >= incomplete_keys;
+    lists_every_key && lists_no_entered_share
 }
 
 /// Returns whether the `problem` in a node's status is the loss of its data directory.

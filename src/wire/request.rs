@@ -100,13 +100,16 @@ parser!(
 
 /// Encodes the request body of `/v1/key/import/`.
 pub fn import(key: &[u8], cipher: &str) -> Vec<u8> {
-    // Escape the cipher separately, so that the key only passes through the encoder for secrets.
+    // Append the cipher by hand, because a general JSON encoder could leave copies of the key in
+    // memory. The buffer gets enough spare capacity, so it is never reallocated.
     let cipher = crate::go_json::string(cipher);
-    let mut body = response::encode_base64_fields(&[("key", key)], cipher.len() + 10);
+    let cipher_field_start = b",\"cipher\":";
+    let spare_bytes = cipher_field_start.len() + cipher.len();
+    let mut body = response::encode_base64_fields(&[("key", key)], spare_bytes);
 
     // Remove the closing brace and the line break, in order to append another field.
     body.truncate(body.len() - 2);
-    body.extend_from_slice(b",\"cipher\":");
+    body.extend_from_slice(cipher_field_start);
     body.extend_from_slice(cipher.as_bytes());
     body.extend_from_slice(b"}\n");
     body

@@ -1,5 +1,9 @@
 //! JSON bodies of the supported part of the Vault transit API.
 //!
+//! A field with an invalid value, such as bad base64, doesn't stop the parser. Its error message,
+//! called a "fault", is recorded in the request instead. In a batch, each item has its own fault,
+//! so that the other items can still succeed.
+//!
 //! Hot path: requests are decoded straight from the body, and each response is written into one
 //! preallocated buffer, so that no reallocation leaves a copy of a plaintext behind.
 
@@ -43,13 +47,23 @@ const ENVELOPE_BYTES: usize = 192;
 
 const PLAINTEXT_FAULT: &str = "failed to base64-decode plaintext";
 
-/// Error messages of [`parse_versioned`] for a ciphertext.
-const CIPHERTEXT_FAULTS: [&str; 4] = [
-    "invalid ciphertext: no prefix",
-    "invalid ciphertext: wrong number of fields",
-    "invalid ciphertext: version number could not be decoded",
-    "invalid ciphertext: could not decode base64",
-];
+/// Error messages for each way in which a text of the form `vault:v<version>:<base64>` can be
+/// malformed. Ciphertexts, HMACs and signatures have this form, each with its own messages.
+#[derive(Clone, Copy)]
+struct VersionedFaults {
+    no_prefix: &'static str,
+    too_few_fields: &'static str,
+    invalid_version: &'static str,
+    invalid_base64: &'static str,
+}
+
+/// Error messages for a malformed ciphertext.
+const CIPHERTEXT_FAULTS: VersionedFaults = VersionedFaults {
+    no_prefix: "invalid ciphertext: no prefix",
+    too_few_fields: "invalid ciphertext: wrong number of fields",
+    invalid_version: "invalid ciphertext: version number could not be decoded",
+    invalid_base64: "invalid ciphertext: could not decode base64",
+};
 
 /// Request body of a cryptographic operation. As in Vault, fields that a route doesn't know are
 /// ignored.
@@ -67,7 +81,8 @@ pub struct TransitRequest {
     pub bits: Option<weak::Unsigned>,
     /// Key version to encrypt with, not yet validated.
     pub key_version: Option<weak::Unsigned>,
-    /// Items of `batch_input`. If there are too many, only one more than the limit is kept.
+    /// Items of `batch_input`. If there are too many, only one more than the limit is kept, which
+    /// lets the caller detect the excess.
     pub batch: Option<Vec<BatchItem>>,
     /// HTTP status for a batch in which only some items fail, not yet validated.
     pub partial_failure_status: Option<weak::Unsigned>,
@@ -90,9 +105,11 @@ pub fn parse_crypto_request(body: &[u8]) -> Result<TransitRequest, InvalidBody> 
 }
 
 impl TransitRequest {
-    /// Rejects a batch whose references would make the response much larger than the request
-    /// `body`. The parser accepts raw control characters and invalid UTF-8, which need up to six
-    /// times as many bytes in the response.
+    /// Rejects a batch whose response would be much larger than the request `body`.
+    ///
+    /// Each item of a batch can have a `reference`, a free text that the response repeats. The
+    /// parser accepts raw control characters and invalid UTF-8 there, which need up to six times
+    /// as many bytes in the response.
     fn check_references(&self, body: &[u8]) -> Result<(), InvalidBody> {
         let reference_bytes: usize = self
             .batch
@@ -112,7 +129,7 @@ impl TransitRequest {
     }
 
     /// Parses and stores a ciphertext or an HMAC. If it is malformed, records one of `faults`.
-    fn set_ciphertext(&mut self, text: &[u8], faults: [&'static str; 4]) {
+    fn set_ciphertext(&mut self, text: &[u8], faults: VersionedFaults) {
         match parse_versioned(text, faults, |text| base64::decode(text).ok()) {
             Ok(ciphertext) => self.ciphertext = ciphertext,
             Err(fault) => {
@@ -173,30 +190,32 @@ impl<'de> Members<'de> for TransitRequest {
 }
 
 /// Parses `vault:v<version>:<base64>` into the key version and the bytes. Returns `None` if `text`
-/// is empty. The second argument has the error message for each way in which `text` can be
-/// malformed.
+/// is empty, and one of `faults` if it is malformed. `decode` decodes the base64.
 fn parse_versioned(
     text: &[u8],
-    [no_prefix, too_few_fields, no_number, no_base64]: [&'static str; 4],
+    faults: VersionedFaults,
     decode: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
 ) -> Result<Option<(u32, Vec<u8>)>, &'static str> {
     if text.is_empty() {
         return Ok(None);
     }
 
-    let rest = text.strip_prefix(PREFIX.as_bytes()).ok_or(no_prefix)?;
-    let end = rest
+    let rest = text
+        .strip_prefix(PREFIX.as_bytes())
+        .ok_or(faults.no_prefix)?;
+    let colon = rest
         .iter()
         .position(|byte| *byte == b':')
-        .ok_or(too_few_fields)?;
-    let (number, encoded) = rest.split_at(end);
+        .ok_or(faults.too_few_fields)?;
+    let (number, colon_and_encoded) = rest.split_at(colon);
+    let encoded = colon_and_encoded.get(1..).unwrap_or_default();
 
     let number = std::str::from_utf8(number)
         .ok()
         .and_then(|number| number.parse().ok())
-        .ok_or(no_number)?;
+        .ok_or(faults.invalid_version)?;
 
-    let ciphertext = decode(encoded.get(1..).unwrap_or_default()).ok_or(no_base64)?;
+    let ciphertext = decode(encoded).ok_or(faults.invalid_base64)?;
     Ok(Some((number, ciphertext)))
 }
 
@@ -278,6 +297,7 @@ fn encode_envelope_with_warnings(
     text.into_bytes()
 }
 
+/// Returns the length of `bytes` in base64.
 fn encoded_length(bytes: &[u8]) -> usize {
     bytes.len().div_ceil(3) * 4
 }
@@ -290,6 +310,7 @@ pub fn ciphertext_response(
     ciphertext: &[u8],
     plaintext: Option<&[u8]>,
 ) -> Vec<u8> {
+    // 80 bytes suffice for the field names, the prefix and the version.
     let data_bytes =
         encoded_length(ciphertext) + encoded_length(plaintext.unwrap_or_default()) + 80;
     encode_envelope(request, data_bytes, |text| {
@@ -328,19 +349,18 @@ pub fn data_response(request: &impl Display, data: &Value, warnings: &[String]) 
 /// the non-empty object `others`. `request` is the request ID.
 pub fn token_lookup_response(request: &impl Display, token: &str, others: &Value) -> Vec<u8> {
     let others = others.to_string();
+    let fields_and_closing_brace = others.trim_start_matches('{');
     encode_envelope(request, token.len() + others.len() + 16, |text| {
         // The token needs no escaping: a token with special characters would have been rejected.
-        let _ = write!(
-            text,
-            r#"{{"id":"{token}",{}"#,
-            others.trim_start_matches('{')
-        );
+        let _ = write!(text, r#"{{"id":"{token}",{fields_and_closing_brace}"#);
     })
 }
 
-/// Returns whether `token` is reported as renewable. No renewal extends a token, but Spring Vault
-/// replaces an expiring token only if it is renewable, and only a login can give the client a new
-/// one.
+/// Returns whether `token` is reported as renewable, which is the case for tokens from a login.
+///
+/// This server never extends a token. But the client library Spring Vault replaces an expiring
+/// token only if it is reported as renewable. It does so by logging in again, which is of no use to
+/// a client whose token did not come from a login.
 pub fn is_renewable(token: &str) -> bool {
     token.starts_with(LOGIN_TOKEN_PREFIX)
 }

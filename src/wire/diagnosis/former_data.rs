@@ -1,4 +1,8 @@
 //! Facts about the data that a node had before it rejoined its cluster after a takeover.
+//!
+//! In a takeover, one site of a cluster continues without the members of another site. Those may
+//! have keys that the cluster never received. When they rejoin, their former data is saved as
+//! snapshots, which are compared with the cluster to show what a merge would add.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,12 @@
 //! Tests that request bodies are parsed as leniently as in Go, and that hostile input is handled.
+//!
+//! In base64, `aGk=` is "hi", `eA==` is "x", and `YQ==`, `Yg==` and `Yw==` are "a", "b" and "c".
 
 use proptest::prelude::*;
 
 use super::*;
 
+/// Returns the plaintext in an encryption request, or `None` if `body` is rejected.
 fn plaintext_of(body: &str) -> Option<Vec<u8>> {
     let parsed = parse_encrypt(body.as_bytes()).ok()?;
     Some(parsed.plaintext.expose().to_vec())
@@ -16,30 +19,40 @@ fn bodies_are_read_as_go_reads_them() {
     for (body, expected) in [
         (r#"{"plaintext":"aGk="}"#, &hi),
         (r#" { "plaintext" : "aGk=" } "#, &hi),
+        // Names ignore case, and may have escapes.
         (r#"{"PLAINTEXT":"aGk="}"#, &hi),
         (r#"{"pl\u0061intext":"aGk="}"#, &hi),
+        // Only the first JSON value is read.
         (r#"{"plaintext":"aGk="}trailing"#, &hi),
         (r#"{"plaintext":"aGk="}{"plaintext":"eA=="}"#, &hi),
+        // The last duplicate wins.
         (r#"{"plaintext":"eA==","plaintext":"aGk="}"#, &hi),
         (r#"{"plaintext":"eA==","Plaintext":null}"#, &empty),
+        // Unknown fields are skipped.
         (r#"{"plaintext":"aGk=","version":7,"x":{"y":[1e999]}}"#, &hi),
+        // Base64 may have unused bits set, line breaks and escapes.
         (r#"{"plaintext":"aGl="}"#, &hi),
         (r#"{"plaintext":"aG\r\nk="}"#, &hi),
         (r#"{"plaintext":"\u0061Gk="}"#, &hi),
+        // Bytes may be an array of numbers.
         (r#"{"plaintext":[104,105]}"#, &hi),
         (r#"{"plaintext":[]}"#, &empty),
         (r#"{"plaintext":[null]}"#, &Some(vec![0])),
+        // An empty, null or missing value is an empty plaintext.
         (r#"{"plaintext":""}"#, &empty),
         (r#"{"plaintext":null}"#, &empty),
         (r#"{}"#, &empty),
         (r#"null"#, &empty),
         (r#"nullx"#, &empty),
+        // Incomplete JSON.
         ("", &None),
         (" \n", &None),
         ("{", &None),
         (r#"{"plaintext":"aGk="#, &None),
+        // Base64 without padding, or in the URL alphabet.
         (r#"{"plaintext":"aGk"}"#, &None),
         (r#"{"plaintext":"a-k="}"#, &None),
+        // Values that are not bytes.
         (r#"{"plaintext":[256]}"#, &None),
         (r#"{"plaintext":[-1]}"#, &None),
         (r#"{"plaintext":[1.0]}"#, &None),
@@ -47,6 +60,7 @@ fn bodies_are_read_as_go_reads_them() {
         (r#"{"plaintext":7}"#, &None),
         (r#"{"plaintext":true}"#, &None),
         (r#"{"plaintext":{}}"#, &None),
+        // A trailing comma, and bodies that are not objects.
         (r#"{"plaintext":"aGk=",}"#, &None),
         (r#"[]"#, &None),
         (r#""aGk=""#, &None),
@@ -160,6 +174,7 @@ proptest! {
         let _ = parse_hmac(&body);
     }
 
+    /// The pattern generates JSON punctuation around the names of known fields.
     #[test]
     fn no_damaged_json_makes_a_parser_panic(
         body in "[{}\\[\\]\":,0-9a-f\\\\ \

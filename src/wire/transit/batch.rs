@@ -24,13 +24,15 @@ pub struct BatchItem {
 }
 
 impl BatchItem {
-    /// Returns the length of the reference in a response. Valid JSON needs at least as many bytes
-    /// for it in the request.
+    /// Returns the length of the reference after JSON escaping, as it appears in a response. In a
+    /// request that is valid JSON, the reference is at least as long.
     pub(super) fn escaped_reference_bytes(&self) -> usize {
         self.reference
             .bytes()
             .map(|byte| match byte {
+                // A short escape, such as `\n`.
                 b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
+                // Any other control character becomes `\u00XX`.
                 ..b' ' => 6,
                 _ => 1,
             })
@@ -94,69 +96,78 @@ impl BatchResult {
             | Self::VerificationError(text) => text.len(),
         }
     }
+
+    /// Returns the length of the result's data or message after its encoding for a response.
+    fn encoded_bytes(&self) -> usize {
+        match self {
+            Self::Ciphertext(_, ciphertext) => encoded_length(ciphertext),
+            Self::Plaintext(plaintext) => encoded_length(plaintext.expose()),
+            Self::Hmac(_) | Self::Signature(..) | Self::Valid(_) => self.bytes(),
+            Self::Error(error) | Self::DecryptionError(error) | Self::VerificationError(error) => {
+                quote(error).len()
+            }
+        }
+    }
+
+    /// Appends the JSON fields of the result to `text`, without braces.
+    fn write_fields(&self, text: &mut String) {
+        // Writing to a String cannot fail.
+        match self {
+            Self::Ciphertext(version, ciphertext) => {
+                let _ = write!(
+                    text,
+                    r#""key_version":{version},"ciphertext":"{PREFIX}{version}:"#
+                );
+                base64::encode_into(ciphertext, text);
+                text.push('"');
+            }
+            Self::Plaintext(plaintext) => {
+                text.push_str(r#""plaintext":""#);
+                base64::encode_into(plaintext.expose(), text);
+                text.push('"');
+            }
+            Self::Hmac(hmac) => {
+                let _ = write!(text, r#""hmac":"{}""#, hmac.expose());
+            }
+            Self::Signature(version, signature) => {
+                let _ = write!(text, r#""key_version":{version},"signature":"{signature}""#);
+            }
+            Self::Valid(is_valid) => {
+                let _ = write!(text, r#""valid":{is_valid}"#);
+            }
+            Self::Error(error) => {
+                let _ = write!(text, r#""error":{}"#, quote(error));
+            }
+            Self::VerificationError(error) => {
+                let _ = write!(text, r#""valid":false,"error":{}"#, quote(error));
+            }
+            Self::DecryptionError(error) => {
+                let _ = write!(text, r#""plaintext":"","error":{}"#, quote(error));
+            }
+        }
+    }
+}
+
+/// Encodes `text` as a JSON string. An empty text, which most references are, needs no allocation.
+fn quote(text: &str) -> Cow<'static, str> {
+    match text {
+        "" => Cow::Borrowed(r#""""#),
+        text => Cow::Owned(Value::from(text).to_string()),
+    }
 }
 
 /// Encodes a response with one result and its reference for each item. `request` is the request ID.
 pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)]) -> Vec<u8> {
-    // Most references are empty, and need no allocation.
-    let quote = |text: &str| match text {
-        "" => Cow::Borrowed(r#""""#),
-        text => Value::from(text).to_string().into(),
-    };
-
-    let result_sizes = results.iter().map(|(result, reference)| {
-        let value_bytes = match result {
-            BatchResult::Ciphertext(_, ciphertext) => encoded_length(ciphertext),
-            BatchResult::Plaintext(plaintext) => encoded_length(plaintext.expose()),
-            BatchResult::Hmac(_) | BatchResult::Signature(..) | BatchResult::Valid(_) => {
-                result.bytes()
-            }
-            BatchResult::Error(error)
-            | BatchResult::DecryptionError(error)
-            | BatchResult::VerificationError(error) => quote(error).len(),
-        };
-        RESULT_BYTES + value_bytes + quote(reference).len()
-    });
+    let result_sizes = results
+        .iter()
+        .map(|(result, reference)| RESULT_BYTES + result.encoded_bytes() + quote(reference).len());
     let data_bytes = RESULT_BYTES + result_sizes.sum::<usize>();
 
     encode_envelope(request, data_bytes, |text| {
         text.push_str(r#"{"batch_results":["#);
         for (index, (result, reference)) in results.iter().enumerate() {
             text.push_str(if index == 0 { "{" } else { ",{" });
-            // Writing to a String cannot fail.
-            match result {
-                BatchResult::Ciphertext(version, ciphertext) => {
-                    let _ = write!(
-                        text,
-                        r#""key_version":{version},"ciphertext":"{PREFIX}{version}:"#
-                    );
-                    base64::encode_into(ciphertext, text);
-                    text.push('"');
-                }
-                BatchResult::Plaintext(plaintext) => {
-                    text.push_str(r#""plaintext":""#);
-                    base64::encode_into(plaintext.expose(), text);
-                    text.push('"');
-                }
-                BatchResult::Hmac(hmac) => {
-                    let _ = write!(text, r#""hmac":"{}""#, hmac.expose());
-                }
-                BatchResult::Signature(version, signature) => {
-                    let _ = write!(text, r#""key_version":{version},"signature":"{signature}""#);
-                }
-                BatchResult::Valid(is_valid) => {
-                    let _ = write!(text, r#""valid":{is_valid}"#);
-                }
-                BatchResult::Error(error) => {
-                    let _ = write!(text, r#""error":{}"#, quote(error));
-                }
-                BatchResult::VerificationError(error) => {
-                    let _ = write!(text, r#""valid":false,"error":{}"#, quote(error));
-                }
-                BatchResult::DecryptionError(error) => {
-                    let _ = write!(text, r#""plaintext":"","error":{}"#, quote(error));
-                }
-            }
+            result.write_fields(text);
             text.extend([r#","reference":"#, &quote(reference), "}"]);
         }
         text.push_str("]}");
@@ -212,6 +223,8 @@ mod tests {
 
     #[test]
     fn references_cannot_make_a_response_much_larger_than_its_request() {
+        // Escaped control characters keep their length. Raw ones grow, which is only accepted for
+        // a few of them.
         for (text, count, is_accepted) in [
             ("\\u0001\\n", 1000, true),
             ("\x01", 10, true),

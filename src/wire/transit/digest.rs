@@ -1,21 +1,24 @@
 //! Request and response bodies of `hmac`, `verify` and `hash` in the Vault transit API.
+//!
+//! These requests reuse [`TransitRequest`], the type for encryption and decryption. As there, an
+//! invalid value doesn't stop the parser: its error message is recorded as the request's `fault`.
 
 use std::fmt::{Display, Write as _};
 
 use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use serde::de::MapAccess;
 
-use super::{BatchItem, TransitRequest, encode_envelope};
+use super::{BatchItem, TransitRequest, VersionedFaults, encode_envelope};
 use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 
 /// Error messages for a malformed HMAC.
-const HMAC_FAULTS: [&str; 4] = [
-    "invalid HMAC to verify: no prefix",
-    "invalid HMAC: wrong number of fields",
-    "invalid HMAC: version number could not be decoded",
-    "unable to decode verification HMAC as base64",
-];
+const HMAC_FAULTS: VersionedFaults = VersionedFaults {
+    no_prefix: "invalid HMAC to verify: no prefix",
+    too_few_fields: "invalid HMAC: wrong number of fields",
+    invalid_version: "invalid HMAC: version number could not be decoded",
+    invalid_base64: "unable to decode verification HMAC as base64",
+};
 
 /// Fields that would change the result, and that this server can't honour, with their error
 /// messages.
@@ -34,7 +37,8 @@ const UNSUPPORTED_FIELDS: [(&str, &str); 3] = [
 /// Request body of `hmac`, `verify` and `hash`.
 #[derive(Default)]
 pub struct DigestRequest {
-    /// The `input` as the plaintext, the `hmac` as the ciphertext, the key version and the batch.
+    /// The fields that all transit requests share. `data.plaintext` holds the field `input`, and
+    /// `data.ciphertext` holds the field `hmac`.
     pub data: TransitRequest,
     /// Name of the hash function, if the client has chosen one.
     pub algorithm: Option<String>,
@@ -56,20 +60,33 @@ pub fn parse_digest_request(body: &[u8]) -> Result<DigestRequest, InvalidBody> {
     Ok(request)
 }
 
+impl DigestRequest {
+    /// Sets the hash function, which two fields can name. If they disagree, keeps the first value
+    /// and records a fault.
+    fn set_algorithm(&mut self, algorithm: String) {
+        let Some(first) = &self.algorithm else {
+            self.algorithm = Some(algorithm);
+            return;
+        };
+        if *first != algorithm {
+            self.data
+                .fault
+                .get_or_insert("algorithm and hash_algorithm differ");
+        }
+    }
+}
+
 impl<'de> Members<'de> for DigestRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "batch_input") {
+            // Keep one item more than allowed, so that the caller can detect the excess.
             let items = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
             self.data.batch =
                 items.map(|items| items.into_iter().map(|DigestItem(item)| item).collect());
         } else if is_field(name, "algorithm") || is_field(name, "hash_algorithm") {
-            let algorithm = read_short_text(map)?;
-            if algorithm.is_some() && self.algorithm.is_some() && algorithm != self.algorithm {
-                self.data
-                    .fault
-                    .get_or_insert("algorithm and hash_algorithm differ");
+            if let Some(algorithm) = read_short_text(map)? {
+                self.set_algorithm(algorithm);
             }
-            self.algorithm = self.algorithm.take().or(algorithm);
         } else if is_field(name, "format") {
             self.format = read_short_text(map)?;
         } else {
@@ -125,9 +142,11 @@ pub(super) fn read_short_text<'de, A: MapAccess<'de>>(
     map: &mut A,
 ) -> Result<Option<String>, A::Error> {
     const BYTES_MAX: usize = 64;
-    let text = object::nullable_text(map)?;
-    Ok(text
-        .map(|text| String::from_utf8_lossy(text.get(..BYTES_MAX).unwrap_or(&text)).into_owned()))
+    let Some(text) = object::nullable_text(map)? else {
+        return Ok(None);
+    };
+    let shortened = text.get(..BYTES_MAX).unwrap_or(&text);
+    Ok(Some(String::from_utf8_lossy(shortened).into_owned()))
 }
 
 /// Encodes a response with one `field`, whose `value` is secret and needs no escaping. `request` is

@@ -1,5 +1,11 @@
-//! Bodies and queries for keys from Vault or OpenBao. They list the transit mounts of the source,
-//! import a key, and let edge servers and the command line use it through the KES API.
+//! Bodies and queries for keys that are imported from Vault or OpenBao, called "the source".
+//!
+//! To import a key, a client finds the source's transit engines ([`parse_mounts`]), and sends the
+//! source's backup of the key to `/v1/key/import/` ([`BackupRequest`]). The description of the key
+//! then shows its [`VaultOrigin`].
+//!
+//! Using an imported key needs details that the bodies of the KES API have no fields for. Edge
+//! servers and the command line send them as a [`TransitQuery`].
 
 use std::fmt;
 
@@ -77,6 +83,7 @@ impl BackupRequest {
         );
 
         match &self.backup {
+            // `concat` allocates once, so no reallocation leaves a copy of the backup behind.
             Some(backup) => [&start, r#","backup":""#, backup.expose(), r#""}"#]
                 .concat()
                 .into_bytes(),
@@ -94,18 +101,23 @@ impl<'de> Members<'de> for BackupRequest {
         if is_field(name, "backup") {
             self.backup = Some(SecretString::new(object::text(map)?));
         } else if is_field(name, "allow_convergent") {
-            self.allow_convergent = weak::boolean(&map.next_value()?) == Some(true);
+            self.allow_convergent = read_flag(map)?;
         } else if is_field(name, "allow_sign_only") {
-            self.allow_sign_only = weak::boolean(&map.next_value()?) == Some(true);
+            self.allow_sign_only = read_flag(map)?;
         } else if is_field(name, "protected") {
-            self.is_protected = weak::boolean(&map.next_value()?) == Some(true);
+            self.is_protected = read_flag(map)?;
         } else if is_field(name, "retired_versions") {
-            self.has_retired_versions = weak::boolean(&map.next_value()?) == Some(true);
+            self.has_retired_versions = read_flag(map)?;
         } else {
             return Ok(false);
         }
         Ok(true)
     }
+}
+
+/// Reads the next value of `map` as a boolean. An invalid value counts as `false`.
+fn read_flag<'de, A: MapAccess<'de>>(map: &mut A) -> Result<bool, A::Error> {
+    Ok(weak::boolean(&map.next_value()?).unwrap_or(false))
 }
 
 /// The parts of a transit request that the body of the equivalent KES request lacks. Only keys from
@@ -118,7 +130,8 @@ pub struct TransitQuery {
     /// The version in the prefix of the ciphertext, or the requested version of an HMAC. 0 if the
     /// request names none.
     pub version: u32,
-    /// Length of the field `context`, which the KES context combines with `associated_data`.
+    /// Length of the transit field `context`. The KES request combines `context` and
+    /// `associated_data` into one field, and the server needs this length to separate them.
     pub context_bytes: u32,
 }
 

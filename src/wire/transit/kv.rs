@@ -1,8 +1,11 @@
 //! JSON bodies of the supported part of Vault's KV API, version 2.
 //!
-//! A value stays a slice of the request body, because a parsed one would not be wiped and would
-//! have its large numbers rounded. Errors are fixed texts, because those of the parser quote
-//! values.
+//! The value of a secret is a JSON object. It is never parsed, and stays a slice of the request
+//! body: a parsed copy would not be wiped from memory, and would have its large numbers rounded.
+//! Error messages are fixed texts, because the messages of `serde_json` can quote a secret.
+//!
+//! `cas` stands for check-and-set: a write succeeds only if the secret's highest version is the one
+//! that the client expects. In the encoders, `request` is the request ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write as _};
@@ -169,9 +172,11 @@ pub fn parse_version(value: &Value) -> Result<u32, &'static str> {
         .ok_or("a version must be a number up to 5000")
 }
 
+/// Parses a body that must be a JSON object. An empty body gives the default.
 fn parse_object<'a, T: Deserialize<'a> + Default>(body: &'a [u8]) -> Result<T, &'static str> {
     let parsed = match body.trim_ascii_start() {
         [] => Some(T::default()),
+        // Check for the brace, because serde would also read a struct from an array.
         [b'{', ..] => serde_json::from_slice(body).ok(),
         _ => None,
     };
@@ -201,10 +206,12 @@ pub fn write_response(request: &impl Display, version: &VersionMetadata) -> Vec<
 
 /// Encodes the metadata of a secret with these `versions`, which are in ascending order.
 pub fn metadata_response(request: &impl Display, versions: &[VersionMetadata]) -> Vec<u8> {
-    let [created_time, updated_time] = [versions.first(), versions.last()].map(|version| {
+    let time_of = |version: Option<&VersionMetadata>| {
         let time = version.map_or(Timestamp::ZERO, |version| version.created_at);
         time.to_rfc3339()
-    });
+    };
+    let created_time = time_of(versions.first());
+    let updated_time = time_of(versions.last());
     let highest = versions.last().map_or(0, |version| version.number);
 
     encode_envelope(request, METADATA_BYTES, |text| {
@@ -240,6 +247,7 @@ pub fn list_response<'a>(
             text.push_str(if index == 0 { "\"" } else { ",\"" });
             text.push_str(entry);
             text.push('"');
+            // Stop early: the check below rejects the response anyway.
             if text.len() > LISTING_BYTES_MAX {
                 break;
             }
@@ -269,15 +277,15 @@ mod tests {
     fn cas_is_a_number_a_text_or_null() {
         let cas = |options: &str| {
             let body = format!(r#"{{"data":{{}},"options":{{{options}}}}}"#);
-            parse_write(body.as_bytes()).map(|write| write.cas).ok()
+            parse_write(body.as_bytes()).map(|write| write.cas)
         };
 
-        assert_eq!(cas(""), Some(None));
-        assert_eq!(cas(r#""cas":null"#), Some(Some(0)));
-        assert_eq!(cas(r#""cas":"7""#), Some(Some(7)));
-        assert_eq!(cas(r#""cas":-1"#), Some(Some(-1)));
-        assert_eq!(cas(r#""cas":"x""#), None);
-        assert_eq!(cas(r#""cas":1.5"#), None);
+        assert_eq!(cas(""), Ok(None));
+        assert_eq!(cas(r#""cas":null"#), Ok(Some(0)));
+        assert_eq!(cas(r#""cas":"7""#), Ok(Some(7)));
+        assert_eq!(cas(r#""cas":-1"#), Ok(Some(-1)));
+        assert!(cas(r#""cas":"x""#).is_err());
+        assert!(cas(r#""cas":1.5"#).is_err());
     }
 
     #[test]
@@ -288,8 +296,15 @@ mod tests {
 
     #[test]
     fn a_write_needs_one_object() {
-        let bodies = r#"|{}|[{}]|{"data":null}|{"data":"x"}|{"data":{},"data":{}}|{"data":{}}x"#;
-        for body in bodies.split('|') {
+        for body in [
+            "",
+            "{}",
+            "[{}]",
+            r#"{"data":null}"#,
+            r#"{"data":"x"}"#,
+            r#"{"data":{},"data":{}}"#,
+            r#"{"data":{}}x"#,
+        ] {
             assert!(parse_write(body.as_bytes()).is_err(), "{body}");
         }
     }

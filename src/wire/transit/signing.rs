@@ -1,31 +1,40 @@
 //! Request and response bodies of `sign` and of `verify` with a signature in the Vault transit API.
+//!
+//! These requests reuse [`TransitRequest`], the type for encryption and decryption. As there, an
+//! invalid value doesn't stop the parser: its error message is recorded as the request's `fault`.
+//!
+//! The route `verify` checks either a signature or an HMAC. [`parse_verified_fields`] takes a first
+//! look at the body, so that the server can choose between this parser and the one for HMACs.
 
 use std::fmt::{Display, Write as _};
 
 use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use keswick_base::text::base64;
 use serde::de::MapAccess;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::digest::read_short_text;
-use super::{BatchItem, PREFIX, TransitRequest, encode_envelope, parse_versioned, weak};
+use super::{
+    BatchItem, PREFIX, TransitRequest, VersionedFaults, encode_envelope, parse_versioned, weak,
+};
 use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 use crate::signing::SignatureRequest;
 
 /// Error messages for a malformed signature.
-const SIGNATURE_FAULTS: [&str; 4] = [
-    "invalid signature: no prefix",
-    "invalid signature: wrong number of fields",
-    "invalid signature: version number could not be decoded",
-    "invalid base64 signature value",
-];
+const SIGNATURE_FAULTS: VersionedFaults = VersionedFaults {
+    no_prefix: "invalid signature: no prefix",
+    too_few_fields: "invalid signature: wrong number of fields",
+    invalid_version: "invalid signature: version number could not be decoded",
+    invalid_base64: "invalid base64 signature value",
+};
 
 /// Request body of `sign` and `verify`.
 #[derive(Default)]
 pub struct SigningRequest {
-    /// The `input` as the plaintext, the `signature` as the ciphertext, the key version and the
-    /// batch.
+    /// The fields that all transit requests share. `data.plaintext` holds the field `input`, and
+    /// `data.ciphertext` holds the field `signature`.
     pub data: TransitRequest,
     /// The options that the client has chosen, in the form of the KES API.
     pub options: SignatureRequest,
@@ -51,10 +60,8 @@ pub fn parse_signing_request(body: &[u8]) -> Result<SigningRequest, InvalidBody>
 
 impl<'de> Members<'de> for SigningRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let read_option =
-            |map: &mut A| Ok::<_, A::Error>(read_short_text(map)?.filter(|text| !text.is_empty()));
-
         if is_field(name, "batch_input") {
+            // Keep one item more than allowed, so that the caller can detect the excess.
             let items: Option<Vec<SigningItem>> =
                 object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
             self.has_hmac |= items.iter().flatten().any(|item| item.has_hmac);
@@ -70,7 +77,8 @@ impl<'de> Members<'de> for SigningRequest {
         } else if is_field(name, "salt_length") {
             self.options.salt_length = read_scalar_text(map)?;
         } else if is_field(name, "prehashed") {
-            match weak::boolean(&read_scalar_text(map)?.unwrap_or_default().into()) {
+            let text = read_scalar_text(map)?.unwrap_or_default();
+            match weak::boolean(&Value::String(text)) {
                 Some(is_prehashed) => self.options.prehashed = is_prehashed,
                 None => self.data.fault = Some("prehashed must be true or false"),
             }
@@ -86,8 +94,14 @@ impl<'de> Members<'de> for SigningRequest {
     }
 }
 
-/// Reads a number, a boolean or a string as shortened text. `None` stands for `null` and the empty
-/// string.
+/// Reads the value of an option, such as the name of an algorithm. `None` stands for `null` and the
+/// empty string.
+fn read_option<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
+    Ok(read_short_text(map)?.filter(|text| !text.is_empty()))
+}
+
+/// Reads a number, a boolean or a string as text, so that `32` and `"32"` are the same. Keeps at
+/// most 64 characters. `None` stands for `null` and the empty string.
 fn read_scalar_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
     Ok(match map.next_value::<&RawValue>()?.get() {
         "null" | "\"\"" => None,
@@ -152,7 +166,8 @@ pub fn parse_signature(text: &[u8]) -> Result<Option<(u32, Vec<u8>)>, &'static s
     })
 }
 
-/// Returns a signature with its prefix. `is_jws` selects the base64 of a JWT.
+/// Formats a signature as `vault:v<version>:<base64>`. `is_jws` selects the base64 variant of a
+/// JWT, with the URL alphabet and without padding.
 pub fn signature_text(version: u32, signature: &[u8], is_jws: bool) -> String {
     let encode = if is_jws {
         base64::encode_url
@@ -190,9 +205,8 @@ pub fn parse_verified_fields(body: &[u8]) -> VerifiedFields {
 impl<'de> Members<'de> for VerifiedFields {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "batch_input") {
-            for item in
-                object::objects::<Self, _>(map, TRANSIT_BATCH_ITEMS_MAX)?.unwrap_or_default()
-            {
+            let items: Option<Vec<Self>> = object::objects(map, TRANSIT_BATCH_ITEMS_MAX)?;
+            for item in items.unwrap_or_default() {
                 self.has_signature |= item.has_signature;
                 self.has_hmac |= item.has_hmac;
             }

@@ -79,16 +79,21 @@ fn parse_unsigned(text: &str) -> Option<u64> {
 /// duration such as `1h30m`. Returns `None` for other values, and for a fraction of a second,
 /// because the result 0 would mean "no limit".
 pub fn seconds(value: &Value) -> Option<u64> {
-    unsigned(value).or_else(|| {
-        let text = value.as_str()?;
-        match text.strip_suffix('d') {
-            Some(days) => days.parse::<u64>().ok()?.checked_mul(SECONDS_PER_DAY),
-            None => {
-                let duration = GoDuration::parse(text)?.to_std()?;
-                (duration.is_zero() || duration.as_secs() > 0).then_some(duration.as_secs())
-            }
-        }
-    })
+    if let Some(seconds) = unsigned(value) {
+        return Some(seconds);
+    }
+
+    let text = value.as_str()?;
+    if let Some(days) = text.strip_suffix('d') {
+        return days.parse::<u64>().ok()?.checked_mul(SECONDS_PER_DAY);
+    }
+
+    let duration = GoDuration::parse(text)?.to_std()?;
+    let rounds_down_to_zero = duration.as_secs() == 0 && !duration.is_zero();
+    if rounds_down_to_zero {
+        return None;
+    }
+    Some(duration.as_secs())
 }
 
 /// Converts a boolean, a number, or a text that Go's `strconv.ParseBool` accepts. Returns `None`
