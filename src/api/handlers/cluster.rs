@@ -1,4 +1,4 @@
-//! Handlers of `/v1/cluster/`. They require a cluster and are restricted to the admin.
+//! Handlers of `/v1/cluster/`. They require a cluster, and most are restricted to admins.
 
 use std::future::Future;
 use std::pin::Pin;
