@@ -414,7 +414,8 @@ fn a_migration_source_is_validated_and_recognized_by_its_fingerprint() {
     for (from, problem) in [
         ("    {}\n", "no keystore specified in `migrate.from`"),
         (
-            "    kes: {endpoint: [e], credentials: {key: k}}\n",
+            "    kes:\n      endpoint: [e]\n      \
+             credentials: {key: 'kes:v1:AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc'}\n",
             "a central KES server does not export",
         ),
     ] {
