@@ -6,6 +6,10 @@
 //! - If the change succeeds, the task writes the record.
 //! - If it fails, the task hands the record back to the request, which knows the final status.
 //! - If it fails and the request is gone, the record is dropped, which submits it.
+//!
+//! The *audit record* is the request's line in the audit log file. An *audit event* is a separate
+//! message about a successful change, which goes to the console and to the subscribers of
+//! `/v1/log/audit`.
 
 use std::future::Future;
 use std::time::Instant;
@@ -31,11 +35,13 @@ struct PendingAuditRecord {
     /// The record, or `None` once it is written or handed back to the request.
     record: Option<RequestRecord<'static>>,
     /// Whether the client is unknown, meaning that it has no policy and is not the admin. Audit
-    /// records for its failed requests are rate-limited. Successful changes, such as submitting a
-    /// key share, are always recorded.
+    /// records for its failed requests are rate-limited. Such a client can make a few changes, such
+    /// as submitting a key share, and these are always recorded if they succeed.
     is_unknown_client: bool,
+    /// When the request arrived.
     received: Instant,
-    /// The writes of the change. They show whether a failed change may still have been made.
+    /// Tracks whether the change has begun or completed a write to the Raft log or a keystore. This
+    /// shows whether a failed change may still have been made.
     effects: Effects,
 }
 
@@ -59,6 +65,7 @@ impl PendingAuditRecord {
         self.finish_record(|record| {
             record.status = 200;
             record.outcome = RequestOutcome::Allowed;
+            // Otherwise, the record keeps its initial value, which says that the response was lost.
             if is_client_connected {
                 record.answer = ResponseDelivery::Sent;
             }
@@ -71,6 +78,7 @@ impl PendingAuditRecord {
         }
     }
 
+    /// Sets the record's end time and latency to the present, and applies `update` to it.
     fn finish_record(&mut self, update: impl FnOnce(&mut RequestRecord<'static>)) {
         if let Some(record) = &mut self.record {
             record.time = Timestamp::now();
@@ -80,6 +88,7 @@ impl PendingAuditRecord {
     }
 }
 
+/// Submits the record of a change that has failed or panicked, if its request can't do that.
 impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
         let Some(mut record) = self.record.take() else {
@@ -116,7 +125,8 @@ impl Request<'_> {
 
     /// Hands the audit record back to the request after a failed change.
     fn reattach_record(&self, mut change: PendingAuditRecord) {
-        // Discard the detached record, so that dropping `change` submits nothing.
+        // Discard the detached record, so that dropping `change` submits nothing. The request
+        // builds a new record when it ends.
         change.record = None;
         self.is_record_pending.set(true);
     }
@@ -144,7 +154,8 @@ impl Guard {
             .await
     }
 
-    /// Runs `work` like [`Self::run_audited`]. The audit record gets the `version` of the result.
+    /// Runs `work` like [`Self::run_audited`]. If `version` returns a text for the result, such as
+    /// the number of a new key version, the audit record gets it as its field `version`.
     ///
     /// # Errors
     ///
@@ -200,6 +211,7 @@ impl Guard {
         T: Send + 'static,
         E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
+        // The two closures select no audit event and no `version` field.
         self.run_change(|_| None, |_| None, request, work).await
     }
 
@@ -228,6 +240,7 @@ impl Guard {
         // The work continues if the request times out. Count it as an unfinished write until it
         // ends, so that such a request reports that the change may still be made.
         let write = effects.begin_write();
+        // Let the writes within `work` report to `effects` too.
         let work = effects.track(work);
 
         let task = async move {
@@ -275,15 +288,16 @@ impl Guard {
                 }
                 result
             }
-            // The task was aborted because the process is exiting. The outcome of the work is
-            // unknown.
+            // The task has ended without a result, because it has panicked or the process is
+            // exiting. The outcome of the work is unknown, so fail with the error for a server that
+            // is temporarily unavailable.
             Err(_) => Err(Overloaded.into()),
         }
     }
 }
 
 /// Writes the audit record if the change succeeded. If it failed, returns the record unwritten,
-/// because the response status may still change.
+/// because the request decides on the final status of its response.
 async fn record_change_result<T, E: Failure + From<AuditLogUnwritable>>(
     result: Result<T, E>,
     record: Option<PendingAuditRecord>,

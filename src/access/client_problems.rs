@@ -1,8 +1,10 @@
 //! Tracks the problems of clients, such as denied requests, for the error log, the metrics and a
 //! diagnosis.
 //!
-//! Clients without rights are tracked separately, because new identities cost them nothing. They
-//! can't displace the clients that have rights. Successful requests never get here.
+//! A client has rights if it is an admin or has a policy. Any other client can use a new identity
+//! for each request, and so fill a table of limited size. The two groups therefore have separate
+//! tables, so that such a flood can't displace the entries of the clients that have rights.
+//! Successful requests never get here.
 
 mod log_limit;
 mod recent;
@@ -30,7 +32,8 @@ const ENTRIES_MAX: usize = 1000;
 pub struct ClientProblem<'a> {
     /// Kind of the problem.
     pub kind: ClientProblemKind,
-    /// Identity of the client, which may be unknown or unproven.
+    /// Identity of the client. It is the unknown identity if the client has presented none, and may
+    /// be one that the client has only claimed, without proof.
     pub identity: &'a Identity,
     /// Whether the client has proven an identity that is the admin or has a policy.
     pub has_rights: bool,
@@ -79,13 +82,16 @@ pub struct ClientProblems {
 
 #[derive(Default)]
 struct Tables {
+    /// Decides which problems get a line in the error log.
     log: LogLimiter,
+    /// Counts the problems of the last hour, for a diagnosis.
     recent: RecentProblems,
 }
 
 impl ClientProblems {
-    /// Records a problem, and returns whether the caller should log it. Logs when a client exceeds
-    /// its limit of lines.
+    /// Records a problem, and returns whether the caller should log it. Each client may only cause
+    /// a limited number of log lines an hour. When it reaches that limit, this function itself logs
+    /// a warning.
     pub fn record(&self, problem: &ClientProblem<'_>, now: Instant) -> bool {
         let mut tables = self.tables(problem.has_rights);
         let recent_count = match self.totals.get(problem.kind as usize) {
@@ -93,7 +99,8 @@ impl ClientProblems {
                 total.fetch_add(1, Ordering::Relaxed);
                 tables.recent.record(problem, now)
             }
-            // The kind `Other` is not the client's fault, so it is only logged, not counted.
+            // Only the kind `Other` has no counter. It is not the client's fault, so it is not
+            // counted, and the log limiter treats it as a first occurrence.
             None => 1,
         };
         let decision = tables.log.decide(problem, recent_count, now);

@@ -1,6 +1,13 @@
 //! The audit log interface for request handlers. They use it to submit records and to check that
 //! the log is writable.
 //!
+//! A separate writer thread writes the records to the file. In required mode, the server rejects
+//! requests while the audit log is unwritable. In best-effort mode, it continues to serve them. A
+//! request that gets no record is counted, and the writer thread reports these counts in a `lost`
+//! line of the audit log.
+//!
+//! An unknown client is one that has no policy and is not an admin.
+//!
 //! Hot path: `AuditLog::check` reads three atomics, and records go into a per-thread buffer
 //! (`intake`). A request waits for the write only if it makes a change, or if the disk or the sync
 //! setting requires it.
@@ -48,15 +55,19 @@ pub(super) struct UnrecordedRequestCounts {
 pub(super) struct AuditLogState {
     pub(super) mode: Mode,
     pub(super) intake: RecordBuffers,
+    /// Path and lock of the audit log. Unset until the writer thread has reached the log's folder.
     pub(super) location: OnceLock<LogLocation>,
-    /// ID of the chain, once the audit log was closed and accounts for every request.
+    /// ID and length of the log's hash chain. The writer thread sets it after it has closed the
+    /// audit log, unless the log has a gap that none of its lines reports.
     pub(super) closed_chain: OnceLock<String>,
     is_writable: AtomicBool,
     /// Reason of the latest failure to write the audit log.
     pub(super) last_error: Published<String>,
     /// When another process has changed, replaced or deleted the audit log.
     foreign_changes: RecentEvents,
-    /// Whether every successful response is held back until its audit record is written.
+    /// Whether every successful response is held back until its audit record is written. This is
+    /// the case until disk space is preallocated, and if the settings require a sync before each
+    /// response.
     responses_wait: AtomicBool,
     disk_timer: DiskOperationTimer,
     /// Number of audit records dropped since the last `lost` line. This and the next two counters
@@ -118,6 +129,7 @@ impl AuditLogState {
 
         AuditFacts {
             error,
+            // Finding the oldest record needs blocking file reads, so the caller fills it in.
             oldest_record: None,
             path_conflict: self.location.get().and_then(LogLocation::conflict),
             foreign_changes: self.foreign_changes.within(DAY).len(),
@@ -163,6 +175,7 @@ impl AuditLogState {
     fn is_writer_hung(&self, now: Instant) -> bool {
         let is_hung = self.disk_timer.age(now) >= AUDIT_WRITE_TIMEOUT;
         if is_hung && !self.disk_timer.is_logged.swap(true, Ordering::Relaxed) {
+            // `false` selects the text for a log that can't be written at all.
             let effect = self.mode.failure_consequence(false);
             tracing::error!("audit log not writable: disk is not responding; {effect}");
             self.metrics.set_writable(false);
@@ -222,6 +235,7 @@ impl DiskOperationTimer {
 /// Guard that marks a disk operation of the writer thread as in progress.
 pub(super) struct DiskOperationGuard<'a>(&'a AuditLogState);
 
+/// Ends the disk operation. If it was logged as hung, also logs the recovery and resets the metric.
 impl Drop for DiskOperationGuard<'_> {
     fn drop(&mut self) {
         let disk_timer = &self.0.disk_timer;
@@ -276,10 +290,13 @@ impl AuditLog {
     }
 
     /// Returns whether new requests must be rejected at time `now` because the audit log is
-    /// unwritable.
+    /// unwritable. Always false in best-effort mode. In both modes, the call logs an error if it is
+    /// the first to notice that the disk hangs.
     pub fn refuses(&self, now: Instant) -> bool {
         let shared = self.shared();
         let is_hung = shared.is_writer_hung(now);
+        // Reject new requests when this thread's buffer is half full, so that the other half
+        // remains for the records of the requests in flight.
         let is_full = shared.intake.own_bytes() >= AUDIT_BUFFER_BYTES_MAX / 2;
         let is_writable = shared.is_writable.load(Ordering::Relaxed);
         shared.mode == Mode::Required && (is_hung || is_full || !is_writable)
@@ -319,6 +336,7 @@ impl AuditLog {
         let must_wait = shared.responses_wait.load(Ordering::Relaxed)
             || shared.intake.own_bytes() >= AUDIT_UNAWAITED_BYTES_MAX;
         if must_wait {
+            // The request has changed nothing, but must wait for its record as a change does.
             return self.submit_change(record);
         }
 
@@ -348,6 +366,8 @@ impl AuditLog {
         self.shared().location.get()
     }
 
+    /// Buffers `record`, or counts it as lost if the buffer is full. `written` later receives
+    /// whether the write has succeeded.
     fn push(&self, record: &RequestRecord<'_>, written: Option<oneshot::Sender<bool>>) {
         let shared = self.shared();
         if shared.intake.push(record, written).is_err() {
@@ -365,8 +385,9 @@ impl AuditLog {
         self.shared().facts()
     }
 
-    /// Returns the ID of the chain, or `None` unless the audit log was closed and accounts for
-    /// every request.
+    /// Returns the ID and the length of the log's hash chain, with which the next start can check
+    /// that it continues the same log. Returns `None` if the audit log was not closed, or has a gap
+    /// that none of its lines reports.
     pub fn closed_chain(&self) -> Option<&str> {
         self.shared().closed_chain.get().map(String::as_str)
     }

@@ -1,5 +1,10 @@
 //! Buffers that pass audit records from request threads to the writer thread.
 //!
+//! A request may wait until its record is written. If that write fails or takes too long, the
+//! client gets a 503 instead of the response, which is then called *withheld*. The record stays
+//! buffered and is written later, with an `answer` field that says so. That field is therefore
+//! stored apart from the formatted text.
+//!
 //! Hot path: each thread formats its records into its own buffer. This needs no allocation, and no
 //! system call unless the writer must be woken. A thread never waits for a lock: if its buffer is
 //! being emptied, it uses the next one.
@@ -27,7 +32,8 @@ const WAKE_WRITER_BYTES: usize = AUDIT_UNAWAITED_BYTES_MAX / 2;
 /// size.
 const KEPT_BYTES: usize = WAKE_WRITER_BYTES;
 
-/// Upper bound on the number of records in `KEPT_BYTES` of text.
+/// Upper bound on the number of records in `KEPT_BYTES` of text. It assumes that a record takes at
+/// least 256 bytes.
 const KEPT_RECORDS: usize = KEPT_BYTES / 256;
 
 thread_local! {
@@ -50,6 +56,7 @@ pub(super) struct RecordBuffers {
     buffers: [Buffer; BUFFERS],
     /// Name of the node, as a JSON string.
     node: Vec<u8>,
+    /// The writer thread, once it has registered itself.
     writer: OnceLock<Thread>,
     /// Whether the writer thread is parked, waiting for a record.
     is_asleep: AtomicBool,
@@ -60,6 +67,7 @@ pub(super) struct RecordBuffers {
 struct Buffer {
     /// Length of the buffered text, readable without the lock.
     bytes: AtomicUsize,
+    /// The records, behind a mutex.
     records: Slot<Records>,
 }
 
@@ -170,6 +178,8 @@ impl RecordBuffers {
         for (buffer, batch_records) in self.buffers.iter().zip(&mut batch.0) {
             let mut records = buffer.records.wait_for_lock();
             if !records.is_empty() {
+                // The swap gives the buffer the empty vectors of the batch, so their allocations
+                // are reused.
                 std::mem::swap(&mut *records, batch_records);
                 buffer.bytes.store(0, Ordering::Relaxed);
             }
@@ -178,8 +188,8 @@ impl RecordBuffers {
         !batch.is_empty()
     }
 
-    /// Notifies all waiting requests that their records are not written yet. The records stay
-    /// buffered.
+    /// Notifies all waiting requests that their records can't be written now, so that they respond
+    /// with 503. The records stay buffered, and are marked as withheld.
     pub(super) fn fail_waiters(&self) {
         for buffer in &self.buffers {
             buffer.records.wait_for_lock().fail_waiters();
@@ -292,6 +302,7 @@ impl Records {
 
     fn end(&mut self, is_written: bool) {
         for (_, written) in self.waiting.drain(..) {
+            // Ignore the error: the request has stopped waiting.
             let _ = written.send(is_written);
         }
 

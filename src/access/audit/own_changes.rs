@@ -1,5 +1,11 @@
 //! Audit records for changes that the server makes to keys without a request that names them:
 //! scheduled rotations, expired keys, predefined keys and the keys of a merge.
+//!
+//! Predefined keys are listed in the configuration, and are created if they don't exist. A merge
+//! adds keys from a snapshot file to the cluster.
+//!
+//! The audit log has only one format for records, so each change is recorded as if a request
+//! without a client had made it. The method `SERVER` distinguishes it from real requests.
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,6 +37,7 @@ pub struct OwnChange<'a> {
 #[derive(Clone, Default)]
 pub struct OwnChangeRecorder(Arc<Mutex<Destination>>);
 
+/// Where the records go.
 enum Destination {
     /// The audit log is not open yet. Only predefined keys are created that early, so the list is
     /// short.
@@ -54,8 +61,8 @@ impl OwnChangeRecorder {
         }
     }
 
-    /// Returns whether changes must be postponed, because records are required and can't be
-    /// written.
+    /// Returns whether the server must postpone its own changes, because the audit log is in
+    /// required mode and is unwritable.
     pub fn must_wait(&self) -> bool {
         matches!(&*self.lock(), Destination::Known(Some(log)) if log.refuses(Instant::now()))
     }
@@ -65,7 +72,8 @@ impl OwnChangeRecorder {
         self.record_all([change]).await;
     }
 
-    /// Writes a record for each of `changes`, and waits for the disk once.
+    /// Submits a record for each of `changes`. In required mode, then waits for the write of the
+    /// last record only, because the earlier ones were submitted before it.
     pub async fn record_all(&self, changes: impl IntoIterator<Item = OwnChange<'_>>) {
         let last_write = changes
             .into_iter()
@@ -77,6 +85,8 @@ impl OwnChangeRecorder {
         }
     }
 
+    /// Submits the record of `change`, or keeps it until the audit log is open. Returns the pending
+    /// write if the log is open and in required mode.
     fn submit(&self, change: &OwnChange<'_>) -> Option<PendingWrite> {
         let mut details = vec![("cause", Detail::text(change.cause))];
         if let Some(number) = change.version {
@@ -85,6 +95,7 @@ impl OwnChangeRecorder {
 
         let record = RequestRecord {
             time: Timestamp::now(),
+            // The empty identity means that there is no client.
             identity: Cow::Borrowed(""),
             policy: None,
             method: Cow::Borrowed(METHOD),

@@ -14,8 +14,8 @@ pub enum RequestOutcome {
     Allowed,
     /// The client is unauthenticated or lacks the permission.
     Denied,
-    /// The request failed for a reason other than a denial. A change may have been made all the
-    /// same, if the record has the detail `result`.
+    /// The request failed for a reason other than a denial. If it may have made its change all the
+    /// same, `RequestRecord::details` has an entry `result` with the value `unknown`.
     Failed,
 }
 

@@ -14,7 +14,8 @@ pub enum Mode {
 
 impl Mode {
     /// Describes how the server reacts to an audit log failure, for use in log messages. Set
-    /// `is_reserve_only` if writes still succeed but the disk space reserve has run out.
+    /// `is_reserve_only` if records can still be written, but the disk has too little free space to
+    /// set any aside for later records.
     pub(super) fn failure_consequence(self, is_reserve_only: bool) -> &'static str {
         match (self, is_reserve_only) {
             (Self::Required, _) => "rejecting requests",
@@ -50,8 +51,11 @@ pub struct AuditLogSettings {
     pub syslog: Option<SyslogSettings>,
     /// Node name to include in audit records.
     pub node: String,
-    /// ID and length of the hash chain that has all records of the server's previous run. Empty if
-    /// no chain has them, and `None` if no previous run is known.
+    /// ID and number of lines of the audit log's hash chain, as they were at the end of the
+    /// server's previous run. If the log that is opened doesn't have these lines, it reports a gap.
+    ///
+    /// The text is empty if no log has all records of that run, so that a gap is always reported.
+    /// With `None`, no previous run is known, and nothing is checked.
     pub previous_chain: Option<String>,
     /// Whether an earlier run has written a log at this path. If so, a missing folder is an outage
     /// and not a wrong setting.

@@ -130,6 +130,8 @@ impl Syslog {
 
     /// Queues complete lines. If the queue is full, drops them and counts them as lost.
     pub(super) fn send(&self, lines: &[u8]) {
+        // The limit applies to the size before these lines, so that even a batch that is larger
+        // than the limit can be sent.
         let before = self.queued_bytes.fetch_add(lines.len(), Ordering::Relaxed);
         let has_room = before < AUDIT_SYSLOG_BYTES;
         let is_queued = match &self.queue {
@@ -149,6 +151,7 @@ impl Drop for Syslog {
     fn drop(&mut self) {
         self.queue = None;
         self.stop_sender = None;
+        // Ignore the result: the thread has either exited, or is left behind after the timeout.
         let _ = self.thread_exit.recv_timeout(FLUSH_TIMEOUT);
     }
 }
@@ -178,6 +181,7 @@ struct SyslogSender {
     batches: Receiver<Vec<u8>>,
     /// Channel that disconnects when the audit log is closed.
     stop: Receiver<Infallible>,
+    /// Never used to send. It is dropped when the thread exits, which `Syslog::drop` waits for.
     _exit_sender: Sender<Infallible>,
     queued_bytes: Arc<AtomicUsize>,
     metrics: Arc<AuditMetrics>,
@@ -189,6 +193,7 @@ struct SyslogSender {
     connection: Option<Connection>,
     /// Earliest time of the next connection attempt.
     connect_at: Instant,
+    /// Limits the error logs if the syslog server fails and recovers repeatedly.
     errors: LogThrottle,
     /// Whether the current syslog outage has already been logged.
     is_outage_logged: bool,
@@ -230,12 +235,15 @@ impl SyslogSender {
             match self.send_some(&head, &mut rest) {
                 Ok(()) => self.record_success(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // The line doesn't fit in a datagram. A retry can't help, so skip it.
                 Err(error) if error.raw_os_error() == Some(system::MESSAGE_SIZE_ERROR) => {
                     let (_oversized_line, later_lines) = split_line(rest);
                     rest = later_lines;
                     self.report_oversized_line();
                 }
                 Err(error) => {
+                    // The loop doesn't spin: the next attempt waits for the reconnect interval, or
+                    // for a slow server up to the write timeout.
                     self.record_failure(&error);
                     if self.is_stopping() {
                         break;
@@ -280,7 +288,7 @@ impl SyslogSender {
         connection.send(head, lines)
     }
 
-    /// Returns the syslog header that precedes each line.
+    /// Returns the syslog header that precedes each line. The `1` in it is the protocol version.
     fn head(&self) -> Vec<u8> {
         let now = Timestamp::now();
         let time = Timestamp {
@@ -302,7 +310,10 @@ impl SyslogSender {
         }
     }
 
+    /// Handles a failure to connect or to send. Drops the connection unless the server is only
+    /// slow, counts the lines that were lost with it, and logs the outage once.
     fn record_failure(&mut self, error: &io::Error) {
+        // A socket reports an expired timeout as `WouldBlock`.
         let is_slow = error.kind() == io::ErrorKind::WouldBlock;
         // Keep the connection after a timeout: a slow server may resume reading, and then no line
         // is lost.

@@ -46,18 +46,26 @@ struct ValidLine {
     kind: LineType,
 }
 
+/// The place of a line in the log files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Position {
     file: PathBuf,
+    /// Line number, starting at 1. It is 0 if the file can't be opened.
     pub(super) line: u64,
 }
 
+/// State of a verification, which continues from one file to the next.
 struct Verifier {
+    /// Key that must have made the signatures. `None` only before the first header, and only if the
+    /// options have no key.
     public_key: Option<[u8; 32]>,
+    /// ID of the hash chain, once the first header is verified.
     chain: Option<[u8; 16]>,
+    /// The parsed head file. `None` before the first header, or if the file is missing or invalid.
     head: Option<Head>,
     /// Whether the log line referenced by the head file has been found and its hash matches.
     is_head_confirmed: bool,
+    /// The latest valid line, or `None` before the first header.
     last: Option<ValidLine>,
     /// Number of request lines since the last signed line.
     unsealed: u64,
@@ -101,6 +109,7 @@ pub fn verify(options: &Options) -> Report {
 type VerifyResult<T> = Result<T, Box<VerificationFailure>>;
 
 impl Verifier {
+    /// Verifies the lines of one file. `head` is the content of the head file, if there is one.
     fn verify_file(&mut self, path: &Path, is_last: bool, head: Option<&[u8]>) -> VerifyResult<()> {
         let unreadable = |error: std::io::Error, line| {
             let at = Position {
@@ -116,6 +125,7 @@ impl Verifier {
             let number = source.lines() + 1;
             let line = source.next().map_err(|error| unreadable(error, number))?;
             let Some(line) = line else { break };
+            // Only the last line of a file can lack its newline.
             if !line.is_ended {
                 return self.check_torn_line(line, is_last);
             }
@@ -136,6 +146,7 @@ impl Verifier {
             }
         }
 
+        // The loop has not seen any line.
         if is_first {
             return self.check_empty_file(path, is_last);
         }
@@ -169,6 +180,8 @@ impl Verifier {
         // Unless the caller has given a key, trust the one in the first header.
         let expected = *self.public_key.get_or_insert(key);
         if !header.is_signed_by(&expected) {
+            // A header that fits the key that it names itself is intact, but belongs to another
+            // signer.
             if header.is_signed_by(&key) {
                 let detail = "the header is signed with another key".to_owned();
                 return Err(finding(
@@ -189,6 +202,8 @@ impl Verifier {
         }
 
         match &self.last {
+            // It is no failure if the first file begins within the chain, because the server
+            // deletes old files.
             None if header.seq > 0 => self.report.notes.push(format!(
                 "the chain begins before these files: the first record here is {}",
                 header.seq
@@ -232,8 +247,10 @@ impl Verifier {
         finding(at, Some(header.seq), Problem::Reordered, detail)
     }
 
-    /// Verifies a line after the header. Returns whether it continues the hash chain.
+    /// Verifies a line after the header. If it continues the hash chain, makes it the last valid
+    /// line and returns true. Otherwise returns false, and the caller must diagnose the break.
     fn verify_line(&mut self, line: &Line<'_>) -> VerifyResult<bool> {
+        // This can't fail, because the header was accepted before.
         let Some(last) = &self.last else {
             return Ok(false);
         };
@@ -244,8 +261,8 @@ impl Verifier {
             return Err(finding(line.at, Some(expected), Problem::Changed, detail));
         };
 
-        // Only a `recovered` line may skip sequence numbers, namely those of the lines that it
-        // reports as missing.
+        // A server that finds at its start that the last lines are missing skips their sequence
+        // numbers, and reports them in a `recovered` line. Only that line may skip numbers.
         let follows = envelope.previous == last.hash;
         let is_jump = envelope.kind == LineType::Recovered && envelope.seq > expected;
         if follows && (envelope.seq == expected || is_jump) {
@@ -266,6 +283,7 @@ impl Verifier {
             finding(line.at, Some(envelope.seq), problem, detail.to_owned())
         };
 
+        // The header has set the key, so the default is never used.
         let key = self.public_key.unwrap_or_default();
         if envelope.kind.is_signed() && !envelope.is_signed_by(&key) {
             return Err(failure(Problem::Changed, "its signature is wrong"));
@@ -304,6 +322,8 @@ impl Verifier {
             _ => self.unsealed = 0,
         }
 
+        // With these lines, the server itself reports missing records. They become a note or a
+        // failure.
         if matches!(envelope.kind, LineType::Recovered | LineType::Lost) {
             self.check_reported_loss(line, envelope)?;
         }
@@ -348,6 +368,7 @@ pub fn public_key_text(key: &[u8; 32]) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
+/// Builds a verification failure. `seq` is the sequence number of the affected record, if known.
 fn finding(
     at: &Position,
     seq: Option<u64>,

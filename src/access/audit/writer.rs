@@ -7,6 +7,11 @@
 //!
 //! A batch that can't be written stays in memory and is retried. As long as the buffers have space,
 //! no record is lost when the disk recovers.
+//!
+//! In required mode, the server rejects requests while the log is unwritable. In best-effort mode,
+//! it continues to serve them. An unknown client is one that has no policy and is not an admin. The
+//! records of such clients are rate-limited, and this module calls the requests over that limit
+//! *denials*, after the field `denied` of the `lost` line.
 
 mod start;
 
@@ -47,9 +52,12 @@ const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the writer thread sleeps if nothing is due.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
-/// Opens the audit log, logs the public key that verifies its signatures, and takes `syslog`.
-/// After an error, the caller keeps `syslog` for its next attempt. Submitted records are not
-/// written until the returned writer runs.
+/// Opens the audit log, logs the public key that verifies its signatures, and takes `syslog`. After
+/// an error, the caller keeps `syslog` for its next attempt. Submitted records are not written
+/// until the returned writer runs.
+///
+/// A write error that may go away, such as a full disk, doesn't fail the call. The writer then
+/// starts with that failure, and retries.
 fn open(
     settings: &AuditLogSettings,
     shared: &Arc<AuditLogState>,
@@ -64,7 +72,8 @@ fn open(
         log.check_previous_run(chain);
     }
 
-    // Write the header and any `recovered` line before the first record.
+    // Write an empty batch. This puts the file's header, and any `recovered` line that reports
+    // damage from an earlier run, before the first record.
     let opened = log.write(|_, _| {}).and_then(|()| log.sync());
     let failure = match opened.map_err(|source| AuditLogError::io("write", path, source)) {
         Ok(()) => None,
@@ -106,6 +115,7 @@ struct Writer {
     shared: Arc<AuditLogState>,
     /// The batch that is being written, or whose write has failed.
     batch: RecordBatch,
+    /// The current failure, or `None` if the log is writable.
     failure: Option<Failure>,
     settings: AuditLogSettings,
     /// When the log must next be signed and synced, or `None` if nothing is pending.
@@ -130,10 +140,13 @@ enum FailedStep {
 struct Failure {
     step: FailedStep,
     retry_at: Instant,
+    /// When a failure was last reported in the error log.
     logged_at: Instant,
 }
 
 impl Writer {
+    /// Writes batches until a stop is requested. `exit_guard` reports an unexpected end of the
+    /// thread, so it is disarmed on each orderly exit.
     fn run(mut self, mut exit_guard: ActorExitGuard) {
         loop {
             // Read the stop request first, so that the final iteration sees every record submitted
@@ -157,7 +170,9 @@ impl Writer {
     }
 
     fn wait_for_work(&self, has_written: bool) {
-        // The pause ends early only if a request is waiting for its audit record to be written.
+        // New records wake the thread only in `sleep`. In the other two cases, they accumulate: for
+        // a larger batch, or until the retry. A request that waits for its record, a buffer that
+        // fills up, and a stop request end any of the three pauses.
         if has_written {
             std::thread::park_timeout(AUDIT_BATCH_PAUSE);
         } else if self.is_blocked() {
@@ -190,10 +205,13 @@ impl Writer {
                 .as_ref()
                 .is_some_and(|failure| now < failure.retry_at);
         if is_backing_off && !is_stopping {
+            // Let waiting requests fail now, instead of keeping them waiting for the retry.
             self.shared.intake.fail_waiters();
             return false;
         }
 
+        // The guard lets request threads notice if this thread hangs on the disk. It borrows a
+        // clone, so that `self` stays available for the calls below.
         let shared = Arc::clone(&self.shared);
         let _disk_operation = shared.begin_disk_operation();
         if let Err(error) = self.reopen_if_remounted() {
@@ -201,8 +219,12 @@ impl Writer {
             return false;
         }
 
+        // Retry a batch whose write has failed. Only if there is none, take new records from the
+        // buffers.
         let has_records = !self.batch.is_empty() || shared.intake.take(&mut self.batch);
         let is_denial_report_due = self.denials_due().is_some_and(|due| due <= now);
+        // Even an empty batch is useful: it writes the `lost` line, and shows whether a failure is
+        // over.
         if has_records || is_denial_report_due || self.failure.is_some() {
             self.write_batch();
         }
@@ -234,6 +256,7 @@ impl Writer {
         tracing::warn!("the folder of the audit log was mounted again; continuing the log in it");
         self.log = opened.log;
         self.key_file = opened.key_file;
+        // Keep an earlier failure, so that the next successful batch reports the recovery.
         self.failure = opened.failure.or(self.failure.take());
         Ok(())
     }
@@ -254,6 +277,7 @@ impl Writer {
     fn denials_due(&self) -> Option<Instant> {
         let due = match self.denials_reported_at {
             Some(reported_at) => reported_at + AUDIT_UNKNOWN_CLIENT_REPORT_INTERVAL,
+            // The first report is due at once, and `lost_since` is always in the past.
             None => self.lost_since,
         };
         (self.shared.unrecorded_counts().denied > 0).then_some(due)
@@ -267,6 +291,8 @@ impl Writer {
             return UnrecordedRequestCounts::default();
         }
 
+        // Lost records and rejected requests are always reported. Denials stay in their counter
+        // until their own report is due.
         let is_due = |due| due <= Instant::now();
         let unrecorded = self.shared.unrecorded_counts();
         if self.denials_due().is_some_and(is_due) {
@@ -279,6 +305,7 @@ impl Writer {
         }
     }
 
+    /// Writes the batch, preallocates space for later ones, and records the success or the failure.
     fn write_batch(&mut self) {
         if let Err(error) = self.try_write_batch() {
             return self.record_failure(&error.to_string(), FailedStep::Write);
@@ -290,6 +317,9 @@ impl Writer {
         }
     }
 
+    /// Appends any `lost` line and the batch to the log. Once they are in the file, notifies the
+    /// waiting requests and empties the batch, even if the sync fails. After an earlier error, the
+    /// batch is kept for the retry.
     fn try_write_batch(&mut self) -> io::Result<()> {
         if self.is_blocked() {
             // Retry the sync first, because the earlier failure may have left the head file out of
@@ -303,8 +333,8 @@ impl Writer {
             self.log.check_free_space(self.batch.bytes())?;
         }
 
-        // Requests that timed out while this thread was blocked on the disk have responded
-        // with 503.
+        // Requests that timed out while this thread was blocked on the disk have responded with
+        // 503. Their records must say that the response was withheld.
         self.batch.mark_abandoned_as_withheld();
 
         let unrecorded = self.unrecorded_to_report();
@@ -345,6 +375,8 @@ impl Writer {
         Ok(())
     }
 
+    /// Marks the audit log as writable, begins the period of the next `lost` line, and schedules
+    /// the next seal. Also reports if the write has found that another process changed the file.
     fn record_success(&mut self) {
         if self.failure.take().is_some() {
             tracing::warn!("audit log is writable again");
@@ -365,6 +397,8 @@ impl Writer {
         }
     }
 
+    /// Signs and syncs the lines that were written since the last seal. This also serves as the
+    /// periodic occasion to restore a deleted key file.
     fn seal(&mut self) {
         self.sync_due = None;
         self.key_file.rewrite_if_missing();
@@ -374,7 +408,7 @@ impl Writer {
     }
 
     /// Marks the audit log as unwritable, and schedules a retry. Logs `reason` at most once per
-    /// `ERROR_LOG_INTERVAL`.
+    /// `ERROR_LOG_INTERVAL`. If no records can be written, also lets the waiting requests fail.
     fn record_failure(&mut self, reason: &str, step: FailedStep) {
         let now = Instant::now();
         let logged_at = match &self.failure {
@@ -412,17 +446,21 @@ impl Writer {
         // Dropping the log waits for the last lines to be sent to the syslog server.
         drop(self.log);
         exit_guard.disarm();
+        // Ignore the error: the shutdown has stopped waiting.
         let _ = closed.send(());
     }
 
+    /// Writes the last `lost` line and the `close` line. Also returns an error if the log was
+    /// closed, but buffered records had to be dropped.
     fn close_log(&mut self) -> io::Result<()> {
         self.reopen_if_remounted().map_err(io::Error::other)?;
 
         let dropped = match (self.is_blocked(), self.shared.mode) {
             (false, _) => 0,
             (true, Mode::Required) => return Err(io::Error::other("the file is not writable")),
-            // Space reserved for the cluster storage may still be free. Drop the audit records, but
-            // use that space for the short closing lines.
+            // In best-effort mode, writes also stop to leave disk space for the cluster storage, so
+            // the disk may not be full. Drop the buffered records, but try to write the short
+            // closing lines.
             (true, Mode::BestEffort) => self.drop_records(),
         };
 
@@ -432,14 +470,18 @@ impl Writer {
             let written = self
                 .log
                 .write(|chain, out| append_lost_line(chain, out, unrecorded, since));
-            // Leave the audit log unclosed if it would hide a loss. The next start reports a gap.
+            // If lost records can't be reported, a `close` line would make the log look complete.
+            // Leave it unclosed, so that the next start reports a gap. Ignore the error if the line
+            // only counts rejected or rate-limited requests.
             if unrecorded.lost > 0 {
                 written?;
             }
         }
 
         self.log.close()?;
-        // Publish where the chain ends, unless the log still hides a gap from before this run.
+        // Publish where the hash chain ends, so that the next start can check that it continues
+        // this log. Don't publish it if the `recovered` line about an earlier gap was never
+        // written: the next start must then report a gap.
         if !self.log.has_unwritten_finding() {
             self.shared
                 .closed_chain

@@ -1,5 +1,8 @@
 //! The authorization actor. It owns the policies from the configuration and from the cluster, and
 //! publishes them as one set.
+//!
+//! If both sources have an entry for the same policy name or identity, the configuration takes
+//! precedence. The cluster's entry is then called *shadowed*, and the actor logs a warning.
 
 use actix::{Actor, Addr, Context, Handler};
 use keswick_base::limits::MAILBOX_CAPACITY;
@@ -18,6 +21,7 @@ pub struct AuthzActor {
     set: PolicySet,
     /// Cluster policies and assignments that the configuration overrides, as of the last warning.
     shadowed: ShadowedEntries,
+    /// The cell from which each `Authorizer` reads the current set.
     policies: Published<PolicySet>,
     _exit_guard: ActorExitGuard,
 }
@@ -40,7 +44,8 @@ impl AuthzActor {
         (actor.start(), authorizer)
     }
 
-    /// Replaces the whole policy set and publishes it.
+    /// Replaces the whole policy set and publishes it. Logs a warning if the shadowed entries have
+    /// changed.
     fn replace(&mut self, set: PolicySet) {
         let shadowed = ShadowedEntries::of(&set);
         self.publish(set);
@@ -57,6 +62,8 @@ impl AuthzActor {
         let mut replicated = self.set.replicated().clone();
         let mut has_shadowing_changed = false;
         for change in changes {
+            // Shadowing depends only on the configured part of the set, which these changes don't
+            // affect, so the old set can be used.
             has_shadowing_changed |= self.shadowed.record_change(&self.set, &change);
             replicated.apply(change);
         }
@@ -100,6 +107,7 @@ impl Handler<UpdateReplicatedPolicies> for AuthzActor {
             ReplicatedUpdate::All(replicated) => self.replace(self.set.with_replicated(replicated)),
             ReplicatedUpdate::Changes(changes) => self.change(changes),
         }
+        // Ignore the error: the policies are in effect even if the sender has stopped waiting.
         let _ = message.reply.send(());
     }
 }

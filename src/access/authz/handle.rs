@@ -48,7 +48,8 @@ pub enum AccessDenied<'a> {
         /// The requested path.
         path: &'a str,
     },
-    /// The client has logged in, but its role or the policy of the role no longer exists.
+    /// The client has logged in with a role, which the configuration maps to a policy. That role or
+    /// its policy no longer exists.
     #[error("access denied: the role of this login, or its policy, has been removed")]
     RoleWithoutPolicy,
     /// No rule of the policy allows the path.
@@ -62,7 +63,9 @@ pub enum AccessDenied<'a> {
         /// The requested path.
         path: &'a str,
     },
-    /// The path is that of a KV secret, and no admin has written the policy since KV is available.
+    /// The path is that of a KV (key-value) secret, and the policy's rules for such secrets are
+    /// inactive. They only become active when an admin writes the policy on a cluster that supports
+    /// KV secrets.
     #[error(
         "access denied: the KV rules of policy '{0}' grant nothing until an admin writes the \
          policy again, after 'kes cluster upgrade'"
@@ -93,7 +96,7 @@ pub trait ClusterPolicySource: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether this node is a member, as far as it knows.
+    /// Returns whether this node is a member of the cluster, according to its own state.
     fn is_member(&self) -> bool {
         false
     }
@@ -140,8 +143,9 @@ impl Authorizer {
     /// Returns whether this node must catch up with the leader before it relies on an authorization
     /// decision.
     ///
-    /// Permissions from cluster policies are trusted for a limited time, but denials are always
-    /// rechecked. Decisions about identities in the configuration file are always trusted.
+    /// A permission from a cluster policy is trusted until the node's copy of the policies counts
+    /// as outdated. A denial is always rechecked. The exception is an identity whose policy comes
+    /// from the configuration file: the cluster can't change its rights, so it never waits.
     ///
     /// Hot path.
     pub(crate) fn needs_read_barrier<E>(
@@ -171,12 +175,13 @@ impl Authorizer {
     /// Waits until this node has applied all policy changes that the cluster committed before the
     /// call. Returns false if it can't confirm this, or if too many requests are already waiting.
     pub async fn catch_up(&self) -> bool {
+        // A standalone server has no leader, so its policies are always current.
         let Some(source) = self.cluster.source.get() else {
             return true;
         };
 
         match self.cluster.barriers.try_acquire() {
-            Ok(_permit) => source.catch_up().await,
+            Ok(_waiter_slot) => source.catch_up().await,
             Err(_) => false,
         }
     }
@@ -203,8 +208,9 @@ impl Authorizer {
             && self.authorize(identity, routes::DIAGNOSE).is_ok()
     }
 
-    /// Returns whether `path` is a backup route that this node authorizes with its last known
-    /// policies. A backup job needs the newest snapshot most when the cluster has lost its quorum.
+    /// Returns whether `path` is a backup route and this node is a cluster member. Such a request
+    /// is authorized with the node's last known policies, even if they may be outdated, because a
+    /// backup job must be able to fetch a snapshot while the cluster has no quorum.
     pub(crate) fn serves_backup(&self, path: &str) -> bool {
         let source = self.cluster.source.get();
         [routes::CLUSTER_BACKUP_LIST, routes::CLUSTER_BACKUP_FETCH].contains(&path)
@@ -248,6 +254,7 @@ impl Authorizer {
             });
         }
 
+        // The request is denied. Find the reason, for the log.
         let policy = Arc::clone(assigned.name);
         Err(match assigned.policy.matching_deny_rule(path) {
             Some(rule) => AccessDenied::Rule {
@@ -263,8 +270,10 @@ impl Authorizer {
         })
     }
 
-    /// Returns the name of the policy of `identity` for an audit record, or `None` if it has
-    /// none. Hot path.
+    /// Returns the name of the policy of `identity` for an audit record, or `None` if it has none.
+    /// Hot path.
+    ///
+    /// The admin has no policy, and is recorded with the placeholder `ADMIN_POLICY`.
     pub(crate) fn policy_name(&self, identity: &Identity) -> Option<Arc<str>> {
         static ADMIN: LazyLock<Arc<str>> = LazyLock::new(|| ADMIN_POLICY.into());
 

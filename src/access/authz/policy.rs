@@ -1,8 +1,10 @@
 //! A policy defines what its identities may do. Deny rules take precedence over allow rules, and a
 //! request that no rule allows is denied.
 //!
-//! Wildcard rules such as `/*` don't grant every path, because they may be older than the routes
-//! that they match. Deny rules have no such exceptions.
+//! An allow rule with a wildcard, such as `/*`, doesn't grant every path that it matches. The rule
+//! may have been written before a route existed, and an upgrade must not give its clients new
+//! rights. A deny rule always applies to every path that it matches. The exceptions for allow rules
+//! are:
 //!
 //! - An operation in `EXPLICIT_ONLY_OPERATIONS` needs an allow rule that spells out the operation.
 //! - A route in `EXACT_ONLY_ROUTES` needs an allow rule that is exactly its path.
@@ -115,7 +117,8 @@ impl Policy {
     }
 
     /// Returns a deny rule that matches `path`, ignoring case in the key name. Used for
-    /// case-insensitive keystores.
+    /// case-insensitive keystores. Returns `None` if no rule matches, or if `path` is not a key
+    /// route.
     pub(crate) fn matching_deny_rule_ignoring_case(&self, path: &str) -> Option<&Pattern> {
         let name_at = key_name_at(path)?;
         let path = path.as_bytes();
@@ -138,8 +141,9 @@ impl Policy {
 /// Returns the byte offset in `path` of the key name or list prefix. Returns `None` if the path is
 /// not a key route.
 fn key_name_at(path: &str) -> Option<usize> {
-    let operation = path.strip_prefix(routes::KEY_PREFIX)?.find('/')?;
-    Some(routes::KEY_PREFIX.len() + operation + 1)
+    // A key route has the form `/v1/key/OPERATION/NAME`.
+    let operation_bytes = path.strip_prefix(routes::KEY_PREFIX)?.find('/')?;
+    Some(routes::KEY_PREFIX.len() + operation_bytes + 1)
 }
 
 /// Operations that an allow rule must name explicitly. Wildcard rules such as `/v1/key/*` don't
@@ -158,6 +162,8 @@ const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 11] = [
     without_final_slash(routes::KEY_SIGN),
 ];
 
+/// Removes the final slash of `route`, so that a rule such as `/v1/key/rotate*` also counts as
+/// naming the operation.
 const fn without_final_slash(route: &str) -> &[u8] {
     route.as_bytes().split_at(route.len() - 1).0
 }
@@ -193,6 +199,7 @@ fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
         .any(|pattern| pattern.matches(path))
 }
 
+/// Returns whether `rule` spells out an operation on KV secrets.
 fn is_secret_rule(rule: &Pattern) -> bool {
     let names_right = |right: SecretRight| {
         rule.as_str()

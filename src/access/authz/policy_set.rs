@@ -1,6 +1,14 @@
 //! All policies in effect and their assignments to identities, from the configuration and from the
 //! cluster. The configuration takes precedence. A set is immutable: each change creates a new set
 //! that shares the unchanged parts.
+//!
+//! The cluster's entries are called *replicated*. The *configured admin* is the identity in the
+//! configuration that may do everything. A *named admin* is a further admin, which the cluster
+//! stores under a name.
+//!
+//! A client that has logged in has the identity `login:MOUNT:ROLE:SUBJECT`, in which the mount is
+//! the name of a configured login method. It gets the policy that the configuration names for that
+//! *login role*.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
@@ -99,6 +107,7 @@ struct ConfiguredPolicy {
 }
 
 impl ConfiguredPolicies {
+    /// Adds a policy, and assigns it to `identities`.
     fn define(
         &mut self,
         name: String,
@@ -244,7 +253,7 @@ impl PolicySet {
     }
 
     /// Returns whether `identity` is the configured admin, who may do everything. The unknown
-    /// identity is never the admin.
+    /// identity, which stands for a client without one, is never the admin.
     pub fn is_admin(&self, identity: &Identity) -> bool {
         !identity.is_unknown() && self.configured.admin.as_ref() == Some(identity)
     }
@@ -255,7 +264,8 @@ impl PolicySet {
         self.is_admin(identity) || self.assigned_policy(identity).is_some_and(is_named)
     }
 
-    /// Iterates over the name and the identity of each named admin, in arbitrary order.
+    /// Iterates over the name and the identity of each named admin, in arbitrary order. The name is
+    /// stored within the policy name, which has the form `(admin:NAME)`.
     pub fn named_admins(&self) -> impl Iterator<Item = (&str, &Identity)> {
         self.replicated
             .admins
@@ -263,8 +273,10 @@ impl PolicySet {
             .filter_map(|(identity, admin)| Some((admin_of_policy(&admin.policy)?, identity)))
     }
 
-    /// Returns the rights of `identity` as a named admin, or `None` if it is not one. They have the
-    /// form of a cluster policy, so a node trusts them only as long as it trusts such policies.
+    /// Returns the rights of `identity` as a named admin, or `None` if it is not one.
+    ///
+    /// The rights are expressed as a cluster policy that allows everything. A node whose copy of
+    /// the cluster's policies is outdated therefore rechecks them like any other cluster policy.
     fn policy_of_named_admin(&self, identity: &Identity) -> Option<AssignedPolicy<'_>> {
         static UNRESTRICTED: LazyLock<Policy> = LazyLock::new(Policy::unrestricted);
 
@@ -280,6 +292,8 @@ impl PolicySet {
     pub fn assigned_policy(&self, identity: &Identity) -> Option<AssignedPolicy<'_>> {
         if let Some((mount, role)) = identity.login_role() {
             let name = self.configured.login_roles.get(mount)?.get(role)?;
+            // Return the origin of the policy, although the role is configured: if the cluster
+            // stores the policy, the client's rights can change at run time.
             let PolicyDefinition { policy, origin } = self.policy(name)?;
             return Some(AssignedPolicy {
                 name,
@@ -296,9 +310,11 @@ impl PolicySet {
             });
         }
 
+        // The configured admin needs no policy, and the cluster's entries for it are ignored.
         if self.is_admin(identity) {
             return None;
         }
+        // An assigned policy takes precedence over an entry as a named admin.
         let Some(assignment) = self.replicated.assignment(identity) else {
             return self.policy_of_named_admin(identity);
         };

@@ -1,5 +1,9 @@
 //! Tracks the cluster's policies and assignments that the configuration overrides, and warns about
 //! them.
+//!
+//! The configuration file overrides, or *shadows*, a cluster policy if it defines a policy with the
+//! same name. It overrides an assignment if it lists the identity itself, or overrides the assigned
+//! policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,6 +50,8 @@ impl ShadowedEntries {
                 let is_shadowed = policy.is_some() && set.overrides_policy(name);
                 set_membership(&mut self.policies, name, is_shadowed)
             }
+            // This type tracks only policies and assignments. `replaced_rights` reports the admins
+            // that the configuration overrides.
             ReplicatedChange::Admin(..) => false,
             ReplicatedChange::Assignment(identity, assigned) => {
                 let is_overridden = |assigned| set.overrides_assignment(identity, assigned);
@@ -97,7 +103,8 @@ fn clients_with_replaced_rights(set: &PolicySet) -> BTreeMap<&str, Vec<String>> 
         }
     }
 
-    // Named admins of the cluster that are no admins in effect, because they have a policy.
+    // Identities that the cluster stores as admins, but that have a policy too. The policy takes
+    // precedence, so they lose the rights of an admin.
     for (identity, admin) in &set.replicated().admins {
         if !set.is_any_admin(identity) {
             let clients = affected.entry(&admin.policy).or_default();
@@ -105,7 +112,9 @@ fn clients_with_replaced_rights(set: &PolicySet) -> BTreeMap<&str, Vec<String>> 
         }
     }
 
-    // Login roles whose policy is defined in both places, with different rules.
+    // A login role gives a policy to all clients that log in with it. Those clients are affected if
+    // the configuration and the cluster both define that policy, with different rules. The subject
+    // `*` stands for all of them.
     for (mount, role, policy) in set.login_roles() {
         let rules_in_effect = set.policy(policy).map(|current| &*current.policy);
         let stored = stored_rules(policy);

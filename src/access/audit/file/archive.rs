@@ -1,5 +1,9 @@
 //! Lists the rotated files of an audit log, compresses them, and deletes the oldest ones when there
 //! are too many. Compression and deletion run in a low-priority background thread.
+//!
+//! An audit log consists of the current file `NAME`, the rotated files `NAME.NUMBER` or
+//! `NAME.NUMBER.zst`, and the head file `NAME.head`, which identifies the last line of the log. The
+//! numbers ascend and are padded with zeros, so sorting by name puts the oldest file first.
 
 use std::ffi::OsStr;
 use std::fs::{DirEntry, File};
@@ -26,10 +30,12 @@ pub(in crate::audit) const NUMBER_DIGITS_MIN: usize = 16;
 
 /// Compresses and deletes rotated audit files.
 pub(in crate::audit) struct RotatedFileArchiver {
+    /// Path of the current file of the audit log.
     path: PathBuf,
     compress: bool,
     keep_files: usize,
     keep_bytes: u64,
+    /// Whether a cleanup thread is running.
     is_busy: Arc<AtomicBool>,
 }
 
@@ -79,6 +85,7 @@ impl RotatedFileArchiver {
                 tracing::warn!("failed to compress or delete rotated audit files: {error}");
             }
         });
+        // If the thread can't be started, leave the files to the cleanup after the next rotation.
         if thread.is_err() {
             self.is_busy.store(false, Ordering::Relaxed);
         }
@@ -106,6 +113,7 @@ fn compress_and_prune(
     Ok(())
 }
 
+/// Deletes the oldest rotated files until at most `keep_files` files and `keep_bytes` bytes remain.
 fn remove_oldest(path: &Path, keep_files: usize, keep_bytes: u64) -> io::Result<()> {
     let files = rotated_files(path)?;
     let mut bytes: u64 = files.iter().map(|file| file.bytes).sum();
@@ -147,12 +155,14 @@ pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
         )));
     };
 
+    // Removing the extension from `NAME.head` gives the current file.
     let current = head.with_extension("");
     let rotated = rotated_files(&current)?.into_iter().map(|file| file.path);
     Ok(rotated.chain([current]).collect())
 }
 
-/// Lists the rotated files of the audit log at `path`, oldest first.
+/// Lists the rotated files of the audit log at `path`, oldest first. Unlike `rotated_files`, it
+/// reads no metadata, so it doesn't fail if a cleanup deletes a file in the meantime.
 pub(in crate::audit) fn rotated_paths(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = rotated_entries(path)?
         .iter()
@@ -186,6 +196,7 @@ fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
 
 /// Lists the directory entries of the rotated files of the audit log at `path`, in no order.
 fn rotated_entries(path: &Path) -> io::Result<Vec<RotatedEntry>> {
+    // The parent of a bare file name is the empty path, which `read_dir` rejects.
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),

@@ -1,4 +1,8 @@
 //! Loads and stores the audit log's signing key.
+//!
+//! The key signs lines of the audit log, and its head file, which identifies the log's last line.
+//! An existing log can only be continued with the same key. A new key is therefore generated only
+//! if neither file has any content.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -18,8 +22,10 @@ use crate::audit::error::AuditLogError;
 /// restart.
 pub(in crate::audit) struct KeyFile {
     path: PathBuf,
+    /// Content of the key file, from which a deleted file is recreated.
     text: SecretBytes,
     /// Device and inode numbers of the parent directory, recorded when the key file was opened.
+    /// `None` if they couldn't be determined.
     directory: Option<Inode>,
     /// Whether a failure to recreate the missing key file has already been logged.
     is_loss_logged: bool,
@@ -27,7 +33,8 @@ pub(in crate::audit) struct KeyFile {
 
 impl KeyFile {
     /// Loads the signing key from `path`. Generates a new key if there is no key file and no audit
-    /// log yet.
+    /// log yet. `log` is the path of the audit log. Also removes the group's permissions from an
+    /// existing key file.
     ///
     /// # Errors
     ///
@@ -90,7 +97,8 @@ impl KeyFile {
     }
 }
 
-/// Loads the signing key from `path`. Returns `None` if there is no key file and no audit log yet.
+/// Loads the key file at `path`, and returns its content and the parsed key. Returns `None` if
+/// there is no key file and no audit log at `log` yet.
 ///
 /// # Errors
 ///
@@ -126,10 +134,13 @@ pub fn load_key(path: &Path) -> Result<SigningKey, AuditLogError> {
     read(path).map(|(_, key)| key)
 }
 
+/// Returns the content of the key file and the parsed key.
 fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
     let read_error = |source| AuditLogError::io("read", path, source);
     let text = SecretBytes::new(std::fs::read(path).map_err(read_error)?);
 
+    // Reject a key that all users can access. Access for the group is accepted here, because
+    // `KeyFile::open` removes it.
     let mode = system::mode(&std::fs::metadata(path).map_err(read_error)?);
     if mode.is_some_and(|mode| mode & 0o007 != 0) {
         return Err(AuditLogError::OpenKey(path.to_owned()));

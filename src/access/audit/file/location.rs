@@ -1,5 +1,9 @@
 //! Chooses and locks the file of a server's audit log, so that two servers never write to the same
 //! one.
+//!
+//! A server normally writes to the configured path. If another server has locked that path, as can
+//! happen in a shared folder, it appends `@` and its node name. Each log has a head file
+//! `LOG.head`, which is rewritten as the log grows, and so shows when the log was last written.
 
 use std::fs::{DirEntry, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -9,17 +13,19 @@ use keswick_base::os::atomic_file::{parent_of, with_suffix};
 
 use crate::audit::settings::AuditLogSettings;
 
-/// Separates the configured name of a log from the name of the node that can't use it.
+/// Separates the configured file name from the node name in `CONFIGURED@NODE`.
 const NODE_SEPARATOR: &str = "@";
 
 /// The audit log that this process writes.
 pub struct LogLocation {
-    /// Random ID, which is new each time that a log is locked.
+    /// Random ID, which is new each time that a log is locked. A search of the audit logs uses it
+    /// to notice that two addresses lead to the same server.
     pub id: u64,
     /// Path of the current file.
     pub path: PathBuf,
     /// Value of `audit.file.path`.
     pub configured: PathBuf,
+    /// The lock file, which stays locked while it is open. `None` if no lock could be taken.
     _lock: Option<File>,
 }
 
@@ -111,6 +117,7 @@ fn lock_first_free_path(configured: &Path, node: &str) -> (PathBuf, Option<File>
             Err(TryLockError::Error(_)) => return (path, None),
         }
     }
+    // This is only reached if all of the more than 65,000 candidates are locked.
     (configured.to_owned(), None)
 }
 
@@ -122,6 +129,8 @@ fn try_lock(log: &Path) -> Result<File, TryLockError> {
         log.file_name().unwrap_or_default().display()
     ));
 
+    // If the lock file can't be opened for writing, an existing one can still be locked through a
+    // read-only handle.
     let file = File::options()
         .append(true)
         .create(true)

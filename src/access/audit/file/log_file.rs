@@ -28,14 +28,18 @@ use crate::audit::syslog::Syslog;
 /// The audit log file of a node.
 pub(in crate::audit) struct LogFile {
     settings: FileSettings,
+    /// Formats the lines, and knows the sequence number and the hash that the next line needs.
     chain: Chain,
     chain_id: [u8; 16],
+    /// The file to which lines are appended. `None` between two files; `prepare` then opens the
+    /// next one.
     open: Option<OpenFile>,
     /// Reason for starting the next log file, which is recorded in that file's header.
     reason: &'static str,
     /// Audit log damage or unclean shutdown detected at startup. The next batch reports it in a
     /// `recovered` line.
     finding: Option<RecoveryFinding>,
+    /// Buffer for the text of a batch, kept to reuse its allocation.
     buffer: Vec<u8>,
     /// Whether any written lines still need a sync or a head file update.
     is_dirty: bool,
@@ -44,7 +48,8 @@ pub(in crate::audit) struct LogFile {
     pending_rotation: Option<u64>,
     /// The last log file that another process has moved away.
     moved: Option<MovedFile>,
-    /// Device of the last file that was open.
+    /// Device of the last file that was open. Another device at the log's path shows that a volume
+    /// was mounted or unmounted there.
     device: Option<u64>,
     /// Whether another process has changed, replaced or deleted the file since
     /// [`Self::take_foreign_change`].
@@ -67,7 +72,8 @@ struct OpenFile {
     file: File,
     /// Length of the valid content. Zero if the file has no header yet.
     bytes: u64,
-    /// Whether the file may have invalid data after `bytes`.
+    /// Whether the file may have invalid data after `bytes`. A write that fails halfway leaves such
+    /// data.
     is_torn: bool,
     /// Sequence number of the file's header.
     first: u64,
@@ -93,8 +99,10 @@ struct RecoveryFinding {
     cut_bytes: u64,
     /// First and last sequence number of the lines that the log has lost, if any.
     missing: Option<(u64, u64)>,
+    /// Result of comparing the head file with the log.
     head: HeadFileState,
-    /// Whether the audit log is intact, but lacks a whole run of the server.
+    /// Whether the audit log is undamaged, but doesn't have all records of the server's previous
+    /// run, for example because the server ran with auditing disabled.
     lacks_run: bool,
 }
 
@@ -130,9 +138,12 @@ impl LogFile {
         let written = self.append(&buffer);
         match written {
             Ok(()) => {
+                // If there was a finding, the preamble has now reported it.
                 self.finding = None;
                 self.copy_to_syslog(&buffer);
             }
+            // Formatting the lines has advanced the hash chain. Move it back, because the lines are
+            // not in the file.
             Err(_) => self.chain.position = before,
         }
 
@@ -150,7 +161,8 @@ impl LogFile {
         self.sync_sealed()
     }
 
-    /// Syncs the written data to disk.
+    /// Syncs the written data to disk. If the sync of the open file fails, that file is abandoned,
+    /// and the next write rotates it.
     pub(in crate::audit) fn sync_data(&mut self) -> io::Result<()> {
         let Some(open) = &self.open else {
             // A finished file is no longer open, but keeps the log's path until it is rotated.
@@ -172,14 +184,16 @@ impl LogFile {
         synced
     }
 
-    /// Preallocates disk space for the audit records of in-flight requests. Returns `false` if
-    /// space can't be preallocated.
+    /// Preallocates disk space for the audit records of in-flight requests. Returns `false` in
+    /// best-effort mode, without an open file, or if the file system can't preallocate. Fails if
+    /// the disk is too full.
     pub(in crate::audit) fn reserve(&mut self, mode: Mode) -> io::Result<bool> {
         self.ensure_space(0, mode)
     }
 
     /// Checks that writing `next` more bytes leaves enough disk space for the cluster storage
-    /// (`settings.neighbor`). Without cluster storage, the audit log may fill the disk.
+    /// (`settings.neighbor`). Without cluster storage, the audit log may fill the disk. The check
+    /// needs an open file, so it may rotate the current file and open the next one.
     pub(in crate::audit) fn check_free_space(&mut self, next: u64) -> io::Result<()> {
         if self.settings.neighbor.is_none() {
             return Ok(());
@@ -189,6 +203,7 @@ impl LogFile {
         self.ensure_space(next, Mode::BestEffort).map(drop)
     }
 
+    /// Ensures that the disk has space for `next` more bytes. Returns whether it is preallocated.
     fn ensure_space(&mut self, next: u64, mode: Mode) -> io::Result<bool> {
         let Some(open) = &mut self.open else {
             return Ok(false);
@@ -260,6 +275,8 @@ impl LogFile {
             });
     }
 
+    /// Writes `buffer` to the open file, and removes any partial data after a failure. Does nothing
+    /// if no file is open, so the caller must have opened one.
     fn append(&mut self, buffer: &[u8]) -> io::Result<()> {
         let Some(open) = &mut self.open else {
             return Ok(());
@@ -283,6 +300,7 @@ impl LogFile {
     /// Appends the `close` line to the open file, even if it was renamed, and releases its
     /// preallocated space.
     fn end_file(&mut self, reason: &str) -> io::Result<()> {
+        // A file that has no header yet needs no `close` line.
         if self.open.as_ref().is_none_or(|open| open.bytes == 0) {
             return Ok(());
         }

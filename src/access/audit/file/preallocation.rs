@@ -1,5 +1,8 @@
 //! Preallocates disk space for audit records. Most responses are sent before their audit record is
 //! written, so a full disk would otherwise lose records.
+//!
+//! Only a log in required mode, in which a request fails if it can't be recorded, preallocates. A
+//! log in best-effort mode may lose records, and only checks that the space is free.
 
 use std::fs::File;
 use std::io;
@@ -23,7 +26,8 @@ const SMALL_STEP_BYTES: u64 = 1 << 20;
 /// Tracks the preallocated disk space for one audit log file.
 #[derive(Default)]
 pub(in crate::audit) struct Preallocation {
-    /// File offset up to which space is known to be available.
+    /// File offset up to which space is known to be available. In required mode, that space is
+    /// preallocated. In best-effort mode, it was free at the last check.
     end: u64,
 }
 
@@ -44,12 +48,15 @@ impl Preallocation {
     ) -> io::Result<bool> {
         let is_required = mode == Mode::Required;
         let end_of_write = used.saturating_add(next);
+        // Nothing is to be done while the minimum remains available after this write.
         if end_of_write.saturating_add(AUDIT_PREALLOCATED_BYTES_MIN) <= self.end {
             return Ok(is_required);
         }
 
         // Check the free space first, because a failed `fallocate` can use up what is left.
         let free = system::disk_space_of_file(file)?.free_bytes;
+        // The budget says how many bytes a write for each purpose must leave free, so that more
+        // important writes can continue on a nearly full disk.
         let budget = neighbor.map(DiskBudget::of);
         let reserve_for = |purpose| budget.map_or(0, |budget| budget.reserve_for(purpose));
 
@@ -71,7 +78,10 @@ impl Preallocation {
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
 
-        if is_required && !system::preallocate(file, used, step_bytes)? {
+        // Preallocate in required mode. `preallocate` returns false if the file system doesn't
+        // support it.
+        let is_unsupported = is_required && !system::preallocate(file, used, step_bytes)?;
+        if is_unsupported {
             return Ok(false);
         }
 

@@ -1,5 +1,10 @@
 //! Inspects an existing audit log at startup to find the end of its hash chain and detect an
 //! unclean shutdown.
+//!
+//! Each line has a sequence number and the hash of the previous line. The first line of a file is a
+//! signed header with the ID of the chain. The head file is a separate, signed file with the number
+//! and the hash of the last synced line. It may lag behind the log, but if it is ahead, the log has
+//! lost lines.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
@@ -51,6 +56,7 @@ pub(in crate::audit) struct ExistingFile {
     pub(in crate::audit) end: FileEnding,
 }
 
+/// How the valid part of a log file ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::audit) enum FileEnding {
     /// The file ends with its `close` line.
@@ -69,6 +75,7 @@ pub(in crate::audit) fn inspect_log(
     public_key: &[u8; 32],
 ) -> Result<ExistingLog, AuditLogError> {
     let head_file = head_path(path);
+    // A valid head file counts as agreeing until the comparisons below find a contradiction.
     let (head, head_state) = match std::fs::read(&head_file) {
         Ok(text) => match Head::parse(&text, public_key) {
             Some(head) => (Some(head), HeadFileState::Agrees),
@@ -122,7 +129,8 @@ impl ExistingLog {
         }
 
         if self.file.is_some() {
-            // The file has lost its last lines.
+            // The file has lost its last lines. `position.last` stays the hash of the last line
+            // that it still has, so that the next line links to that one.
             self.missing = Some((self.position.next, head.seq));
         } else {
             // There is no current file, so the chain continues after a rotated one.
@@ -143,7 +151,8 @@ struct Scan {
 }
 
 /// Follows a file's hash chain from the header to the last valid line. Returns `None` if the file
-/// has no complete line.
+/// has no complete line. Only the signature of the header is checked, which shows that the log
+/// belongs to this key.
 fn scan(
     path: &Path,
     file: File,

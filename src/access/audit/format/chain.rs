@@ -1,5 +1,8 @@
 //! The hash chain of the audit log. Every line contains the hash of the previous line, and some
 //! lines are signed.
+//!
+//! A signature covers the hash in its line, and thereby all earlier lines. Request lines are
+//! therefore not signed. They count as *unsealed* until the next signed line follows.
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::signature::SigningKey;
@@ -62,7 +65,8 @@ impl Chain {
     }
 
     /// Appends the audit log line for a request. `text` holds the preformatted fields, except for
-    /// `answer`.
+    /// `answer`, which says whether the client got the response. That can still change while the
+    /// record waits for the disk.
     pub(in crate::audit) fn request(
         &mut self,
         out: &mut Vec<u8>,
@@ -133,7 +137,8 @@ impl Chain {
     }
 
     /// Builds and signs the contents of the head file, which records where the audit log ends. The
-    /// result has no trailing newline.
+    /// result has no trailing newline. `seq` and `last` are the sequence number and the hash of the
+    /// last line, and `file` is the name of the log file.
     pub(in crate::audit) fn head(&mut self, seq: u64, last: &Hash, file: &str) -> Vec<u8> {
         let mut out = b"{\"type\":\"head\"".to_vec();
         line::hex_field(&mut out, "chain", &self.id);
@@ -152,8 +157,8 @@ impl Chain {
         out.push(b'"');
     }
 
-    /// Signs the line that starts at offset `line_start` and appends the signature field. Doesn't
-    /// append a newline.
+    /// Signs the line that starts at offset `line_start`, and appends the signature field and the
+    /// closing brace. Doesn't append a newline.
     fn sign(&self, out: &mut Vec<u8>, line_start: usize) {
         let line = out.get(line_start..).unwrap_or_default();
         let signature = self.key.sign(&[SIGNED_CONTEXT, line].concat());

@@ -1,5 +1,8 @@
 //! Parses the fields that all audit log lines share: position in the hash chain, type, and optional
 //! signature. Accepts only the exact format that [`super::line`] writes.
+//!
+//! Each line is a JSON object that begins like `{"seq":7,"prev":"HASH","type":"seal",`. A signed
+//! line ends with `,"sig":"SIGNATURE"}`. The hash and the signature are in hexadecimal.
 
 use keswick_crypto::signature::{SIGNATURE_BYTES, is_signed_by};
 use sha2::{Digest, Sha256};
@@ -14,6 +17,7 @@ pub(in crate::audit) const SIGNED_CONTEXT: &[u8] = b"keswick audit log v1\n";
 #[derive(Clone, Copy)]
 pub(in crate::audit) struct ChainedLine<'a> {
     pub(in crate::audit) seq: u64,
+    /// Hash of the previous line.
     pub(in crate::audit) previous: Hash,
     pub(in crate::audit) kind: LineType,
     /// The whole line, without the newline.
@@ -38,6 +42,7 @@ impl<'a> ChainedLine<'a> {
             .into_iter()
             .find(|kind| kind.as_str().as_bytes() == word)?;
 
+        // `rest` begins with the closing quote of the type. Further fields must follow it.
         let is_well_formed =
             rest.starts_with(b"\",") && rest.ends_with(b"}") && !contains_another_line(rest);
         is_well_formed.then_some(Self {
@@ -97,7 +102,8 @@ fn contains_another_line(text: &[u8]) -> bool {
         .any(|rest| rest.starts_with(b"{\"seq\":"))
 }
 
-/// Parses a decimal number without leading zeros, and returns it with the remaining text.
+/// Parses a decimal number without leading zeros, and returns it with the remaining text. Returns
+/// `None` if there is no such number, if it overflows, or if nothing follows it.
 fn parse_number(text: &[u8]) -> Option<(u64, &[u8])> {
     let length = text.iter().position(|byte| !byte.is_ascii_digit())?;
     let (digits, rest) = text.split_at(length);

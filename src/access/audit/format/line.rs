@@ -18,7 +18,8 @@ pub(in crate::audit) type Hash = [u8; 32];
 /// Text that precedes the signature in a signed line.
 pub(in crate::audit) const SIGNATURE_FIELD: &str = ",\"sig\":\"";
 
-/// Value of `cause` in a `recovered` line that follows a run without this audit log.
+/// Value of `cause` in a `recovered` line which reports that the server's previous run didn't write
+/// all its records to this audit log.
 pub(in crate::audit) const UNRECORDED_RUN: &str = "unrecorded run";
 
 /// Maximum path length in a record. A longer path is truncated, and the record includes its full
@@ -83,7 +84,9 @@ pub(in crate::audit) fn begin(out: &mut Vec<u8>, seq: u64, previous: &Hash, kind
     out.push(b'"');
 }
 
-/// Writes all fields of an audit record except `answer`.
+/// Writes all fields of an audit record except `answer`. `end_request` adds that field, which says
+/// whether the client got the response, once it is final. `node` is the node's name, already
+/// formatted as a JSON string.
 pub(in crate::audit) fn request(
     out: &mut Vec<u8>,
     record: &RequestRecord<'_>,
@@ -149,7 +152,8 @@ pub(in crate::audit) fn end_request(out: &mut Vec<u8>, answer: ResponseDelivery)
     });
 }
 
-/// Appends a text that a client has chosen, truncated and without secrets.
+/// Appends a text that a client has chosen, truncated to `PATH_BYTES`. Anything that looks like key
+/// material is redacted, because a user may have typed a key instead of its name.
 fn client_text(out: &mut Vec<u8>, text: &str) {
     string(out, &redact_name(truncate(text, PATH_BYTES)));
 }
@@ -221,6 +225,7 @@ pub(in crate::audit) fn from_hex(digits: &[u8], out: &mut [u8]) -> Option<()> {
     hex::decode_to_slice(digits, out).ok()
 }
 
+/// Appends `value` in decimal.
 pub(in crate::audit) fn number(out: &mut Vec<u8>, mut value: u64) {
     let mut digits = [0; 20];
     let mut at = digits.len();
@@ -237,6 +242,7 @@ pub(in crate::audit) fn number(out: &mut Vec<u8>, mut value: u64) {
     out.extend_from_slice(&digits[at..]);
 }
 
+/// Appends `address` without quotes.
 fn address(out: &mut Vec<u8>, address: IpAddr) {
     match address {
         IpAddr::V4(address) => {
@@ -274,6 +280,8 @@ fn may_need_escaping(byte: &u8) -> bool {
     matches!(byte, 0..0x20 | b'"' | b'\\' | 0x7f..)
 }
 
+/// Appends `text` with JSON escapes. Beyond what JSON requires, it escapes invisible characters and
+/// those that change the text direction, so that they can't mislead a person who reads the log.
 fn escape(out: &mut Vec<u8>, text: &str) {
     for char in text.chars() {
         match char {
@@ -297,7 +305,9 @@ fn as_u64(value: usize) -> u64 {
 /// once per second.
 #[derive(Default)]
 pub(in crate::audit) struct TimestampFormatter {
+    /// Unix time of the cached second, or `None` before the first call.
     second: Option<i64>,
+    /// That second in the format of RFC 3339, without the final `Z`.
     text: Vec<u8>,
 }
 

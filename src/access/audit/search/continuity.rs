@@ -4,6 +4,10 @@
 //! show as skipped sequence numbers, unreadable lines, a clock that was set back, or the `lost` and
 //! `recovered` lines with which the server itself reports a loss. A note is a remark that doesn't
 //! make the result incomplete.
+//!
+//! Each file begins with a `header` line, and normally ends with a `close` line. The sequence
+//! numbers continue across files, and restart at zero only with a new log, which has a new hash
+//! chain. The separate head file has the number of the last line, and so shows a lost end.
 
 use std::sync::LazyLock;
 
@@ -39,28 +43,35 @@ static MEMBER_REMOVAL: LazyLock<Finder<'_>> =
 pub(super) struct Continuity {
     /// Start of the searched period, or empty if it has none.
     since: String,
+    /// End of the searched period, or a time in the year 9999 if it has none.
     until: String,
     /// Period from the oldest to the newest record.
     pub(super) covered: RecordPeriod,
     /// Sequence number that the next line should have.
     next_seq: u64,
-    /// Time of the latest line, at which a gap would begin. Empty before the first line. Only the
-    /// first header counts: after a restart, a `recovered` line follows the header, and reports a
-    /// gap that began before that header.
+    /// Time of the latest line, at which a gap would begin. Empty before the first line.
+    ///
+    /// A header doesn't update this time, unless it is the very first line. After a crash, the
+    /// server may write a header and then a `recovered` line. The gap that this line reports began
+    /// with the last line before the header.
     previous: String,
+    /// Detects that the server's clock was set back.
     clock: ClockSteps,
     /// Whether the latest line is a `close` line, which ends a file.
     is_closed: bool,
     /// Why something after the latest line can't be read.
     unreadable: Option<String>,
-    /// Number of requests in the period that have no record because of the rate limit.
+    /// Number of requests in the period that have no record, because the records of clients without
+    /// a policy are rate-limited.
     rate_limited: u64,
     /// ID of the hash chain in the latest header.
     chain: String,
     /// Names of the cluster members that were removed or replaced since the start of the period.
+    /// The caller needs them to notice that the log of a former member was not searched.
     removed_members: Vec<String>,
     gaps: Vec<String>,
-    /// Whether the first of `gaps` is the time before the oldest file.
+    /// Whether the first of `gaps` is the time before the oldest file. Such a gap is expected,
+    /// because the server deletes old files to keep within its retention limits.
     first_gap_is_retention: bool,
     notes: Vec<String>,
 }
@@ -74,7 +85,9 @@ impl Continuity {
         }
     }
 
-    /// Returns whether the time between `from` and `to` overlaps the period of the search.
+    /// Returns whether the time between `from` and `to` overlaps the period of the search. `from`
+    /// may be later than `to` if the clock was set back. An empty `from` means that the time has no
+    /// start, because it sorts before all times.
     pub(super) fn overlaps(&self, from: &str, to: &str) -> bool {
         from.min(to) <= &*self.until && from.max(to) >= &*self.since
     }
@@ -111,6 +124,7 @@ impl Continuity {
 
         self.next_seq = seq.saturating_add(1);
         self.is_closed = kind == b"close";
+        // Times have whole seconds, so most lines have the time of the previous one.
         if self.previous != time {
             self.covered.include(time);
             self.check_clock(time);
@@ -153,8 +167,8 @@ impl Continuity {
     /// previous run may be missing.
     fn add_recovered(&mut self, seq: u64, time: &str, record: &Value) {
         if record["cause"] == UNRECORDED_RUN {
-            // Directly after the first header of a chain, no earlier line shows when the unrecorded
-            // run began. The gap then has no start.
+            // Line 1 directly follows the first header of a new log. No earlier line of that log
+            // shows when the unrecorded run began, so report the gap without a start.
             if seq == 1 {
                 self.previous.clear();
             }
@@ -179,9 +193,12 @@ impl Continuity {
 
     /// Reports what is missing between the previous line and the line with the number `seq`.
     fn check_sequence(&mut self, seq: u64, time: &str) {
+        // Something unreadable explains any skipped numbers, so only that problem is reported.
         if let Some(problem) = self.unreadable.take() {
             self.report_gap_until(time, &problem);
         } else if seq == self.next_seq {
+            // Nothing is missing. But if this is the first line of the whole log, the searched
+            // period may begin before it.
             let period_starts_earlier = !self.since.is_empty() && self.since.as_str() < time;
             if seq == 0 && period_starts_earlier {
                 push_limited(&mut self.notes, format!("the log began only at {time}Z"));
@@ -205,6 +222,9 @@ impl Continuity {
 
     /// Processes a `lost` line, which counts the requests without a record.
     fn add_lost(&mut self, time: &str, record: &Value) {
+        // The line counts, for the last `within_s` seconds, the records that were dropped (`lost`),
+        // the requests that were rejected because the log was unwritable (`refused`), and the
+        // requests of clients without a policy that exceeded the rate limit (`denied`).
         let [lost, refused, denied, within_seconds] = ["lost", "refused", "denied", "within_s"]
             .map(|name| record[name].as_u64().unwrap_or(0));
         // Begin one second earlier, because `within_s` is rounded down.
@@ -238,8 +258,8 @@ impl Continuity {
         }
     }
 
-    /// Returns the last part of the result. `head` is the number of a record that the log must
-    /// reach.
+    /// Returns the last part of the result. `head` is the sequence number in the head file, which
+    /// the log must reach, or `None` if that file is missing or damaged.
     pub(super) fn finish(mut self, head: Option<u64>) -> SearchPart {
         match self.gap_at_end(head) {
             Some(gap) => self.gaps.push(gap),
@@ -248,9 +268,9 @@ impl Continuity {
 
         // If the clock was set back and has not reached the searched period yet, the records of
         // that period may have earlier times.
-        let is_still_behind = self.is_before_period(&time_text(Timestamp::now().seconds));
+        let is_now_before_period = self.is_before_period(&time_text(Timestamp::now().seconds));
         if let Some(since) = self.clock.behind_since()
-            && is_still_behind
+            && is_now_before_period
         {
             let gap = format!("after {}Z: {WRONG_CLOCK}", time_text(since));
             self.gaps.push(gap);
@@ -288,6 +308,7 @@ impl Continuity {
         match self.previous.as_str() {
             "" => Some(problem.to_owned()),
             last if *last <= *self.until => Some(format!("after {last}Z: {problem}")),
+            // The missing end comes after the searched period.
             _ => None,
         }
     }
@@ -304,6 +325,8 @@ impl Continuity {
     }
 }
 
+/// Converts a time in the format of [`LineStart::time`] to a Unix time. Returns 0 if it is
+/// malformed.
 fn seconds(time: &str) -> i64 {
     Timestamp::parse_rfc3339(&format!("{time}Z")).map_or(0, |time| time.seconds)
 }

@@ -4,6 +4,9 @@
 //! is the costly step, so it is avoided in two ways. A text search first rejects the records that
 //! don't mention a wanted key. And most records repeat an earlier activity, so the result of the
 //! filters is cached by the raw text of the fields that describe it.
+//!
+//! The matches are sent in parts. Each part has either the matching lines, or a count for each
+//! activity. "KV secrets" are the values in the server's key-value store, as opposed to its keys.
 
 use std::collections::HashMap;
 
@@ -27,7 +30,8 @@ const IDENTITY_PREFIX_MIN: usize = 8;
 /// Returns the name of the operation with the request path `path`, such as `decrypt` for
 /// `/v1/key/decrypt/my-key`, or `policy/write/app` for `/v1/policy/write/app`.
 pub fn operation_of(path: &str) -> &str {
-    // Cut off the name of a KV secret.
+    // If the path is a route for KV secrets, keep only the route. This cuts off the secret's name,
+    // which may itself contain slashes.
     let mut secret_routes = SecretRight::ALL.map(SecretRight::path).into_iter().chain([
         routes::CLUSTER_KV_RESTORE,
         routes::CLUSTER_KV_PURGE,
@@ -70,8 +74,8 @@ pub(super) struct Matcher<'a> {
     records: Vec<String>,
     /// Approximate size of the collected matches.
     bytes: usize,
-    /// Whether a record of an older release, which names no policy, might be one of the wanted
-    /// client.
+    /// Whether the query selects a client by its policy, and a record that matches otherwise has no
+    /// policy name because an older release wrote it. The result may then be incomplete.
     has_unnamed_clients: bool,
 }
 
@@ -105,7 +109,8 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Collects the record of a request if it matches. Returns `None` if it is damaged.
+    /// Collects the record of a request if it matches. Returns `None` if it is damaged. Returns
+    /// `Some` for any other record, whether or not it matches.
     pub(super) fn add(&mut self, start: &LineStart<'_>, line: &[u8]) -> Option<()> {
         if !self.keys.is_empty() && self.keys.iter().all(|key| key.find(start.rest).is_none()) {
             return Some(());
@@ -125,6 +130,7 @@ impl<'a> Matcher<'a> {
             }
         };
 
+        // Count the uses, or collect the line itself if the query asks for records.
         if !self.query.records {
             for MatchingActivity {
                 uses_per_record,
@@ -159,7 +165,9 @@ impl<'a> Matcher<'a> {
             .collect()
     }
 
-    /// Returns whether `activity` matches. `former_key` is the key from which it moved an alias.
+    /// Returns whether `activity` passes all filters of the query. If the request has moved an
+    /// alias from one key to another, `former_key` is the key that lost the alias. Otherwise it is
+    /// empty. May set `has_unnamed_clients`.
     fn matches(&mut self, activity: &Activity, former_key: &str) -> bool {
         let query = self.query;
         let has_key = |wanted: &str| {
@@ -171,6 +179,7 @@ impl<'a> Matcher<'a> {
             })
         };
 
+        // Check the client last, so that `has_client` only sees records that match otherwise.
         accepts(&query.key, &query.or_keys, has_key)
             && accepts(&query.operation, &query.or_operations, |wanted| {
                 performs(activity, wanted)
@@ -184,8 +193,8 @@ impl<'a> Matcher<'a> {
             })
     }
 
-    /// Returns whether `wanted` is the client of `activity`, and notes if the record is too old to
-    /// show that.
+    /// Returns whether `wanted` is the client of `activity`. Sets `has_unnamed_clients` if `wanted`
+    /// is a policy name and the record is too old to have one.
     fn has_client(&mut self, activity: &Activity, wanted: &str) -> bool {
         // A client can only use a key if it has a policy or is an admin. A record of such a use
         // without a policy name therefore comes from a release that didn't record the name.
@@ -199,10 +208,13 @@ impl<'a> Matcher<'a> {
         names_client(activity, wanted)
     }
 
+    /// Returns whether enough matches were collected to send them as a part.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= PART_BYTES
     }
 
+    /// Takes the collected matches as a part of the result. This also empties the cache `known`,
+    /// which holds the counts, and so limits the memory of a search.
     pub(super) fn take(&mut self) -> SearchPart {
         self.bytes = 0;
         let counts = self
@@ -229,6 +241,8 @@ impl<'a> Matcher<'a> {
 /// Returns whether `activity` is the operation `wanted`, or includes it.
 fn performs(activity: &Activity, wanted: &str) -> bool {
     match (wanted, &*activity.operation) {
+        // A key can be taken away with either of two routes, `remove` and `delete`. A search for
+        // `remove` finds both.
         ("remove", "delete") => true,
         // `ReEncrypt` of the AWS KMS API is recorded as a decryption with a second key.
         ("encrypt" | "rewrap", "decrypt") => !activity.other_key.is_empty(),
@@ -242,12 +256,14 @@ fn performs(activity: &Activity, wanted: &str) -> bool {
     }
 }
 
-/// Returns whether a filter has no values, or one of them `matches`.
+/// Returns whether a filter has no values, or one of them `matches`. A query has the first value of
+/// each filter in one field, and the alternatives in another.
 fn accepts(first: &Option<String>, others: &[String], matches: impl FnMut(&str) -> bool) -> bool {
     let mut values = first.iter().chain(others).map(String::as_str).peekable();
     values.peek().is_none() || values.any(matches)
 }
 
+/// Returns whether `text` can be an abbreviation of an identity that is a hexadecimal hash.
 fn is_start_of_hash(text: &str) -> bool {
     text.len() >= IDENTITY_PREFIX_MIN && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -257,21 +273,22 @@ pub fn names_client(activity: &Activity, wanted: &str) -> bool {
     names_identity(&activity.identity, wanted) || names_policy(&activity.policy, wanted)
 }
 
-/// Returns whether `wanted` is `identity`, or an accepted abbreviation of it. An identity is a key
-/// hash, or has the form `login:MOUNT:ROLE:SUBJECT`.
+/// Returns whether `wanted` is `identity`, or an accepted abbreviation of it. An identity is the
+/// hash of a client's public key, or `login:MOUNT:ROLE:SUBJECT` for a client that has logged in.
 fn names_identity(identity: &str, wanted: &str) -> bool {
     let Some(rest) = identity.strip_prefix(wanted) else {
         return false;
     };
 
-    // `login:MOUNT` and `login:MOUNT:ROLE` select all their logins. A part of the subject does so
-    // only if it ends with a colon.
+    // `login:MOUNT` and `login:MOUNT:ROLE` select all their logins, but must match whole segments.
+    // A prefix that extends into the subject is only accepted if it ends with a colon.
     let is_mount_or_role = matches!(wanted.matches(':').count(), 1 | 2) && rest.starts_with(':');
     rest.is_empty() || is_mount_or_role || wanted.ends_with(':') || is_start_of_hash(wanted)
 }
 
 /// Returns whether `wanted` selects the clients whose records name `policy`. The word `admin`
-/// selects all admins, and a named admin is also selected by its name.
+/// selects all admins. An admin that the cluster stores under a name has the policy `(admin:NAME)`,
+/// and is also selected by `NAME`.
 fn names_policy(policy: &str, wanted: &str) -> bool {
     let admin_name = admin_of_policy(policy);
     let is_admin = policy == ADMIN_POLICY || admin_name.is_some();
@@ -282,6 +299,7 @@ fn names_policy(policy: &str, wanted: &str) -> bool {
 /// record's outcome, and the items of a batch that have failed. A request without a batch is one
 /// item.
 fn uses_by_outcome(record: &Value) -> [(u64, Activity); 2] {
+    // Only the record of a batch has these fields. Their numbers are JSON strings.
     let number = |name: &str| record[name].as_str()?.parse::<u64>().ok();
     let items = number("items").unwrap_or(1);
     let failures = number("failed_items").unwrap_or(0);
@@ -300,6 +318,8 @@ fn uses_by_outcome(record: &Value) -> [(u64, Activity); 2] {
 /// Returns what the `record` of a request describes.
 pub fn activity_of(record: &Value) -> Activity {
     let text = |name: &str| record[name].as_str().unwrap_or_default();
+    // Some routes can do several things, and `effect` says which one the request did. For example,
+    // `kv/delete` can have the effect `undeleted` or `destroyed`.
     let operation = match (operation_of(text("path")), text("effect")) {
         (name, "") => name.to_owned(),
         (name, effect) => format!("{name}/{effect}"),

@@ -7,6 +7,9 @@
 //!
 //! The memory that a search needs doesn't depend on the number of records, and the log may be
 //! written in the meantime.
+//!
+//! A *gap* is a time for which records may be missing. The result is delivered in *parts*: the
+//! matches are sent as they are found, and the last part has the gaps.
 
 mod clock_steps;
 mod continuity;
@@ -39,7 +42,9 @@ const SECONDS_BYTES: usize = "2000-01-01T00:00:00".len();
 
 /// The JSON fields with which each line begins.
 struct LineStart<'a> {
+    /// Sequence number of the line.
     seq: u64,
+    /// Value of the `type` field, such as `request` or `header`.
     kind: &'a [u8],
     /// The timestamp without its fraction of a second.
     time: &'a str,
@@ -77,13 +82,15 @@ fn split_before(text: &[u8], delimiter: u8) -> Option<(&[u8], &[u8])> {
     Some(text.split_at(at))
 }
 
-/// Returns a value by which the lines of several logs sort by time.
+/// Returns a value by which the lines of several logs sort by time: the rest of `line` from its
+/// timestamp on. Returns `None` if `line` is not a record.
 pub fn time_order(line: &str) -> Option<&[u8]> {
     Some(LineStart::parse(line.as_bytes())?.rest)
 }
 
 /// Formats a Unix time like [`LineStart::time`].
 fn time_text(seconds: i64) -> String {
+    // Limit the year to four digits, so that the texts have one length and sort by time.
     const YEAR_9999: i64 = 253_370_764_800;
     Timestamp::from_seconds(seconds.clamp(0, YEAR_9999))
         .to_rfc3339()
@@ -111,6 +118,7 @@ pub fn logs_at(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
 /// Returns the current file of the log to which `file` belongs, or `None` if it belongs to no log.
 fn log_of(file: &Path) -> Option<PathBuf> {
     let name = file.file_name()?.to_str()?;
+    // Files that are replaced atomically are first written with the suffix `.new`.
     let is_temporary = name.ends_with(".new");
     if is_temporary || !file.is_file() {
         return None;
@@ -136,6 +144,7 @@ fn open(file: &Path) -> io::Result<Source> {
     Source::open(file).or_else(|error| Source::open(&with_suffix(file, ".zst")).map_err(|_| error))
 }
 
+/// Returns the time of the first record of `file`, or `None` if it can't be read.
 fn first_time(file: &Path) -> Option<String> {
     Some(header_of(file)?.time)
 }
@@ -202,13 +211,16 @@ struct Search<'a, F> {
     /// while it is rotated or compressed, and must be read only once.
     first_lines: HashSet<(u64, String)>,
     send: F,
+    /// When the latest part was sent, or when the search began.
     sent_at: Instant,
 }
 
 impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
     fn read_log(&mut self, log: &Path) -> ControlFlow<()> {
-        // Read the head, open the current file, and only then list the rotated files. The files
-        // then reach the head even if the server writes and rotates in the meantime.
+        // The order matters, because the server may write and rotate in the meantime. The head file
+        // is read first, so the line that it names is already in some file. The current file is
+        // opened before the rotated files are listed, so a rotation in between can't hide a file
+        // from the search.
         let head = head_number(log);
         let current = Source::open(log);
         let rotated = rotated_paths(log).unwrap_or_else(|error| {
@@ -219,6 +231,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
 
         let skipped = self.count_files_before_period(&rotated);
 
+        // The result says how far back the log reaches, even if the oldest files are skipped.
         if let Some(time) = rotated.first().and_then(|file| first_time(file)) {
             self.continuity.covered.include(&time);
         }
@@ -235,6 +248,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
             self.read_file(log, current)?;
         }
 
+        // Send the remaining matches, and then the last part with the gaps.
         self.send_part()?;
         let mut last = std::mem::take(&mut self.continuity).finish(head);
         last.gaps.extend(self.matcher.gap());
@@ -248,6 +262,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
     /// enough.
     fn count_files_before_period(&self, rotated: &[PathBuf]) -> usize {
         let is_before_period = |time: &str| self.continuity.is_before_period(time);
+        // `latest_seen` is the latest time that is known to occur in the files examined so far.
         let Some(mut latest_seen) = rotated.first().and_then(|file| first_time(file)) else {
             return 0;
         };
@@ -269,9 +284,10 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
                 }
             }
 
-            // Skip all files before this one, unless its header is older than one of their records.
-            // The search must then read the previous file too, to notice that the clock was set
-            // back.
+            // The files before this one end before the period, so they can be skipped. The
+            // exception is a header that is older than an earlier record, because the clock was set
+            // back. The search only reports that if it reads the records on both sides of the step,
+            // so `count` stays as it is.
             if header.time >= latest_seen {
                 latest_seen = header.time;
                 count = index;
@@ -296,13 +312,16 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
             let number = line.at.line;
             let is_readable = match LineStart::parse(line.text) {
                 Some(start) => {
-                    if number == 1 && !self.mark_file_as_read(&start) {
+                    // At its first line, remember the file, so that it is read only once.
+                    let is_duplicate_file = number == 1 && !self.mark_file_as_read(&start);
+                    if is_duplicate_file {
                         break;
                     }
                     self.add_line(&start, line.text)
                 }
-                // The server is writing this line. If it is damaged instead, the next file or the
-                // head shows the gap.
+                // A line without a newline is probably still being written. If it is damaged
+                // instead, the sequence number in the next file or in the head file shows that it
+                // is missing.
                 None if !line.is_ended => break,
                 None => false,
             };

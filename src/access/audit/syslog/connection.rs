@@ -40,6 +40,8 @@ pub(super) fn split_line(lines: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
+/// An open connection. The two datagram transports send one line at a time, and a stream (TCP or
+/// TLS) sends several.
 pub(super) enum Connection {
     Unix(Socket),
     Udp(Udp),
@@ -96,7 +98,9 @@ impl Connection {
     pub(super) fn lost_before(&self, error: &io::Error) -> u64 {
         let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
         match self {
-            // UDP reports "connection refused" for an earlier datagram, not for the current one.
+            // UDP reports "connection refused" for an earlier datagram, which is therefore lost.
+            // The first datagram is the exception: `Udp::send` waits for its refusal, and the
+            // caller sends that line again.
             Self::Udp(udp) if is_refused && udp.is_proven => 1,
             _ => 0,
         }
@@ -113,7 +117,8 @@ impl Connection {
 /// Syslog over UDP, which doesn't confirm delivery (RFC 5426).
 pub(super) struct Udp {
     socket: UdpSocket,
-    /// Whether the first datagram was sent without being refused.
+    /// Whether the first datagram was sent without being refused, which suggests that a server is
+    /// listening.
     is_proven: bool,
 }
 
@@ -200,6 +205,8 @@ impl Stream {
         })
     }
 
+    /// Writes one chunk of messages, and advances `lines` past each message that is fully written.
+    /// If an earlier call has left a chunk unfinished, continues that chunk instead.
     fn send(&mut self, head: &[u8], lines: &mut &[u8]) -> io::Result<()> {
         if self.ends.is_empty() {
             self.begin_chunk(head, lines)?;
@@ -212,6 +219,8 @@ impl Stream {
                     written => self.written += written,
                 },
                 Some(session) => {
+                    // `begin_chunk` has already passed the chunk to the TLS session, which tracks
+                    // how much of it is written.
                     while session.wants_write() {
                         session.write_tls(&mut self.socket)?;
                     }
@@ -228,6 +237,8 @@ impl Stream {
         Ok(())
     }
 
+    /// Fills `chunk` with as many of `lines` as fit, but at least one. With TLS, also passes the
+    /// chunk to the session for encryption.
     fn begin_chunk(&mut self, head: &[u8], mut lines: &[u8]) -> io::Result<()> {
         self.chunk.clear();
         self.written = 0;
@@ -258,6 +269,7 @@ impl Stream {
             return Err(error);
         }
 
+        // A close only shows as the end of the input, so read what has arrived, without waiting.
         self.socket.set_nonblocking(true)?;
         let is_closed = self.discard_input();
         self.socket.set_nonblocking(false)?;
@@ -286,6 +298,7 @@ impl Stream {
                 if state.peer_has_closed() {
                     return Ok(true);
                 }
+                // Discard the decrypted data too.
                 let mut reader = session.reader();
                 while reader.read(&mut ignored).is_ok_and(|bytes| bytes > 0) {}
             }
@@ -297,6 +310,7 @@ impl Stream {
     fn close(mut self: Box<Self>) {
         if let Some(session) = &mut self.tls {
             session.send_close_notify();
+            // Ignore the error: the connection is closed either way.
             let _ = session.write_tls(&mut self.socket);
         }
 
@@ -356,6 +370,8 @@ fn tls_config(ca: Option<&Path>) -> io::Result<ClientConfig> {
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
+    // rustls calls every custom verifier dangerous. This one verifies the certificate too, but also
+    // accepts a server whose own certificate is one of the trusted roots.
     Ok(config
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))

@@ -1,4 +1,9 @@
 //! Classifies a break in the hash chain by reading the lines that follow it.
+//!
+//! Each line has a sequence number and the hash of the previous line. The *breaking line* is the
+//! first one in which either doesn't fit. That line alone doesn't show the cause: it or its
+//! predecessor may have been changed, or lines may have been removed, moved, or inserted from
+//! another log.
 
 use std::io;
 
@@ -12,8 +17,8 @@ struct BreakEvidence {
     /// Whether the next line has the hash of the line that breaks the chain, which shows that the
     /// latter is unmodified. `None` if no readable line follows it.
     is_confirmed: Option<bool>,
-    /// Whether the first signature is valid in the chain that begins with the breaking line. `None`
-    /// if that chain has no signed line.
+    /// Whether the first signature is valid among the breaking line and the lines that link to it
+    /// without a further break. `None` if none of these lines is signed.
     is_signed: Option<bool>,
     /// Location of the audit record that was expected at the break, if it appears later in the
     /// file.
@@ -52,8 +57,9 @@ pub(super) fn broken_link(
         return finding(at, Some(seq), Problem::Spliced, detail);
     }
 
-    // The sequence number is right, so either this line or the last valid one was modified. If the
-    // next line has another hash for this line, it is this one.
+    // The sequence number is right, but the hash is not, so either the breaking line or the last
+    // valid line was modified. If the line after the breaking line has a different hash for it, the
+    // breaking line was modified. Otherwise its predecessor is reported.
     if seq == expected {
         let detail = "it is not what the next record says it was".to_owned();
         return match evidence.is_confirmed {
@@ -114,6 +120,8 @@ fn collect_evidence(
             }
         };
 
+        // Only the line directly after `first` sets `is_confirmed`, and only the first signed line
+        // sets `is_signed`.
         if let Some((seq, hash)) = last {
             let follows = next.seq == seq + 1 && next.previous == hash;
             evidence.is_confirmed.get_or_insert(next.previous == hash);

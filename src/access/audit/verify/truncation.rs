@@ -1,5 +1,9 @@
 //! Detects an audit log whose end was cut off, by comparing it with the head file, which records
 //! the log's last line.
+//!
+//! The head file is signed, and is updated after the log, so it may name an earlier line than the
+//! last one. If it names a later line, the log was cut off, unless the last given file ends with a
+//! `close` line. Such a file is complete, and the log continues in files that were not given.
 
 use std::path::{Path, PathBuf};
 
@@ -17,6 +21,8 @@ pub(super) fn read_head(options: &Options) -> Option<Vec<u8>> {
         return std::fs::read(path).ok();
     }
 
+    // The head file is `NAME.head`. The last file is either `NAME` itself, or a rotated file
+    // `NAME.NUMBER`.
     let last = options.files.last()?;
     let read = |log: &Path| std::fs::read(head_path(log)).ok();
     read(last).or_else(|| read(&base_log_path(last)?))
@@ -71,7 +77,8 @@ impl Verifier {
     }
 
     /// Returns whether this is the last log file and verification has reached the line referenced
-    /// by the head file.
+    /// by the head file. Without a valid head file, it returns false, because nothing then shows
+    /// that the log is complete.
     fn is_complete(&self, is_last: bool) -> bool {
         match (&self.head, &self.last) {
             (Some(head), Some(last)) => is_last && head.seq <= last.seq,
@@ -79,8 +86,10 @@ impl Verifier {
         }
     }
 
-    /// Checks the end of the log against the head file.
+    /// Checks the end of the log against the head file. `has_head` says whether a head file could
+    /// be read, even an invalid one.
     pub(super) fn check_end(&mut self, options: &Options, has_head: bool) -> VerifyResult<()> {
+        // There is no last line only if no files were given.
         let Some(last) = self.last.clone() else {
             return Ok(());
         };
@@ -135,8 +144,10 @@ impl Verifier {
             return Err(finding(&last.at, Some(next), Problem::CutOff, detail));
         }
 
-        let is_covered = self.report.first.is_some_and(|first| head.seq >= first);
-        if is_covered && !self.is_head_confirmed {
+        // The hashes can only be compared if the line that the head file names is in the given
+        // files.
+        let is_head_line_in_files = self.report.first.is_some_and(|first| head.seq >= first);
+        if is_head_line_in_files && !self.is_head_confirmed {
             let detail = "the head has another hash for this record".to_owned();
             return Err(finding(&last.at, Some(head.seq), Problem::Changed, detail));
         }

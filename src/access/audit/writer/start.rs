@@ -1,5 +1,9 @@
 //! Opens the audit log on its writer thread, so that a folder that hangs or fails doesn't keep the
 //! node out of its cluster.
+//!
+//! The server's start waits a limited time for the first attempt. An error that suggests a wrong
+//! setting makes the start fail. After an *outage*, which is a failure of the disk or the mount,
+//! the server starts anyway, and the thread keeps trying.
 
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -23,7 +27,8 @@ const OPEN_PAUSE_FACTOR: u32 = 10;
 /// Longest pause between two attempts to open the audit log.
 const OPEN_PAUSE_MAX: Duration = Duration::from_secs(20);
 
-/// Function that locks the log, and completes the settings that depend on its folder.
+/// Function that locks the log, and completes the settings that depend on its folder. It returns
+/// the path and the lock, or `None` if no lock is used.
 type Locate = Box<dyn Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send>;
 
 /// Starts the writer thread, which calls `locate` and opens the audit log. Blocks until the log is
@@ -47,6 +52,8 @@ pub fn start(
     };
 
     let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, metrics));
+    // Until the first attempt ends, the log counts as unwritable, and a hung disk is the presumed
+    // reason.
     let problem = format!(
         "disk is not responding: {} is not open yet",
         settings.file.path.display()
@@ -120,6 +127,7 @@ impl Opener {
 
         match opened {
             Ok(mut writer) => {
+                // The first `lost` line also covers the time in which the log was being opened.
                 writer.lost_since = began;
                 writer.run(exit_guard);
             }
@@ -129,13 +137,15 @@ impl Opener {
                     tracing::error!(
                         "the audit log was never opened, so its buffered records are lost"
                     );
+                    // Ignore the error: the shutdown has stopped waiting.
                     let _ = closed.send(());
                 }
             }
         }
     }
 
-    /// Locks the audit log, unless an earlier attempt has, and opens it.
+    /// Locks the audit log, unless an earlier attempt has, and opens it. Publishes an error as
+    /// `last_error`.
     fn try_open(&mut self) -> Result<Writer, AuditLogError> {
         let location = match self.shared.location.get() {
             Some(_) => None,
@@ -158,7 +168,9 @@ impl Opener {
     /// Returns whether `error` is a failure of the disk or mount, as opposed to a wrong setting.
     fn is_outage(&self, error: &AuditLogError) -> bool {
         let settings = &self.settings;
-        // Without a key file, the disk has never been writable, which suggests a wrong setting.
+        // A transient error, such as a full or read-only disk, is an outage only if the key file
+        // exists. Without it, the disk has never been writable, which suggests a wrong setting. If
+        // even the check for the file fails, assume an outage.
         let has_disk_failed = error.is_transient() && settings.key.try_exists().unwrap_or(true);
         // An earlier run has written a log at this path, and that log has disappeared.
         let is_unmounted = settings.has_worked
@@ -175,6 +187,7 @@ impl Opener {
         let mut retry_at = logged_at + AUDIT_RETRY_INTERVAL;
 
         loop {
+            // Requests that wait for their records wake this thread. Let them fail at once.
             self.shared.intake.fail_waiters();
             if let Some(request) = self.shared.take_stop_request() {
                 return Err(request);

@@ -1,5 +1,9 @@
 //! Opens the audit log at the start of a server, and continues after its last valid line. Notes
 //! any damage or gap, which the first batch then reports.
+//!
+//! The lines of a log form a hash chain with a random ID, which continues across files and
+//! restarts. The head file identifies the last line, so it shows whether the end of the log was
+//! lost. Damage or a gap is stored as a *finding*, and is written as a `recovered` line.
 
 use std::io;
 
@@ -76,7 +80,9 @@ impl LogFile {
     }
 
     /// Reports a gap in the next batch, unless this log reaches `closed_chain`, which is the
-    /// [`Self::chain_end`] of the server's previous run.
+    /// [`Self::chain_end`] of the server's previous run. It is empty if no log has all records of
+    /// that run, which always counts as a gap. If damage was already found, only the damage is
+    /// reported.
     pub(in crate::audit) fn check_previous_run(&mut self, closed_chain: &str) {
         if !self.reaches(closed_chain) {
             self.finding.get_or_insert(RecoveryFinding {
@@ -109,6 +115,8 @@ impl LogFile {
     /// Decides whether to append to the existing file or to rotate it, and notes any damage.
     fn resume_existing(&mut self, existing: &ExistingLog) -> io::Result<()> {
         let Some(file) = existing.file else {
+            // There is no current file to continue, which is normal for a new log or after an
+            // interrupted rotation. Only a bad head file shows damage.
             if matches!(
                 existing.head,
                 HeadFileState::Invalid | HeadFileState::Contradicts
@@ -134,6 +142,8 @@ impl LogFile {
         // The head file may lag behind the log, so have the next sync rewrite it.
         self.is_dirty = true;
 
+        // A file that was closed cleanly needs no `recovered` line. Nothing may follow its `close`
+        // line, so the first write rotates it.
         let is_intact = existing.missing.is_none() && head == HeadFileState::Agrees;
         let was_closed_cleanly = file.end == FileEnding::Closed && is_intact;
         if was_closed_cleanly {
@@ -164,6 +174,8 @@ impl LogFile {
             // Continue in the same file. The next write first cuts off an incomplete last line.
             FileEnding::Open | FileEnding::Torn(_) => {
                 let mut open = self.open_file()?;
+                // `is_torn` makes that write truncate the file to `bytes`. This changes nothing if
+                // the last line is complete.
                 open.bytes = file.good_bytes;
                 open.is_torn = true;
                 open.first = file.first;

@@ -4,6 +4,9 @@
 //! This takes three steps: stop appending to the current file, rename it to `NAME.NUMBER` if it is
 //! still at the log's path, and create the next file. Each step can fail, so `pending_rotation`
 //! remembers an outstanding rename, and the next write continues there.
+//!
+//! Each file begins with a header line, and normally ends with a `close` line. The lines form one
+//! hash chain across all files. The separate head file identifies the last line of that chain.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -35,6 +38,8 @@ impl LogFile {
             return false;
         };
 
+        // The file that this process wrote before a mount hid it is not another log. `prepare`
+        // rotates that file.
         let has_reappeared = self
             .moved
             .is_some_and(|moved| moved.inode == inode(&metadata));
@@ -69,6 +74,7 @@ impl LogFile {
             self.open = Some(self.open_new()?);
         }
 
+        // A file is always open at this point.
         let Some(open) = &mut self.open else {
             return Ok(());
         };
@@ -87,6 +93,7 @@ impl LogFile {
         let first = open.first;
         let is_due = open.bytes >= self.settings.rotate_bytes
             || open.since.elapsed() >= self.settings.rotate_age;
+        // A `close` line needs a header before it, and must not follow a partial line.
         let can_be_closed = open.bytes > 0 && !open.is_torn;
 
         match self.check_path()? {
@@ -125,6 +132,7 @@ impl LogFile {
                 );
                 self.abandon_file("changed");
                 self.has_foreign_change = true;
+                // Unlike a moved or deleted file, this one still occupies the log's path.
                 self.pending_rotation = Some(first);
             }
         }
@@ -153,7 +161,7 @@ impl LogFile {
     }
 
     /// Checks whether the audit log's path still refers to the open file, and whether that file is
-    /// unmodified.
+    /// unmodified. Only a modification that changes the file's length is noticed.
     fn check_path(&self) -> io::Result<PathState> {
         let Some(open) = &self.open else {
             return Ok(PathState::Own);
@@ -178,6 +186,7 @@ impl LogFile {
             });
         }
 
+        // The path no longer leads to the open file, so that file was renamed or deleted.
         if !system::is_deleted(&open.file.metadata()?) {
             return Ok(PathState::Moved);
         }
@@ -193,6 +202,8 @@ impl LogFile {
     /// Starts a new file. Fails instead of overwriting an unrelated file at the same path.
     fn open_new(&self) -> io::Result<OpenFile> {
         let open = self.open_file()?;
+        // Here, `is_torn` means that the file already has content, which the next write would
+        // truncate. That is only safe if the content is a partial header.
         if open.is_torn && !is_torn_start(&self.settings.path)? {
             let message = "another file has the name of the audit log; move that file away";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
@@ -223,11 +234,13 @@ impl LogFile {
         })
     }
 
-    /// Renames the current audit log file to its rotated name.
+    /// Renames the current audit log file to `NAME.NUMBER`. The number is normally `first`, the
+    /// sequence number of the file's header.
     fn rename_to_rotated(&self, first: u64) -> io::Result<()> {
-        // Sequence numbers restart with a new hash chain. Number its files after those of the
-        // former chain, which they would otherwise overwrite. The cleanup also deletes the lowest
-        // numbers first.
+        // Sequence numbers restart at zero with a new hash chain, while files of the former chain
+        // may still exist. Choose a number above theirs. Otherwise the rename could overwrite one
+        // of them, and the cleanup, which deletes the lowest numbers first, would delete the newest
+        // file.
         let highest = highest_rotated_number(&self.settings.path)?;
         let number = highest.map_or(first, |highest| first.max(highest.saturating_add(1)));
 
@@ -243,6 +256,7 @@ impl LogFile {
     }
 }
 
+/// What has happened to the open file, as seen from the audit log's path.
 enum PathState {
     /// The path refers to the open file, which is unmodified.
     Own,
@@ -270,6 +284,7 @@ fn is_torn_start(path: &Path) -> io::Result<bool> {
         .read_to_end(&mut start)?;
 
     let is_short = start.len() < usize::try_from(TORN_START_BYTES).unwrap_or(usize::MAX);
+    // The write may have stopped even within the first field name.
     let begins_like_a_line = start.starts_with(b"{\"seq\":") || b"{\"seq\":".starts_with(&start);
     Ok(is_short && begins_like_a_line && !start.contains(&b'\n'))
 }
