@@ -7,6 +7,11 @@
 //!
 //! Hot path: the policy check in `authz`, plus three reads to check the audit log's health, if
 //! there is an audit log.
+//!
+//! The *configured admin* is the identity in the setting `admin.identity`, and is what "the admin"
+//! means here. *Named admins* are further admins that it has added to a cluster. A *front end* is
+//! the code of an API that calls the guard and responds to the client. A client is *unknown* if it
+//! is not the admin and has no policy. The audit records of unknown clients are rate-limited.
 
 mod other_paths;
 mod problem_log;
@@ -26,10 +31,10 @@ use crate::client_problems::ClientProblems;
 use crate::refusal::Refusal;
 use crate::request::{Request, RequestInfo};
 
-/// Reason for denying what no policy can grant.
+/// Reason that is logged if a client is denied a route or a key that is restricted to admins.
 const NOT_ADMIN: &str = "the client is not the admin";
 
-/// How often the right to an idle stream is checked.
+/// Interval at which the guard checks that the client of an idle stream still has its permission.
 const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Which clients may call a route.
@@ -150,6 +155,8 @@ impl Guard {
                 audit_log.check(request.info.received)?;
             }
 
+            // From here on, the request gets an audit record, even if it is denied or dropped. The
+            // record names the client's policy.
             request.is_record_pending.set(true);
             request.policy = request
                 .info
@@ -161,6 +168,7 @@ impl Guard {
         }
 
         match access {
+            // A public route has already returned above.
             Access::Public => {}
             Access::Identified => {
                 request.identity = request.info.peer.identity_or_unknown();
@@ -177,6 +185,7 @@ impl Guard {
     /// Checks the client's policy, and that the client is an admin if the route or the key needs
     /// one.
     fn check_rights(&self, request: &mut Request<'_>, route_access: Access) -> Result<(), Refusal> {
+        // Only the configured admin may use a reserved key, whatever the route requires.
         let access = match request.info.key_at {
             Some(at) if self.is_reserved(&request.info.path[at..]) => Access::ConfiguredAdmin,
             _ => route_access,
@@ -184,7 +193,8 @@ impl Guard {
         let needs_admin = access != Access::Authorized;
         self.authorize(request, needs_admin)?;
 
-        // No policy can grant what is restricted to admins.
+        // No policy can grant what is restricted to admins. If a policy has allowed such a request,
+        // take back the authorization that `authorize` has noted in `request`.
         let is_permitted = match access {
             Access::Admin => self.authorizer.policies().is_any_admin(&request.identity),
             Access::ConfiguredAdmin => self.is_admin(&request.identity),
@@ -198,8 +208,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Names `identity` in the audit record of a login. The rate limit for unknown clients never
-    /// drops a successful login.
+    /// Names `identity`, which a login request has proven, in the audit record of that request.
+    /// This also exempts the record of a successful login from the rate limit for unknown clients.
     pub fn set_login_identity(&self, request: &Request<'_>, identity: &Identity) {
         request
             .login_identity
@@ -217,6 +227,7 @@ impl Guard {
         request: &mut Request<'_>,
         access: Access,
     ) -> Result<(), Refusal> {
+        // The policies may have changed since this node last caught up for this request.
         request.has_current_policies = false;
         match self.check(request, access) {
             Err(Refusal::Undecided) => self.check_again(request, access).await,
@@ -225,7 +236,8 @@ impl Guard {
     }
 
     /// Returns whether `identity` may still call `path`. A stream asks this before each item,
-    /// because it outlives the check of its request.
+    /// because it outlives the check of its request. Also returns false if this node's policies may
+    /// be outdated, and it can't catch up with the leader.
     pub async fn still_allows(&self, identity: &Identity, path: &str) -> bool {
         let decision = self.decide(identity, path);
         if self.authorizer.needs_read_barrier(identity, &decision) {
@@ -257,6 +269,7 @@ impl Guard {
         request.has_current_policies = self.authorizer.catch_up().await;
         let result = self.check(request, access);
 
+        // `check` doesn't log an undecided request, because it expects this second attempt.
         if result == Err(Refusal::Undecided) {
             let reason =
                 "without a quorum of the cluster, this node cannot know the rights of the client";
@@ -276,8 +289,9 @@ impl Guard {
         request.is_record_pending.set(request.audit_log.is_some());
     }
 
-    /// Authenticates the client and applies its policy. `needs_admin` only selects the reason that
-    /// is logged for a denial.
+    /// Authenticates the client and applies its policy. Stores the identity, `is_authorized` and
+    /// `is_unknown_client` in `request`, and logs a denial. `needs_admin` only selects the reason
+    /// that is logged.
     fn authorize(&self, request: &mut Request<'_>, needs_admin: bool) -> Result<(), Refusal> {
         let _span = request.step_span("authorize");
 
@@ -315,8 +329,8 @@ impl Guard {
             Err(denial) => denial,
         };
 
-        // The log advises to allow the denied path. That is useless if the path has a random key
-        // name, so advise the rule that the front end has set.
+        // The logged reason advises the operator to allow the denied path. That is useless if the
+        // path has a random key name, so replace the path with the rule that the front end has set.
         if let Some(rule) = request.rule_to_suggest
             && let AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. } =
                 &mut denial.denied
@@ -324,7 +338,8 @@ impl Guard {
             *path = rule;
         }
 
-        // Don't advise a rule that would have no effect.
+        // If the request needs an admin, no rule could allow it, so don't log the advice to add
+        // one.
         let reason: &dyn fmt::Display = if needs_admin { &NOT_ADMIN } else { &denial };
         self.log_rejection(request, reason, is_unknown_client);
         request.is_unknown_client = is_unknown_client;
@@ -338,6 +353,9 @@ impl Guard {
             return false;
         }
 
+        // There are three cases: the node is in the phase `decrypt only`, in which it serves some
+        // key operations without a quorum; a backup job wants the newest snapshot; or a monitoring
+        // client reads the status.
         self.authorizer.allows_without_quorum(&request.identity)
             || self.authorizer.serves_backup(&request.info.path)
             || (request.info.is_status_only && self.authorizer.is_monitor(&request.identity))
@@ -367,6 +385,9 @@ impl Guard {
                 ignores_case: false,
             })?;
 
+        // The path is allowed as it is spelled. If the keystore ignores case, the client could
+        // evade a `deny` rule by spelling the key name differently, so match those rules again. A
+        // client that is the admin or has no policy has no such rules.
         if !(self.ignores_case)() {
             return Ok(permit);
         }

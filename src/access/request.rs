@@ -5,6 +5,9 @@
 //! completion writes the record itself.
 //!
 //! Hot path: one comparison if the audit log is disabled, and no allocation if it is enabled.
+//!
+//! A *front end* is the code of an API that receives a request and responds to it. A *change* is
+//! the part of a request that writes, for example to the keystore.
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -76,8 +79,9 @@ pub struct RequestInfo<'a> {
     /// Whether the request only reads the node's status. Such requests are served even if the audit
     /// log can't be written.
     pub is_status_only: bool,
-    /// Whether a node in the phase `decrypt only` may allow the request with its own copy of the
-    /// policies.
+    /// Whether the operation is one that a node may serve while its cluster has no quorum, as in
+    /// the phase `decrypt only`. The node then relies on its own copy of the policies, which may be
+    /// outdated.
     pub works_without_quorum: bool,
     /// The client that sent the request.
     pub peer: &'a Peer,
@@ -93,9 +97,11 @@ pub struct RequestInfo<'a> {
 pub struct Request<'a> {
     /// What the front end knew before authorization.
     pub info: RequestInfo<'a>,
-    /// Rule that the log suggests after a denial instead of the path. Set if the path has a random
-    /// name.
+    /// Rule that the log advises the operator to add after a denial, instead of the denied path.
+    /// The front end sets it if the path has a random key name, which only a wildcard rule can
+    /// allow.
     pub rule_to_suggest: Option<&'static str>,
+    /// Identity of the client. It is [`Identity::unknown`] until the client has been identified.
     pub(crate) identity: Identity,
     /// Identity that the body of a login request has proven, and the name of its policy.
     pub(crate) login_identity: OnceCell<(Identity, Option<Arc<str>>)>,
@@ -154,7 +160,9 @@ impl<'a> Request<'a> {
         self.info.path.get(self.info.key_at?..)
     }
 
-    /// Describes a problem of this request's client.
+    /// Describes a problem of this request's client. `is_unknown_client` means that the client is
+    /// not known to be an admin or to have a policy, so that it shares the log limits of its
+    /// address.
     pub(crate) fn problem<'p>(
         &'p self,
         kind: ClientProblemKind,
@@ -253,7 +261,8 @@ impl<'a> Request<'a> {
         );
     }
 
-    /// Submits the audit record for a failed request, if the record is still pending.
+    /// Submits the audit record for a failed request, if the record is still pending. Leaves it out
+    /// if the client is unknown, and the rate limit for such clients is exceeded.
     fn submit_failure(&self, outcome: RequestOutcome, status: u16, answer: ResponseDelivery) {
         let Some(audit_log) = self.take_audit_obligation() else {
             return;
@@ -314,6 +323,7 @@ impl<'a> Request<'a> {
         }
 
         let record = self.record(RequestOutcome::Allowed, status, ResponseDelivery::Sent);
+        // A status request must succeed even if the audit log can't be written, so it never waits.
         if self.info.is_status_only {
             audit_log.submit(&record);
             return None;
@@ -376,8 +386,8 @@ pub(crate) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
 /// Returns whether a change with these `effects` may have been made, although it ends with the
 /// error `status`.
 ///
-/// A refusal (4xx) after successful writes is final, because those were preparations, such as a
-/// lock on the key's name.
+/// After a refusal (4xx), writes that have succeeded don't count. They only prepared the change,
+/// for example by locking the key's name, and the change itself was refused.
 pub(crate) fn is_result_unknown(effects: &Effects, status: u16) -> bool {
     // The statuses from 499 on mean that the client has disconnected, or the server has failed.
     let is_refusal = status < CLIENT_CLOSED_REQUEST;
@@ -395,6 +405,7 @@ pub(crate) fn mark_result_unknown(record: &mut RequestRecord<'_>) {
     record.details.push(("result", detail));
 }
 
+/// Formats a client's IP address for the error log.
 struct DisplayIp<'a>(&'a Peer);
 
 impl fmt::Display for DisplayIp<'_> {
@@ -406,6 +417,7 @@ impl fmt::Display for DisplayIp<'_> {
     }
 }
 
+/// Formats a client's identity for the error log.
 struct DisplayIdentity<'a>(&'a Identity);
 
 impl fmt::Display for DisplayIdentity<'_> {

@@ -5,6 +5,9 @@
 //! for each request, and so use up the limit of its address. To keep such a flood from hiding a
 //! real client at the same address, an identity that keeps retrying may use further limits: one for
 //! each of the `RETURNING_THRESHOLDS` that its number of problems has reached.
+//!
+//! The *topic* of a problem is a text that its repetitions have in common, such as the denied path.
+//! Within a limit, each topic of an identity is logged once per period.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -51,8 +54,8 @@ pub(super) enum ClientGroup {
 pub(super) enum LimitedClient {
     /// A client with rights.
     Identity(Identity),
-    /// The clients without rights at an IPv4 address, or in an IPv6 network of the size that one
-    /// host usually has.
+    /// A group of the clients without rights at an IPv4 address, or in an IPv6 /64 network, which
+    /// is what one host usually has. The address is `None` if it is unknown.
     Address(Option<IpAddr>, ClientGroup),
 }
 
@@ -88,7 +91,8 @@ pub(super) enum LogDecision {
     BeyondLimit,
 }
 
-/// Remembers what was logged about each client.
+/// Remembers what was logged about each client and kind of problem. The `Instant` is the last use
+/// of the entry, by which a full table chooses the entry to drop.
 #[derive(Default)]
 pub(super) struct LogLimiter(HashMap<(LimitedClient, ClientProblemKind), (Instant, LoggedTopics)>);
 
@@ -98,6 +102,7 @@ struct LoggedTopics {
     since: Option<Instant>,
     /// Hash of the identity and topic of each line.
     hashes: Vec<u64>,
+    /// Whether [`LogDecision::LimitExceeded`] has been returned in this period.
     is_limit_reported: bool,
 }
 
@@ -179,7 +184,8 @@ impl LogLimiter {
     }
 }
 
-/// Clears the half of an IPv6 address that a host can choose freely.
+/// Returns the part of `ip` that identifies a host: a whole IPv4 address, or the first 64 bits of
+/// an IPv6 address, because a host can choose the other bits freely.
 fn host_of(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),

@@ -30,9 +30,12 @@ pub(super) struct RecentProblems(HashMap<Group, (Instant, ClientProblemSummary)>
 /// What the problems in one summary have in common.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Group {
+    /// Identity of the client, or else its IP address. Empty if both are unknown.
     client: String,
     kind: ClientProblemKind,
-    /// Whether a version is missing or disabled. Other problems of the client must not hide that.
+    /// Whether the problems are about a missing or disabled version of a key. They get their own
+    /// summary, because a summary describes only its latest problem, so other problems would hide
+    /// them.
     is_about_version: bool,
 }
 
@@ -57,6 +60,8 @@ impl RecentProblems {
         }
         *latest = now;
 
+        // Only the count and the key names accumulate. The other fields describe the latest
+        // problem.
         summary.count += 1;
         summary.ip = ip;
         summary.occurred_at = Some(Timestamp::now());
@@ -93,6 +98,7 @@ impl RecentProblems {
         let reported = recent
             .chunk_by(|(previous, _), (next, _)| previous.kind == next.kind)
             .flat_map(|entries| entries.iter().take(CLIENTS_PER_KIND_MAX))
+            // `redact_keys` hides API keys and similar credentials in the message.
             .map(|(group, (latest, summary))| ClientProblemSummary {
                 kind: group.kind,
                 client: group.client.clone(),

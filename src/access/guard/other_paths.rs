@@ -14,7 +14,8 @@ use crate::request::Request;
 
 impl Guard {
     /// Checks that the client of `request` may also use a second key, which the request body names.
-    /// `operation` is the API path without the key name.
+    /// `operation` is the API path without the key name. Also adds the key to the audit record, and
+    /// notes in `request` whether it differs from the key in the path.
     ///
     /// # Errors
     ///
@@ -33,12 +34,14 @@ impl Guard {
             request.add_detail("other_key", Detail::text(key));
         }
 
+        // Only the configured admin may use a reserved key, whatever the policies allow.
         if self.is_reserved(key) && !self.is_admin(&request.identity) {
             return Err(Refusal::NotAllowed);
         }
 
         let path = &format!("{operation}{key}");
         let mut decision = self.decide(&request.identity, path);
+        // If this node's policies may be outdated, catch up with the leader and decide again.
         if self.is_undecided(request, &decision) {
             if !self.authorizer.catch_up().await {
                 return Err(Refusal::Undecided);
@@ -88,7 +91,8 @@ impl Guard {
         ))
     }
 
-    /// Logs that the client may not use `path`, which is not the path of its request.
+    /// Logs that the client may not use `path`, which is not the path of its request, and returns
+    /// the refusal.
     fn refuse_other_path(
         &self,
         request: &Request<'_>,
@@ -107,6 +111,8 @@ impl Guard {
     /// Returns whether the client would be allowed to call another `path`. Unlike
     /// [`Self::check_second_key`], this never waits for the leader, and returns false if the
     /// policies may be outdated.
+    ///
+    /// It also logs no denial.
     pub fn allows(&self, request: &Request<'_>, path: &str) -> bool {
         let decision = self.decide(&request.identity, path);
         decision.is_ok() && !self.is_undecided(request, &decision)

@@ -1,4 +1,8 @@
 //! Logs why a client's request has failed, and records the problem for `kes diagnose`.
+//!
+//! Problems of one client with the same *topic* count as repetitions, and cause only one warning an
+//! hour. The last argument of `Request::problem` says whether the client is unknown, in which case
+//! it shares the log limits of its address.
 
 use std::fmt;
 
@@ -23,6 +27,8 @@ impl Guard {
         part: KeyPart,
         cause: &str,
     ) {
+        // If the request body names a second key, it is not known which of the two keys has the
+        // problem. The message says so, and the first key is not reported as wholly unusable.
         let cause = if request.has_second_key.get() {
             &format!("{cause} (or this applies to the second key of the request)")
         } else {
@@ -96,8 +102,8 @@ impl Guard {
         );
     }
 
-    /// Logs a problem: as a warning the first time, and at debug level for repetitions and beyond
-    /// the client's limit.
+    /// Records a problem, and logs it: as a warning the first time, and at debug level for
+    /// repetitions and beyond the client's limit.
     pub(super) fn log_problem(&self, request: &Request<'_>, problem: &ClientProblem<'_>) {
         let is_new = self.problems.record(problem, request.info.received);
         request.log_denied(problem.message, is_new);

@@ -31,14 +31,16 @@ use crate::terminal::output::{Output, print_labeled_error, print_note};
 use crate::unchecked::OrReport as _;
 use crate::unconfirmed;
 
-/// Returns the identity of the admin `name`, or `None` if there is no such admin.
+/// Returns the identity of the named admin `name`, or `None` if there is no such admin, or if the
+/// user may not list admins.
 pub(super) async fn identity_of(
     client: &Client,
     name: &str,
 ) -> Result<Option<String>, ClientError> {
     match client.roles_and_admins(name).await {
         Ok(mut list) => Ok(list.admins.remove(name)),
-        // This client is no admin, so it can change only policies.
+        // The user is no admin, and thus can't grant or revoke one. Let the command treat `name` as
+        // the name of a policy.
         Err(ClientError::Api { status: 403, .. }) => Ok(None),
         Err(error) => Err(error),
     }
@@ -46,6 +48,9 @@ pub(super) async fn identity_of(
 
 /// Updates an `admin.env` of an older release, so that it also works for named admins, who lack the
 /// key file of the configured admin.
+///
+/// The update is optional, so it is skipped if the cluster's directory or the file can't be read,
+/// or if this system is not Unix.
 fn update_admin_environment() {
     let Ok(Some(cluster)) = loaded_directory::find(None) else {
         return;
@@ -70,7 +75,7 @@ fn update_admin_environment() {
 }
 
 /// Makes the API key in `directory` that of the admin `name`, or updates the files of that admin.
-/// `existing` is the admin's current identity.
+/// `existing` is the admin's current identity, or `None` if there is no such admin yet.
 pub(super) async fn grant(
     args: &GrantArgs,
     client: &Client,
@@ -98,6 +103,7 @@ pub(super) async fn grant(
         // The admin has this API key already, so only the files need an update.
         Some(existing) if existing == identity.as_str() => {}
         Some(_) => return refuse("this admin has another API key; run 'kes access revoke' first"),
+        // The directory has an API key from before, which may have been revoked on purpose.
         None if !credentials.is_new && !args.reuse => {
             return refuse(&format!(
                 "the API key in '{}' was revoked, or has another purpose. For a new API key, \
@@ -148,10 +154,12 @@ pub(super) async fn grant(
 struct Grants {
     /// Names of the policies that the admin was the last to write.
     policies: Vec<String>,
+    /// Identities to which the admin was the last to assign a policy.
     identities: Vec<assignments::Assignment>,
 }
 
 impl Grants {
+    /// Lists the grants of the admin with the identity `admin`.
     async fn made_by(admin: &str, client: &Client) -> Result<Self, ClientError> {
         let mut policies = policies::all(client).await?;
         policies.retain(|policy| policy.created_by == admin);
@@ -183,6 +191,8 @@ pub(super) async fn revoke(
     json: bool,
 ) -> Result<(), Failure> {
     let context = format!("failed to end the access of admin {}: ", quote(name));
+    // A policy may have the same name as the admin. This command leaves it in place, and warns of
+    // it below.
     let has_policy = existing_policy(client, name)
         .await
         .or_report("whether a policy has the same name")
@@ -206,6 +216,7 @@ pub(super) async fn revoke(
         .delete_identity(identity)
         .await
         .or_failure(&context)?;
+    // Warn of cluster members that have not confirmed the revocation yet.
     let unconfirmed = unconfirmed::warn_of_members(client).await;
 
     let grants = match grants_before_revocation {

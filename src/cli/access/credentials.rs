@@ -7,6 +7,9 @@
 //!
 //! Functions that write files return their *changes*: one sentence for each, for the report of
 //! `kes access grant`. [`warn_of`] also prints a change as a warning.
+//!
+//! The variables are in `env` for a shell, and in `service.env` for a service. The *default key* is
+//! the key with which MinIO encrypts its own settings.
 
 use std::path::{Path, PathBuf};
 
@@ -59,7 +62,8 @@ pub(super) struct Credentials {
     pub(super) variables: VariableFiles,
     /// The sidecar that the application gets or keeps, if any.
     pub(super) sidecar: Option<Sidecar>,
-    /// Path of the directory on the application's hosts, or `None` if it is not copied.
+    /// Path of the directory on the application's hosts, from `--service-dir`. `None` if the
+    /// application uses the directory where it is.
     service_directory: Option<String>,
     /// URLs at which the application reaches the servers. Empty if it uses those of the admin.
     endpoints: Vec<String>,
@@ -73,8 +77,8 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// Reads the API key in `directory`, or generates one if the directory is missing or empty.
-    /// Writes nothing.
+    /// Reads the API key in the directory `path`, or generates one if the directory is missing or
+    /// empty. Writes nothing.
     pub(super) fn read_or_generate(path: &Path, args: &GrantArgs) -> Result<Self, Failure> {
         let (directory, directory_text) = absolute_directory(path)?;
         let is_new = !files::has_entries(&directory)?;
@@ -107,13 +111,16 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// Returns whether `service.env` would get paths that only Windows understands.
+    /// Returns whether `service.env` would get paths that only Windows understands: this command
+    /// runs on Windows, and no `--service-dir` replaces the local path.
     fn has_windows_paths(&self) -> bool {
         !system::IS_UNIX && self.service_directory.is_none()
     }
 
     /// Refuses to write paths of Windows for a service that is known to run on Linux.
     fn check_service_paths(&self) -> Result<(), Failure> {
+        // A sidecar, or a Unix path in the existing `service.env`, shows that the service is on
+        // Linux.
         let ca_file = self.variables.service.ca_file();
         let is_on_linux =
             self.sidecar.is_some() || ca_file.is_some_and(|path| path.starts_with('/'));
@@ -144,7 +151,9 @@ impl Credentials {
             }
         };
 
-        // Ignore the error: the user may have deleted a leaked API key.
+        // The first identity is needed to recognize its AWS credentials among the inherited
+        // variables. Ignore the error: the user may have deleted a leaked API key. The AWS
+        // credentials of any identity are then dropped.
         let former_identity = read_api_key(&first_directory.join(API_KEY_FILE))
             .ok()
             .map(|key| key.identity());
@@ -198,7 +207,7 @@ impl Credentials {
         if let Some(sidecar) = &self.sidecar {
             changes.extend(self.write_sidecar(sidecar, &file)?);
             // Point the application's variables at the sidecar alone. If MinIO also knew the
-            // servers, one error would make it avoid the sidecar.
+            // servers, it would stop using the sidecar after one failed request to it.
             file.servers = &sidecar_urls;
             file.ca_file = Some(sidecar::CERTIFICATE_FILE);
         }
@@ -283,6 +292,8 @@ impl Credentials {
         let shell_file = &self.variables.shell;
         let old_servers = match self.sidecar.as_ref().and_then(Sidecar::old_servers) {
             Some(sidecar_servers) => sidecar_servers,
+            // There is nothing to compare with: `env` is missing, or may name only the sidecar that
+            // is being removed.
             None if shell_file.is_empty() || args.no_sidecar => return Vec::new(),
             None => {
                 let (generated, _appended) = shell_file.split();
@@ -313,7 +324,7 @@ impl Credentials {
     }
 
     /// Writes the files of a sidecar, and returns the changes. `direct` has the servers that the
-    /// application would use without the sidecar.
+    /// application would use without the sidecar, and to which the sidecar therefore forwards.
     fn write_sidecar(
         &self,
         sidecar: &Sidecar,
@@ -373,6 +384,7 @@ impl Credentials {
         warn_of_overrides(&new.shell, &file);
         new.write(&self.directory)?;
 
+        // There were no former files with which the new ones could be compared.
         if self.is_new && self.inherited_from.is_none() {
             return Ok(Vec::new());
         }
@@ -382,6 +394,7 @@ impl Credentials {
 
 /// Parses the value of `--service-dir`.
 pub(super) fn parse_service_directory(text: &str) -> Result<String, &'static str> {
+    // `shell_word` changes a text only if it has characters that need quotes.
     if text.starts_with('/') && shell_word(text) == text {
         Ok(text.to_owned())
     } else {
@@ -406,7 +419,8 @@ fn service_directory(
     }
 }
 
-/// Returns the URLs of `--endpoints` in `args`, or else in the `service` file of `directory`.
+/// Returns the URLs of `--endpoints` in `args`, or else in the `service` file of `directory`. The
+/// list is empty if neither has any.
 fn endpoints(
     directory: &Path,
     service: &WrittenEnvironment,

@@ -1,8 +1,9 @@
 //! Finds and protects the default keys of object stores.
 //!
 //! MinIO encrypts its configuration with its default key. If it can't decrypt that at its start, it
-//! ignores `MINIO_KMS_AUTO_ENCRYPTION`. The servers don't know which keys these are, so their names
-//! are recorded in the policies, or else guessed from the key patterns.
+//! ignores `MINIO_KMS_AUTO_ENCRYPTION`, and may store new objects unencrypted. The key servers
+//! don't know which keys are default keys. `kes access grant` therefore records the name in a rule
+//! of the store's policy. Without such a rule, the name is guessed from the policy's key patterns.
 //!
 //! In this file, a *store* is an object store, represented by its policy. A key is *protected* if
 //! the server refuses to remove it. A *gap* is the reason why a check is incomplete, such as a
@@ -62,8 +63,9 @@ impl DefaultKeys {
     pub(crate) async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
         let mut keys = Self::read_store_policies(client, SEARCH_TIMEOUT).await;
 
-        // Only its protection shows that a key is a former default key. Look that up for the keys
-        // that are no current default key, but with which a store may decrypt.
+        // No policy records a former default key. But a grant protects the default key that it
+        // replaces, so a protected key with which a store may decrypt may be one. Look up the
+        // protection of such keys, unless they are known as current default keys.
         let possibly_former = names
             .iter()
             .map(AsRef::as_ref)
@@ -92,7 +94,8 @@ impl DefaultKeys {
     }
 
     /// Adds the keys `names` to `protections`, which keeps them if this call fails or is cancelled.
-    /// A key that can't be described doesn't end the lookup, unless the server fails.
+    /// Skips a key that the user may not describe, or whose request is refused, and returns that
+    /// gap at the end. Any other error ends the lookup at once.
     async fn look_up(&mut self, client: &Client, names: BTreeSet<String>) -> Result<(), Unchecked> {
         let check_right = |name: &String| self.stores.rights.require(routes::KEY_DESCRIBE, name);
         let mut gap = names.iter().find_map(|name| check_right(name).err());
@@ -123,8 +126,9 @@ impl DefaultKeys {
     }
 
     /// Prints a warning if an object store needs the key `name`, or says that this is unknown.
-    /// Returns whether the user should confirm the key's withdrawal: if a store needs it, or if the
-    /// check was not finished.
+    /// Returns whether the user should confirm before the key is made unusable: if a store needs
+    /// it, or if the check has failed or timed out. A check that this user or server can never run
+    /// needs no confirmation.
     pub(crate) fn warn_if_needed(&self, name: &str) -> bool {
         if let Some(DependentStore { name: store, verb }) =
             self.current_store(name).or_else(|| self.former_store(name))
@@ -143,7 +147,9 @@ impl DefaultKeys {
         let Some(gap) = self.gap_for(name) else {
             return false;
         };
-        if !self.has_reported_gap.replace(true) {
+        // A command may check many keys, but reports a gap only once.
+        let was_reported = self.has_reported_gap.replace(true);
+        if !was_reported {
             gap.report("whether this affects the default key of an object store");
         }
         gap.is_unfinished()
@@ -259,8 +265,9 @@ fn candidates(policy: &PolicyResponse) -> Vec<String> {
     }
 }
 
-/// Returns the default key that `policy` records or, as the preset, implies. Returns `None` if it
-/// could be several keys, or if the policy is not known to be that of an object store.
+/// Returns the default key that `policy` records, or else the one that follows from its only key
+/// pattern. Returns `None` if it could be several keys, or if the policy is not known to be that of
+/// an object store.
 pub(super) fn of_policy(policy: &PolicyResponse) -> Option<String> {
     let is_object_store = recorded_default_key(&policy.allow).is_some()
         || Preset::of(policy) == Some(Preset::ObjectStore);
@@ -292,6 +299,8 @@ pub(super) async fn record(
         print_labeled_error("WARNING:", &warning);
     }
 
+    // Write nothing if the policy records this key already. A key that the user has not named also
+    // yields to another recorded key, and needs no record if it is the only guess.
     let guesses = candidates(&policy);
     let is_known = recorded.is_some() || guesses == [key];
     if recorded == Some(key) || (is_known && !is_given) {
@@ -304,8 +313,8 @@ pub(super) async fn record(
         ));
         Ok(None)
     };
-    // Leave a custom policy alone. Also leave one with inactive KV rules, because writing it would
-    // activate them.
+    // Leave a custom policy alone. Also leave one with inactive rules for KV secrets: those grant
+    // nothing now, but writing the policy would activate them.
     if Preset::of(&policy) != Some(Preset::ObjectStore) || policy.kv_rules_inactive {
         return skip_with_note("the policy is a custom one");
     }
@@ -316,8 +325,8 @@ pub(super) async fn record(
     };
     match client.write_policy(store, &rules).await {
         Ok(()) => Ok(Some(format!("recorded the default key {key}"))),
-        // The policy can't be changed. That is harmless if the key is among the guessed ones,
-        // because 'kes key rm' warns of all of those.
+        // This user can't change the policy through the API. That is harmless if the key is among
+        // the guessed ones, because 'kes key rm' warns of all of those.
         Err(
             ClientError::NotClustered
             | ClientError::Api {
@@ -371,6 +380,8 @@ pub(super) async fn protect_former(
     former: &str,
     new: &str,
 ) -> Result<Option<String>, Failure> {
+    // `Ok(true)` means that this call has protected the key, and `Ok(false)` that it was protected
+    // before.
     let newly_protected = match client.describe_key_with_versions(former).await {
         Ok(key) if key.deletion_protected => Ok(false),
         Ok(_) => forbid_removal(client, former).await.map(|()| true),
@@ -413,9 +424,11 @@ async fn forbid_removal(client: &Client, name: &str) -> Result<(), ClientError> 
     client.edit_key(name, &edit).await
 }
 
-/// Protects the key `name` against removal, and makes it essential if a node decrypts without a
-/// quorum. Such a node also encrypts with an essential key, which MinIO needs in order to start.
-/// Returns what has changed.
+/// Protects the key `name` against removal, and returns what has changed.
+///
+/// If a node is configured to decrypt without a quorum, this also marks the key as *essential*.
+/// Without a quorum, such a node encrypts only with essential keys, and MinIO must encrypt with its
+/// default key in order to start.
 pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, Failure> {
     let context = format!("failed to protect the default key {}: ", quote(name));
     let key = match client.describe_key_with_versions(name).await {
@@ -439,6 +452,7 @@ pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, 
         "the key {} is protected, but may not be essential: ",
         quote(name)
     );
+    // The survey has the report of the responding server, and of each member that it has reached.
     let survey = client.survey_any().await.or_failure(&context)?;
     let lacks_mark = survey
         .members

@@ -1,5 +1,9 @@
 //! `kes access ls`: lists every policy as an application, with the identities and login roles that
 //! have it.
+//!
+//! A *login role* is an entry of the setting `transit.login`, which gives a policy to the clients
+//! that log in with it. A *preset* is a template of rules, and a policy that matches no preset is
+//! *custom*.
 
 use std::collections::BTreeMap;
 
@@ -36,6 +40,7 @@ struct Application {
 pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     Arguments::new("kes access ls", &args.rest).finish()?;
     let client = connect::connect(&args.connection)?.client;
+    // With '--key' or '--kv', list only the clients that can use that key or KV secret.
     if let Some(target) = args.key.as_ref().or(args.kv.as_ref()) {
         return users::run(&client, target.clone(), args.json).await;
     }
@@ -107,6 +112,7 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
         if preset.is_some() {
             application.keys = keys_of(&policy).into_iter().map(str::to_owned).collect();
         }
+        // Inactive rules for KV secrets are listed in the policy, but grant nothing.
         if preset.is_some() && !policy.kv_rules_inactive {
             application.kv = patterns_of(&policy)
                 .into_iter()
@@ -121,6 +127,7 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
         }
     }
 
+    // The empty prefix selects all login roles and named admins.
     let list = client.roles_and_admins("").await?;
     for (policy, roles) in list.login_roles {
         applications.entry(policy).or_default().login_roles = roles;

@@ -2,6 +2,10 @@
 //!
 //! The server has no state for applications. An application is a policy of the same name, and the
 //! identities that have it.
+//!
+//! A *preset* is a template for the rules of a policy. A *login role* is an entry of the setting
+//! `transit.login`, which gives a policy to the clients that log in with it. A *named admin* is a
+//! further admin, who has no policy. `kes access` manages named admins too.
 
 pub(crate) mod admins;
 pub(crate) mod args;
@@ -62,7 +66,8 @@ fn application<'a>(arguments: &mut Arguments<'a>) -> Result<&'a str, Failure> {
     Ok(name)
 }
 
-/// Returns the server's login roles that name the policy `name`. Reports it if they can't be read.
+/// Returns the server's login roles that name the policy `name`. If they can't be read, tells the
+/// user so, and returns an empty list.
 async fn login_roles_of(client: &Client, name: &str) -> Vec<String> {
     let list = client.roles_and_admins(name).await;
     list.or_report("whether login roles name this policy")
@@ -86,7 +91,8 @@ fn note_how_to_grant_again(policy: &PolicyResponse) {
         return;
     };
 
-    // Inactive KV rules have given no access, and a grant with '--kv' would activate them.
+    // Inactive rules for KV secrets are listed in the policy, but grant nothing. Leave them out,
+    // because a grant with '--kv' would give access that the application didn't have.
     let kv = if policy.kv_rules_inactive {
         Vec::new()
     } else {
@@ -127,6 +133,8 @@ async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
     };
 
     let question = "whether a policy of the configuration file still serves the application";
+    // The outer `None` means that the lookup has failed, and the inner one that the server doesn't
+    // know the identity. An empty policy name is that of the configured admin.
     if let Some(Some((identity, policy))) = lookup.await.or_report(question)
         && !policy.is_empty()
         && policy != name
@@ -165,8 +173,9 @@ async fn delete_policy(
     };
 
     match deletion {
-        // If the client has retried the request, an earlier attempt whose result is unknown may
-        // have deleted the policy.
+        // The policy doesn't exist now. If the client has retried the request, an earlier attempt
+        // whose result is unknown may have deleted it. It then counts as having existed, unless it
+        // was already missing before.
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {
             Ok(error.is_result_unknown() && !was_missing)
         }
@@ -209,6 +218,8 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     }
 
     let key_file = usual_directory(name).join(API_KEY_FILE);
+    // If the policy existed, check even without a key file, so that the user learns that the check
+    // was not possible.
     if existed || key_file.exists() {
         warn_if_still_served(&client, name, &key_file).await;
     }

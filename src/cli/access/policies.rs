@@ -49,6 +49,7 @@ impl Policies {
         Ok(policies)
     }
 
+    /// Queries the user's `rights`, lists all policies, and reads those that the user may read.
     async fn add_readable(&mut self, client: &Client) -> Result<(), Unchecked> {
         self.rights = Rights::of(client).await?;
         self.rights.require(routes::POLICY_LIST, "*")?;
@@ -57,6 +58,8 @@ impl Policies {
         Ok(self.add_named(client, names).await?)
     }
 
+    /// Adds those of the policies `names` that the user may read to `found`, and sets `gap` if the
+    /// user may not read all of them. `rights` must have been queried before.
     async fn add_named(
         &mut self,
         client: &Client,
@@ -77,7 +80,8 @@ pub(super) async fn all(client: &Client) -> Result<Vec<PolicyResponse>, ClientEr
     Ok(policies)
 }
 
-/// Returns the rules of `policy` as the server applies them.
+/// Returns the rules of `policy` as the server applies them. If its rules for KV secrets are marked
+/// as inactive, they grant nothing.
 pub(super) fn rules_of(policy: &PolicyResponse) -> Policy {
     let rules = Policy::new(policy.allow.0.clone(), policy.deny.0.clone());
     if policy.kv_rules_inactive {

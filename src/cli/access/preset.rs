@@ -3,6 +3,10 @@
 //! A *preset* is a template of rules, which patterns of key names and of KV secrets complete. The
 //! server stores only the resulting rules, so this module also derives the preset and the patterns
 //! from a policy. A policy whose rules equal those of no preset is *custom*.
+//!
+//! "Secrets" are always KV secrets here. The *default key* is the key with which MinIO encrypts its
+//! own settings. A *sidecar* is a key server on the application's own host, which forwards its
+//! requests to the cluster.
 
 use std::str::FromStr;
 
@@ -28,7 +32,8 @@ pub(crate) enum Preset {
     Encrypt,
     /// MinIO or one of its forks, which also creates its keys.
     ObjectStore,
-    /// RustFS in its transit mode. It reads every key that it can list, so it lists only its own.
+    /// RustFS, an object store that uses the Vault transit API. It reads every key that it can
+    /// list, so it may list only its own keys.
     RustFs,
     /// Signs and verifies with existing keys, and reads their public keys.
     Sign,
@@ -116,6 +121,7 @@ impl Preset {
             .into_iter()
             .min_by_key(|(_, rules)| rules.symmetric_difference(&policy.allow.0).count());
         match closest {
+            // `None` can't occur, because there are always candidates.
             None | Some((Self::Encrypt, _)) => Ok(Self::Encrypt),
             Some((preset, rules)) if rules.is_subset(&policy.allow.0) => Ok(preset),
             Some(_) => Err("the policy has the rules of no preset; choose one with '--preset'"),
@@ -200,8 +206,11 @@ pub(super) fn may_be_of_minio(policy: &PolicyResponse) -> bool {
     has_data_keys && has_route_of_minio && !rules.has_secret_rules()
 }
 
-/// Returns the patterns of the keys with which `policy` may generate data keys or, if there are
-/// none, sign or rotate.
+/// Returns the key patterns of `policy`, as `--keys` would give them.
+///
+/// Each preset with keys allows one of three routes for exactly these patterns: `generate`
+/// (`encrypt` and `object-store`), `sign` (`sign`) or `rotate` (`rustfs`). The patterns come from
+/// the first of these routes that has rules.
 pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
     let keys_for = |operation| {
         policy
@@ -220,6 +229,7 @@ pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
         .unwrap_or_default()
 }
 
+/// Returns whether `pattern` is a key name, or the start of one followed by `*`.
 fn is_valid_pattern(pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
         // Validate a prefix by completing it to a name with an arbitrary letter, because a prefix
@@ -245,7 +255,8 @@ pub(super) fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
     }
 }
 
-/// Returns the name of an object store's default key, which matches `pattern`.
+/// Derives the name of an object store's default key from a key `pattern`, so that the name matches
+/// the pattern: `minio*` and `minio-*` both yield `minio-default`.
 pub(super) fn default_key(pattern: &str) -> String {
     match pattern.strip_suffix('*') {
         None => pattern.to_owned(),

@@ -1,9 +1,12 @@
-//! The files of a sidecar: an edge server on an application's host, with the application's
-//! identity. It forwards the application's requests to the nodes of the cluster.
+//! The files of a sidecar: a key server on an application's host, which is no cluster member. It
+//! forwards the application's requests to the nodes of the cluster, with the application's
+//! identity.
 //!
 //! The sidecar's configuration has two parts. Each `kes access grant` generates the first part
 //! again from `sidecar.template`, and takes over only the address and the mounts of the transit
 //! API. The second part, after [`LAST_LINE`], belongs to the user and is kept as it is.
+//!
+//! A *mount* is a path under which a server offers Vault's transit API.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -85,6 +88,7 @@ impl Sidecar {
         let mut address = old_address.unwrap_or(DEFAULT_ADDRESS);
         address.set_port(args.sidecar_port.unwrap_or(address.port()));
 
+        // Keep the mounts of the existing configuration, in addition to the default one.
         let mut mounts = BTreeSet::from([DEFAULT_MOUNT.to_owned()]);
         let (generated, _appended) = split(&old_config);
         let settings = edit::values(generated).unwrap_or_default();
@@ -113,11 +117,13 @@ impl Sidecar {
         }
     }
 
+    /// Returns the URL at which the application reaches the sidecar.
     pub(super) fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.address.port())
     }
 
-    /// Returns whether a running sidecar can apply the new configuration without a restart.
+    /// Returns whether a running sidecar can apply the new configuration without a restart, which
+    /// is the case if its address stays the same.
     pub(super) fn can_reload(&self) -> bool {
         address_in(&self.old_config) == Some(self.address)
     }
@@ -137,6 +143,8 @@ impl Sidecar {
     /// would connect without a sidecar.
     pub(super) fn config(&self, identity: &Identity, direct: &EnvironmentFile<'_>) -> SecretString {
         let (_, appended) = split(&self.old_config);
+        // Generate a section `transit` only for a Vault client, and only if the user has not
+        // appended one.
         let has_transit = appended.lines().any(|line| line.starts_with("transit:"));
         let is_vault_client = direct.sets.contains(&VariableSet::Vault);
         let transit = if has_transit || !is_vault_client {
@@ -182,6 +190,7 @@ impl Sidecar {
                 .rsplit_once(':')
                 .and_then(|(host, _)| supported_ip(host))
                 .is_some(),
+            // A grant writes exactly one identity, so the user must have added any further one.
             IDENTITIES => identity_count == 1,
             "keystore.kes.endpoint" | "keystore.kes.tls.ca" | "transit.enabled" => true,
             "transit.mount" => value == DEFAULT_MOUNT,
@@ -202,7 +211,9 @@ impl Sidecar {
     }
 }
 
-/// Returns the generated part of `config`, and what the user has appended.
+/// Returns the generated part of `config`, and what the user has appended. The second part starts
+/// with the newline that ends [`LAST_LINE`], so it is a single newline if nothing was appended. If
+/// no boundary is found, the whole text counts as generated.
 fn split(config: &SecretString) -> (&str, &str) {
     let text = config.expose();
     text.split_once(LAST_LINE)
@@ -234,8 +245,9 @@ fn setting(config: &SecretString, section: &[&str], name: &str) -> Option<String
         .find_map(|(key, value)| (key == name).then_some(value))
 }
 
-/// Returns the address in `config`, or `None` if it has no port. An address on which 127.0.0.1
-/// would not reach the sidecar is replaced.
+/// Returns the address in `config`, or `None` if it is missing or has no valid port. The
+/// application connects to 127.0.0.1, so a host at which it would not reach the sidecar is replaced
+/// with 127.0.0.1.
 fn address_in(config: &SecretString) -> Option<SocketAddr> {
     let address = setting(config, &[], "address")?;
     let (host, port) = address.rsplit_once(':')?;
@@ -303,7 +315,7 @@ pub(super) fn allow_health_check(rules: &mut WritePolicyRequest) -> Result<(), &
 }
 
 /// Returns what the user has to do with `directory`. `is_further_identity` says whether the
-/// application may already run with another one.
+/// application may already run with another identity.
 pub(super) fn next_steps(directory: &str, is_further_identity: bool) -> String {
     let mut text = format!(
         "\nRun the sidecar on each of the application's hosts:\n\n    kes sidecar {}\n",
@@ -317,7 +329,8 @@ pub(super) fn next_steps(directory: &str, is_further_identity: bool) -> String {
     text
 }
 
-/// Creates the sidecar's private key and certificate, unless both exist. Returns whether it did.
+/// Creates the sidecar's private key and certificate, and returns true. If both exist, only warns
+/// if the certificate expires soon, and returns false.
 pub(super) fn create_certificate(directory: &Path) -> Result<bool, Failure> {
     let key_path = directory.join(KEY_FILE);
     let certificate_path = directory.join(CERTIFICATE_FILE);
@@ -335,6 +348,7 @@ pub(super) fn create_certificate(directory: &Path) -> Result<bool, Failure> {
         (&*certificate_path, certificate.as_bytes()),
         (&*key_path, key.expose().as_bytes()),
     ];
+    // Replace both files, because one of them may be left without the other.
     files::write_all_private(&contents, true)?;
     Ok(true)
 }

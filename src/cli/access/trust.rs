@@ -6,6 +6,10 @@
 //!
 //! An *own authority* is a certificate authority that this program has created. It is *retired*
 //! once every server that responds presents a certificate of a later authority.
+//!
+//! The *user* is the admin who runs the command. `own_file` and `own_urls` are the trusted
+//! certificates and the servers with which the user connects. A *chain* is the list of certificates
+//! that a server presents.
 
 use std::path::{Path, PathBuf};
 
@@ -58,6 +62,7 @@ impl Servers {
             }
         };
 
+        // If the user has named the servers with '--server', don't look for more current settings.
         let (file, urls) = match args.connection.server {
             None => choose_current_settings(own_file, urls, client).await,
             Some(_) => (own_file, urls),
@@ -65,6 +70,7 @@ impl Servers {
 
         // Copy only the certificates, because the file may also have a private key.
         let given = read_certificates(&file)?;
+        // Ignore the error: a new application has no certificates yet.
         let existing = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
         let certificates = merge(given, &existing, &urls, client).await;
 
@@ -101,6 +107,8 @@ async fn choose_current_settings(
     own_urls: Vec<String>,
     client: &Client,
 ) -> (PathBuf, Vec<String>) {
+    // The user's settings come from a grant if `own_file` lies beside an `env` that names the same
+    // servers.
     let environment = own_file
         .parent()
         .and_then(|directory| WrittenEnvironment::read(&directory.join(SHELL_FILE)).ok());
@@ -121,7 +129,7 @@ async fn choose_current_settings(
     (file, urls)
 }
 
-/// Warns if `urls` name several members, but not all voters.
+/// Warns if `urls` name several servers, but not all voting members of the cluster.
 async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
     if urls.len() < 2 {
         return;
@@ -152,8 +160,11 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
     }
 }
 
-/// Returns the trusted file and the servers of `kes-cluster`, if that directory fits the running
-/// nodes, and lacks no authority of `own_file` that they may still use.
+/// Returns the file of trusted certificates and the servers of the directory `kes-cluster`.
+///
+/// Returns `None` if the directory can't be read, shares no server with `own_urls`, or has
+/// certificates that don't verify a running server. Also returns `None` if it lacks an authority of
+/// `own_file` that a server may still use.
 fn settings_of_cluster_directory(
     own_file: &Path,
     own_urls: &[String],
@@ -180,22 +191,25 @@ fn settings_of_cluster_directory(
     fits.then_some((file, urls))
 }
 
-/// Returns the certificates that the application will trust: the `given` ones without retired
-/// authorities, plus the `existing` authorities that a node may still use.
+/// Returns the certificates that the application will trust. `given` are those of the user, and
+/// `existing` those that the application has so far.
+///
+/// The result is `given` without the retired authorities that would be new to the application, plus
+/// the `existing` authorities that a node may still use.
 async fn merge(
     mut given: Vec<Certificate>,
     existing: &[Certificate],
     urls: &[String],
     client: &Client,
 ) -> Vec<Certificate> {
-    let only_in = |one: &[Certificate], other: &[Certificate]| {
+    let own_authorities_only_in = |one: &[Certificate], other: &[Certificate]| {
         one.iter()
             .filter(|der| is_own_authority(der) && !other.contains(der))
             .cloned()
             .collect::<Vec<_>>()
     };
-    let lost_authorities = only_in(existing, &given);
-    let added_authorities = only_in(&given, existing);
+    let lost_authorities = own_authorities_only_in(existing, &given);
+    let added_authorities = own_authorities_only_in(&given, existing);
     // Query the servers only if an authority may have to be kept or left out. A single certificate
     // is never left out.
     let may_leave_out = !added_authorities.is_empty() && given.len() > 1;
@@ -252,7 +266,8 @@ async fn merge(
     given
 }
 
-/// Returns the chains of the servers that respond. Blocks.
+/// Connects to the servers at `urls`, and returns the chains of those that respond. Blocks the
+/// thread.
 fn chains_of(urls: &[String]) -> Vec<Vec<Certificate>> {
     let servers = urls
         .iter()

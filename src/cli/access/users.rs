@@ -5,6 +5,10 @@
 //!
 //! A key is *reserved* if the secrets of AWS KMS clients are derived from it. Only the configured
 //! admin may use such a key, whatever the policies allow.
+//!
+//! A *secret* as a target is a KV secret. A *survey* has the reports of one node and of the members
+//! that it reaches, including their settings. A policy's rules for KV secrets are *inactive* if
+//! they are listed, but grant nothing until an admin writes the policy again.
 
 use futures_util::future::select_ok;
 use keswick_access::authz::policy::Policy;
@@ -116,9 +120,11 @@ impl Target {
 fn key_routes() -> Vec<&'static str> {
     let mut paths = kes_routes()
         .iter()
+        // Skip a route that policies see under the path of another route.
         .filter(|route| route.path == route.policy_path)
         .map(|route| route.path)
         .filter(|path| path.starts_with(routes::KEY_PREFIX))
+        // These two routes list keys, instead of naming one.
         .filter(|path| ![routes::KEY_LIST, routes::KEY_DELETED].contains(path))
         .collect::<Vec<_>>();
     paths.sort_unstable();
@@ -170,6 +176,8 @@ async fn resolve_alias(server: &Client, target: Target) -> Result<Target, Failur
 }
 
 impl Report {
+    /// Builds the report from what `server` reveals to the user. `list` has the server's policy
+    /// names, login roles and named admins.
     async fn new(
         server: &Client,
         target: Target,
@@ -177,6 +185,7 @@ impl Report {
     ) -> Result<Self, ClientError> {
         let mut report = Self {
             target,
+            // `server` has exactly one endpoint. `add_nodes` replaces it with the node's name.
             node: server.endpoints().concat(),
             users: Vec::new(),
             complete: true,
@@ -240,15 +249,19 @@ impl Report {
 
         let mut is_reserved = is_clients_key(node, name);
         let right = rights.require(routes::KEY_DESCRIBE, name);
+        // Unless the settings show that the key is reserved, find that out from its description. If
+        // the user may not describe the key, `value_or_note_gap` notes a gap instead.
         if !is_reserved && self.value_or_note_gap(right, QUESTION).is_some() {
             match server.describe_key_with_versions(name).await {
                 Ok(key) => {
+                    // This special creator name marks a reserved key.
                     is_reserved = key.created_by == CLIENTS_KEY_CREATOR;
                     if !key.state.is_enabled() {
                         self.notes.push(format!("the key is {}", key.state.name()));
                     }
                 }
-                // The rules allow this request, so the key is one that no rule can grant.
+                // The user's rules allow this request, so the server can only have denied it
+                // because the key is reserved.
                 Err(error) if error.status() == Some(403) => is_reserved = true,
                 Err(error) if error.is_api(404, KEY_NOT_FOUND) => self.notes.push(format!(
                     "there is no key {} now, and only a name with '{ALIAS_PREFIX}' is looked up \
@@ -266,6 +279,7 @@ impl Report {
         is_reserved
     }
 
+    /// Adds the configured admin and, unless the key is reserved, the named admins.
     fn add_admins(&mut self, list: &PolicyList, is_reserved: bool) {
         let operations = self.target.operations();
         let mut names = vec![ADMIN_POLICY.to_owned()];
@@ -282,6 +296,9 @@ impl Report {
         }));
     }
 
+    /// Adds the policies that allow an operation on the target. Also notes the policies whose
+    /// inactive KV rules would allow more, and those that can give access by changing policies.
+    /// `ignores_case` says whether the keystore ignores the case of key names.
     fn add_policies(&mut self, policies: &Policies, list: &PolicyList, ignores_case: bool) {
         let all_operations = self.target.operations();
         let allowed_by = |rules: &Policy| {
@@ -341,6 +358,7 @@ impl Report {
         }
     }
 
+    /// Adds each identity to the admin or policy to which it is assigned, if that is in the report.
     fn add_identities(&mut self, assignments: Vec<Assignment>) {
         for Assignment {
             identity,
@@ -360,6 +378,7 @@ impl Report {
     /// Names the node, and notes where the result may be different.
     fn add_nodes(&mut self, survey: &Survey) {
         let node = &survey.server;
+        // Only a cluster member has a name.
         if node.name.is_empty() {
             let note = "other servers with the same keys, such as a central one, have own policies";
             self.notes.push(note.to_owned());
@@ -392,6 +411,7 @@ impl Report {
             &differing_nodes,
         );
 
+        // Note it if the secret's path looks mistaken, given the KV mounts of the node.
         if let Target::Kv(path) = &self.target {
             let setting = node.settings.get("transit.kv_mount");
             let mounts = setting
@@ -419,6 +439,7 @@ impl Report {
                 user.operations.join(",")
             };
             let mut clients = [&user.identities[..], &user.login_roles].concat();
+            // A policy without clients still gets a row.
             if clients.is_empty() {
                 clients.push(String::new());
             }
@@ -453,6 +474,7 @@ async fn assignments(server: &Client, rights: &Rights) -> Result<Vec<Assignment>
 /// Returns whether `name` is the `aws_kms.clients_key` of `node`, or the default of that setting if
 /// it is unknown.
 fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
+    // Older releases omit the field `clients_key`, so fall back to the list of settings.
     let reported = node.and_then(|node| {
         if node.clients_key.is_empty() {
             node.settings.get("aws_kms.clients_key")
@@ -464,9 +486,10 @@ fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
     key == name || (node.is_some_and(|node| node.ignores_case) && key.eq_ignore_ascii_case(name))
 }
 
-/// Returns whether `rules` allow writing or assigning at least one policy. Tests the name `*`,
-/// which stands for any policy, and the name in each rule for these routes, which a `deny` rule may
-/// override.
+/// Returns whether `rules` allow writing or assigning at least one policy.
+///
+/// The name `*` finds rules that cover every policy. For narrower rules, each `allow` rule of these
+/// routes is tested as if it were a path, because a `deny` rule may override it.
 fn changes_policies(rules: &Policy) -> bool {
     [routes::POLICY_WRITE, routes::POLICY_ASSIGN]
         .into_iter()

@@ -49,7 +49,8 @@ const AWS_VARIABLES: [&str; 2] = [AWS_KEY_ID, "AWS_SECRET_ACCESS_KEY"];
 pub(super) struct Settings<'a> {
     pub(super) file: EnvironmentFile<'a>,
     pub(super) api_key: &'a ApiKey,
-    /// Whether the default key also replaces one that `env` computes.
+    /// Whether the user has given `--default-key`. Only then is a line of `env` replaced in which
+    /// the user computes MinIO's default key.
     pub(super) is_default_key_given: bool,
     /// Value of `--service-dir`, if this or an earlier command has given it.
     pub(super) service_directory: Option<&'a str>,
@@ -82,6 +83,7 @@ impl VariableFiles {
     /// Drops the AWS credentials from each file that has those of the `former` identity, or of any
     /// identity if that one is unknown. Returns the names of these files.
     pub(super) fn drop_aws_credentials(&mut self, former: Option<&Identity>) -> Vec<&'static str> {
+        // The AWS access key ID of a client is its identity, which is the hash of its public key.
         let is_former = |word: &str| {
             let identity = Identity::from_user_input(word);
             former.map_or(identity.is_key_hash(), |former| *former == identity)
@@ -107,7 +109,7 @@ impl VariableFiles {
         changed_files
     }
 
-    /// Replaces the files in `directory`.
+    /// Replaces the files in `directory`. A file whose text is empty is removed.
     pub(super) fn write(&self, directory: &Path) -> Result<(), FileError> {
         for (name, file) in self.by_name() {
             let path = directory.join(name);
@@ -158,6 +160,7 @@ impl VariableFiles {
         generated.extend(settings.file.variables().iter().map(|(name, _)| *name));
 
         let service = self.updated_service_file(settings, &generated);
+        // Only a client that may be MinIO has a default key, and needs `tenant.env`.
         let tenant = match settings.file.default_key {
             Some(_) => tenant_file(&service),
             None => WrittenEnvironment::default(),
@@ -191,8 +194,8 @@ impl VariableFiles {
         settings: &Settings<'_>,
         generated_names: &[&str],
     ) -> WrittenEnvironment {
-        let (start, appended) = self.shell.split();
-        let inserted_lines = start
+        let (generated, appended) = self.shell.split();
+        let inserted_lines = generated
             .0
             .expose()
             .lines()
@@ -206,7 +209,8 @@ impl VariableFiles {
         let default_key = settings.file.default_key;
         let keeps_default_key = match appended.default_key() {
             Some(key) => Some(key) == default_key,
-            // The line may compute the key. Only '--default-key' replaces such a line.
+            // There is no literal key, but the user may have written a line that computes one. Only
+            // '--default-key' replaces such a line.
             None => default_key.is_some() && !settings.is_default_key_given,
         };
         if !keeps_default_key {
@@ -230,7 +234,8 @@ impl VariableFiles {
         generated_names: &[&str],
     ) -> WrittenEnvironment {
         let file = &settings.file;
-        // The service's system may differ from this one, and every system accepts slashes.
+        // Paths are joined with a slash below, because the service's system may differ from this
+        // one, and every system accepts slashes.
         let directory = settings.service_directory.unwrap_or(file.directory);
         let directory = directory.trim_end_matches('/');
         let to_word = |text: &str| SecretString::new(shell_word(text));
@@ -314,6 +319,7 @@ impl VariableFiles {
             names.contains(&line.name) && !copies_api_key
         };
 
+        // Every API key starts with `kes:v1:`.
         let has_credential =
             line.contains("kes:v1:") || Assignment::parse(line).is_some_and(is_credential);
         !has_credential
@@ -348,6 +354,7 @@ impl VariableFiles {
             }
 
             let change = format!("dropped from {file}: {}", dropped.join(", "));
+            // Warn only if a dropped variable was the user's own, and not generated.
             if dropped.iter().any(|name| !generated.contains(name)) {
                 changes.push(warn_of(&change, advice_for_dropped_variables(file)));
             } else if !dropped.is_empty() {
@@ -373,7 +380,8 @@ fn tenant_file(service: &WrittenEnvironment) -> WrittenEnvironment {
         .filter(|line| line.name.starts_with("MINIO_"))
         .flat_map(|line| ["export ", line.name, "=", line.rest, "\n"]);
 
-    // The file is appended to another one, which may not end with a newline.
+    // Start with a newline, because the user appends this file to another one, which may not end
+    // with a newline.
     join_lines(&["\n"].into_iter().chain(exports).collect::<Vec<_>>(), &[])
 }
 

@@ -12,8 +12,12 @@ use keswick_wire::audit_search::{AuditQuery, SeenMember};
 
 use super::searched_log::SearchedLog;
 
-/// Completes the gaps and notes of `logs`, and adds an entry for each former member of the period.
+/// Completes the gaps and notes of `logs`. Also adds an entry with a gap for each former member
+/// that may have served during the queried period. `has_matches` says whether any record has
+/// matched.
 pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches: bool) {
+    // Without '--since', the period starts with the oldest record that still exists. If nothing has
+    // matched, deleted files remain a gap, because the wanted records may have been in them.
     let since = match query.since {
         None if has_matches => accept_retention(logs, query.until),
         since => since,
@@ -57,11 +61,13 @@ fn accept_retention(logs: &mut [SearchedLog], until: Option<i64>) -> Option<i64>
 
 /// Returns the Unix time of the oldest record, or `None` without records.
 fn start_of(log: &SearchedLog) -> Option<i64> {
+    // The time is in UTC, but lacks the `Z`. Without records it is empty, and fails to parse.
     Some(Timestamp::parse_rfc3339(&format!("{}Z", log.covered.first))?.seconds)
 }
 
 /// Adds a gap to each log that is a copy of another one.
 fn report_copies(logs: &mut [SearchedLog]) {
+    // A copy has the same ID of its hash chain as the original. The ID is empty if it is unknown.
     let mut names = BTreeMap::new();
     for log in logs.iter_mut().filter(|log| !log.chain.is_empty()) {
         if let Some(other) = names.insert(log.chain.clone(), log.name.clone()) {
@@ -98,6 +104,8 @@ fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
         "knows the former members only from {}",
         Timestamp::from_seconds(history.since)
     );
+    // A history that was lost is a gap. One that merely began later than the audit log is only a
+    // note, because the log itself records the removals of members from that time.
     if history.was_lost {
         log.gaps.push(text);
     } else if start_of(log).is_some_and(|start| start + START_SECONDS < history.since) {
@@ -122,6 +130,8 @@ fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> 
             && history_members.values().all(|member| member.name != **name)
     });
 
+    // Keep only the members that were not searched, are no current members, and have not left
+    // before the period.
     history_members.retain(|id, member| {
         let is_listed =
             |log: &SearchedLog| log.server.node_id == **id || log.server.members.contains_key(*id);
@@ -138,17 +148,19 @@ fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> 
             &format!("was removed or replaced, and {detail}; search its directory"),
         )
     };
-    let history_members =
+    let logs_of_history_members =
         history_members
             .values()
             .map(|member| match member.until.map(Timestamp::from_seconds) {
                 Some(time) => missing_log(&member.name, &format!("may have served until {time}")),
                 None => missing_log(&member.name, "may still serve"),
             });
-    let removed_names = removed_names
+    let logs_of_removed_names = removed_names
         .iter()
         .map(|name| missing_log(name, "was a member during the period"));
-    history_members.chain(removed_names).collect()
+    logs_of_history_members
+        .chain(logs_of_removed_names)
+        .collect()
 }
 
 /// Returns the members in the histories of all servers, by their IDs.

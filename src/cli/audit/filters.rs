@@ -26,7 +26,8 @@ pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
 
 /// Parses `--client`: a policy, an identity, `(admin:NAME)` or `login:MOUNT:ROLE`.
 pub(super) fn parse_client(text: &str) -> Result<String, &'static str> {
-    // A value that ends with a colon is a prefix already, so a `*` after it changes nothing.
+    // A value that ends with a colon, such as `login:MOUNT:`, already matches all clients that
+    // start with it. A `*` after it changes nothing, so drop it.
     let text = text
         .strip_suffix('*')
         .filter(|start| start.ends_with(':'))
@@ -37,6 +38,7 @@ pub(super) fn parse_client(text: &str) -> Result<String, &'static str> {
         !text.is_empty() && !text.contains([',', '/', ' '])
     };
 
+    // `has_key_prefix` detects an API key or a similar credential, given instead of an identity.
     if !can_match || text.contains('*') || has_key_prefix(text) {
         return Err(
             "give the name of one policy, login:MOUNT:ROLE, or an identity as 'kes identity of' \
@@ -68,6 +70,7 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
         .chain(["auth", "hash", "random"])
         .collect::<BTreeSet<_>>();
 
+    // `has_operation(a, b)` is true if `b` is `a` or its leading segments.
     let is_selected = |operation: &str| {
         let wanted_is_prefix = has_operation(operation, wanted);
         let may_have_arguments = operation == "auth" || operation.contains('/');
@@ -86,6 +89,7 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
     Err(format!("use one of: {}", Vec::from_iter(names).join(", ")))
 }
 
+/// Parses `--outcome`.
 pub(super) fn parse_outcome(text: &str) -> Result<String, &'static str> {
     ["allowed", "denied", "failed", RESULT_UNKNOWN]
         .contains(&text)
@@ -93,6 +97,7 @@ pub(super) fn parse_outcome(text: &str) -> Result<String, &'static str> {
         .ok_or("use allowed, denied, failed or unknown")
 }
 
+/// Parses `--since` as a Unix time. A date means the start of that day in UTC.
 pub(super) fn parse_since(text: &str) -> Result<i64, &'static str> {
     let time = parse_time(text, "00:00:00")?;
     if time > Timestamp::now().seconds {
@@ -101,6 +106,7 @@ pub(super) fn parse_since(text: &str) -> Result<i64, &'static str> {
     Ok(time)
 }
 
+/// Parses `--until` as a Unix time. A date means the end of that day in UTC.
 pub(super) fn parse_until(text: &str) -> Result<i64, &'static str> {
     parse_time(text, "23:59:59")
 }
@@ -113,6 +119,7 @@ fn parse_time(text: &str, time_of_day: &str) -> Result<i64, &'static str> {
             .saturating_sub_unsigned(age.as_secs()));
     }
 
+    // Also accept a time without a zone, such as `2026-12-31 08:00:00`, with or without ` UTC`.
     let in_utc = text.trim_end_matches(" UTC").replace(' ', "T") + "Z";
     Timestamp::parse_rfc3339(text)
         .or_else(|| Timestamp::parse_rfc3339(&in_utc))

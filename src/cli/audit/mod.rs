@@ -47,13 +47,15 @@ fn show_key(args: &AuditKeyArgs) -> Result<(), Failure> {
     }
 }
 
-/// Returns whether `file` is a head file, key file or temporary file. The shell pattern
-/// `audit.jsonl.*` matches these too, but they are not logs.
+/// Returns whether `file` is a head file (which names a log's latest record), a signing key file or
+/// a temporary file. The shell pattern `audit.jsonl.*` matches these too, but they are not logs.
 fn is_auxiliary_file(file: &Path) -> bool {
     let extension = file.extension().and_then(OsStr::to_str);
     matches!(extension, Some("head" | "key" | "new"))
 }
 
+/// Runs `kes audit verify`. Prints the report, and fails if it has a *finding*: the first place at
+/// which the log is not intact.
 fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
     if args.files.is_empty() {
         return Err(Failure::usage("kes audit verify", "no file specified"));
@@ -135,12 +137,15 @@ fn describe(finding: &VerificationFailure) -> String {
     )
 }
 
+/// Output of `kes audit verify --json`.
 #[derive(Serialize)]
 struct JsonReport<'a> {
     ok: bool,
     records: u64,
     requests: u64,
+    /// Sequence number of the first record.
     first: Option<u64>,
+    /// Sequence number of the last record.
     last: Option<u64>,
     key: &'a str,
     notes: &'a [String],

@@ -34,6 +34,7 @@ const MERGED_KEYS: &str = "*";
 
 /// Tracks whether any record has matched, and which requested clients have appeared.
 struct Matches<'a> {
+    /// Whether no record has matched so far.
     is_empty: bool,
     /// The values of `--client` that no match has named.
     unseen_clients: Vec<&'a String>,
@@ -51,6 +52,7 @@ impl Matches<'_> {
     }
 }
 
+/// Runs `kes audit search`, on the local logs in `args.paths`, or else on the servers.
 pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
     let usage = |message| Err(Failure::usage("kes audit search", message));
     if let (Some(since), Some(until)) = (args.since, args.until)
@@ -140,6 +142,7 @@ fn report_logs(logs: &[SearchedLog]) -> Result<(), Failure> {
         ..
     } in logs
     {
+        // The times are in UTC, but lack the `Z`. They are empty if no record of the log is known.
         let period = (!first.is_empty()).then(|| format!("covers {first}Z to {last}Z"));
         let kinds = [
             ("Log:  ", period.as_slice()),
@@ -167,8 +170,9 @@ async fn print_records(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
     let output = Output::detect();
     let mut text = String::new();
     loop {
-        // The earliest record is known only if each unfinished log has one ready. Print the
-        // buffered text whenever another part had to be received.
+        // The earliest record is known only if each unfinished log has one ready, so receive parts,
+        // which fill `log.records`, until that is the case. Print the buffered text after each
+        // part, so that the output appears while the search runs.
         for log in &mut *logs {
             while log.records.is_empty() && log.receive().await.is_some() {
                 output.print(&std::mem::take(&mut text))?;
@@ -199,7 +203,8 @@ struct Summary {
 }
 
 impl Summary {
-    /// Adds `count` matches. At the limit of rows, merges them by client, operation and outcome.
+    /// Adds `count` matches. Once there are more than [`ROWS_MAX`] rows, merges the rows that
+    /// differ only in their keys, and does the same with all later matches.
     fn add(&mut self, mut activity: Activity, count: u64, period: &RecordPeriod) {
         if self.merges_keys && !activity.key.is_empty() {
             MERGED_KEYS.clone_into(&mut activity.key);
@@ -220,6 +225,7 @@ impl Summary {
     }
 }
 
+/// Receives the counts of all `logs`, and prints a table with one row for each activity.
 async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> Result<(), Failure> {
     let mut summary = Summary::default();
     // Turn each log into a stream of its parts, and read all of them concurrently.
@@ -236,6 +242,7 @@ async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
             summary.add(row.activity, row.count, &row.period);
         }
 
+        // `Summary::add` has already merged the keys, and there are still too many rows.
         if summary.totals.len() > ROWS_MAX {
             return Err(Failure::Refused(format!(
                 "the summary has more than {ROWS_MAX} rows; add a filter, or use '--json'"

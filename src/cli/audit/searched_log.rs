@@ -36,9 +36,11 @@ pub(super) struct SearchedLog {
     pub(super) removed_members: Vec<String>,
     /// Matching records that were received, but not printed yet.
     pub(super) records: VecDeque<String>,
+    /// Reasons why matching requests may be missing. They make the command fail.
     pub(super) gaps: Vec<String>,
     /// Index in `gaps` of the gap that deleted older files have left, if there is one.
     pub(super) retention_gap: Option<usize>,
+    /// Remarks that are printed, but don't make the command fail.
     pub(super) notes: Vec<String>,
     /// Period from the first to the last record of the whole log.
     pub(super) covered: RecordPeriod,
@@ -54,7 +56,9 @@ impl SearchedLog {
         }
     }
 
-    /// Receives a part, and returns its counts. Returns `None` after the end.
+    /// Receives the next part, and returns its counts of matches. Stores the rest of the part, such
+    /// as records, gaps and notes, in `self`. Returns `None` after the last part, or after a
+    /// failure, which it adds to `gaps`.
     pub(super) async fn receive(&mut self) -> Option<Vec<ActivityCount>> {
         let mut parts = self.parts.take()?;
         let part = match parts.next().await {
@@ -64,6 +68,8 @@ impl SearchedLog {
                 return None;
             }
             None => {
+                // The stream has ended before the last part, after which it would not have been
+                // read again.
                 let gap = "the search has reached its time limit, or the server has stopped";
                 self.gaps.push(gap.to_owned());
                 return None;
@@ -82,7 +88,8 @@ impl SearchedLog {
         self.removed_members.extend(part.removed_members);
         self.notes.extend(part.notes);
 
-        // Only the last part has the covered period.
+        // Only the last part has the covered period. After any other part, put the stream back for
+        // the next call.
         match part.covered {
             Some(covered) => self.covered = covered,
             None => self.parts = Some(parts),
@@ -91,7 +98,8 @@ impl SearchedLog {
     }
 }
 
-/// Starts a thread for each log at `paths`.
+/// Starts a thread that searches each log at `paths`. A path without a readable log yields an entry
+/// with a gap.
 pub(super) fn search_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog> {
     let mut logs = Vec::new();
     let mut files = BTreeSet::new();
@@ -141,7 +149,8 @@ pub(super) async fn search_servers(
     )
     .await;
 
-    // Several addresses may lead to one server. Keep only the first search of each log.
+    // Several addresses may lead to one server. Keep only the first search of each log. An entry
+    // without a log ID, such as that of a failed search, can't be compared, and is always kept.
     let mut ids = BTreeSet::new();
     logs.retain(|log| log.server.log_id.is_empty() || ids.insert(log.server.log_id.clone()));
 
@@ -153,6 +162,7 @@ pub(super) async fn search_servers(
         .iter()
         .flat_map(|server| &server.members)
         .collect::<BTreeMap<_, _>>();
+    // A server with a node name is part of a cluster, so it should have reported members.
     if members.is_empty()
         && let Some(log) = logs.iter_mut().find(|log| !log.server.node.is_empty())
     {
@@ -193,6 +203,7 @@ pub(super) async fn search_servers(
     logs
 }
 
+/// Starts the search at `endpoint`, which has the position `index` among the endpoints of `client`.
 async fn search_server(
     client: &Client,
     index: usize,

@@ -28,7 +28,7 @@ pub(super) async fn run(args: &BackupArgs, path: &Path) -> Result<bool, Failure>
     let snapshot = folder::choose(path, folder::cluster_id_of(&configs).as_deref())?;
 
     // Open the snapshot with each key file, because a restore needs the key on every node. All
-    // files yield the same state.
+    // files yield the same state, and there is at least one, so the default is always replaced.
     let mut state = State::default();
     for file in key_files {
         state = open(args, file, &snapshot).await?;
@@ -66,12 +66,17 @@ fn key_files(args: &BackupArgs, configs: &[NodeConfig]) -> Result<Vec<SecretStri
     Ok(files)
 }
 
+/// Returns the content of `snapshot`, decrypted with the root key file whose text is `keys`.
 async fn open(args: &BackupArgs, keys: SecretString, snapshot: &Path) -> Result<State, Failure> {
+    // `fit` adds the former root keys that the snapshot needs, from the archive in '--from'. If all
+    // keys are in plain text, it also opens the snapshot.
     let fitted_keys = root_keys::fit(keys, args.from.as_deref(), snapshot)?;
     if let Some(state) = fitted_keys.state {
         return Ok(state);
     }
 
+    // `fit` has not opened the snapshot, usually because a root key is wrapped (encrypted), and
+    // must be unwrapped first.
     let unwrapping = async {
         let file = RootKeyFile::parse(
             "the archived root key",
@@ -85,6 +90,7 @@ async fn open(args: &BackupArgs, keys: SecretString, snapshot: &Path) -> Result<
         .map_err(|reason| root_keys::not_opened(snapshot, &reason))
 }
 
+/// Prints what the snapshot contains, and its age if the file name has a time.
 fn report(args: &BackupArgs, snapshot: &Path, state: &State) -> Result<(), Failure> {
     let counts = state.counts();
     let name = snapshot.file_name().unwrap_or_default().to_string_lossy();

@@ -28,8 +28,9 @@ const PACKAGED_DATA_DIRECTORY: &str = "/var/lib/kes/data";
 const UNKNOWN_NODE_BYTES: u64 = 256 << 20;
 
 /// Returns the space that the job leaves free on `disk`, which has `folder`. A node may use the
-/// same disk, and the copies must not take the space that it needs for its own snapshots. Nothing
-/// is reserved on a disk that is smaller than the reserve.
+/// same disk, and the copies must not take the space that it needs for its own snapshots. Returns 0
+/// if the whole disk is no larger than [`UNKNOWN_NODE_BYTES`], because no copy could be written
+/// otherwise.
 fn reserved_bytes(folder: &Path, disk: DiskSpace) -> u64 {
     if disk.total_bytes <= UNKNOWN_NODE_BYTES {
         return 0;
@@ -48,6 +49,8 @@ fn reserved_bytes(folder: &Path, disk: DiskSpace) -> u64 {
 pub(super) fn prepare(folder: &Path) -> Result<(), FileError> {
     match system::create_private_directory(folder) {
         Ok(()) => sync_parent(folder),
+        // The folder exists already. In a container, check that its files will outlive the
+        // container.
         Err(_) if folder.is_dir() => image_volume::check_mounted(folder),
         Err(error) => Err(error),
     }
@@ -61,6 +64,7 @@ pub(super) fn prepare(folder: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
+/// Returns whether `entry` is an unfinished file that no job has written for [`ABANDONED_AFTER`].
 fn is_abandoned(entry: &fs::DirEntry) -> bool {
     let name = entry.file_name();
     let suffix = name
@@ -71,7 +75,8 @@ fn is_abandoned(entry: &fs::DirEntry) -> bool {
     is_unfinished && age().is_some_and(|age| age > ABANDONED_AFTER)
 }
 
-/// Starts the file at `path`, which will have the size `bytes`.
+/// Creates a temporary file, which [`finish`] moves to `path`. Fails if writing `bytes` would leave
+/// less free space than [`reserved_bytes`].
 pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
     let create = || {
         // Create the file under a name that `is_abandoned` recognizes. It gets `path` in `finish`.

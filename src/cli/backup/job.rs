@@ -51,6 +51,7 @@ pub(super) struct Job<'a> {
     /// Whether a listed file was removed or renamed before the last attempt could fetch it.
     has_missed_file: bool,
     /// Unix time of the folder's newest snapshot, if the last attempt got no confirmation for it.
+    /// The next attempt sends this time to request a newer snapshot.
     unconfirmed_time: Option<i64>,
 }
 
@@ -126,7 +127,7 @@ impl<'a> Job<'a> {
             ));
         }
 
-        // Record the names even if the copying has failed.
+        // Record the names of the admins and essential keys even if the copying has failed.
         let copy_result = self.copy_missing(&source).await;
         let record_result = self.record_names(listing);
         copy_result.and(record_result)?;
@@ -156,6 +157,8 @@ impl<'a> Job<'a> {
                  node",
                 self.folder.join(&newest.name).display()
             ))),
+            // `lag` is always an error here, because `confirmed_lag` also fails if there is no
+            // snapshot.
             (_, lag) => {
                 self.unconfirmed_time = newest.map(|newest| newest.time);
                 Ok(Err(lag.err().unwrap_or_default() + &member_errors(listing)))
@@ -171,6 +174,8 @@ impl<'a> Job<'a> {
         newest: Option<&SnapshotName>,
         elapsed: Duration,
     ) -> Result<u64, String> {
+        // A node reports a problem if it doesn't know the cluster's current state, for example
+        // without a quorum.
         if !listing.problem.is_empty() {
             return Err(listing.problem.clone());
         }
@@ -193,6 +198,8 @@ impl<'a> Job<'a> {
             return Err(format!("the folder's {name} differs from the member's"));
         }
 
+        // The cluster may have changed since the listing, so add its age. `lag_max` is the highest
+        // lag that occurs while the nodes write their snapshots as usual.
         let lag = confirmation.lag.saturating_add(elapsed.as_secs());
         if lag > confirmation.lag_max {
             return Err(format!(
@@ -204,13 +211,14 @@ impl<'a> Job<'a> {
     }
 
     /// Copies the listed files that the folder lacks, newest first. Fails only if the folder can't
-    /// be read or written.
+    /// be read or written. Failed downloads are noted in `copy_errors` and `has_missed_file`.
     async fn copy_missing(&mut self, source: &BackupSource) -> Result<(), Failure> {
         self.copy_errors.clear();
         self.has_missed_file = false;
 
         let folder = Folder::read(self.folder)?;
         for (copy, holders) in missing_files(&source.listing, &folder).into_iter().rev() {
+            // Try each member that has the file, until one download succeeds.
             let mut result = Ok(());
             for (member, file) in holders {
                 result = self.copy(source, member, file, &copy).await?;
@@ -226,7 +234,8 @@ impl<'a> Job<'a> {
                     let name = &copy.name;
                     self.copy_errors
                         .push(format!("failed to copy {name}: {error}"));
-                    // Don't wait for a silent node again for each file.
+                    // The node doesn't respond. Leave the remaining files for the next attempt,
+                    // instead of waiting for a timeout for each of them.
                     if matches!(error, ClientError::Connection { .. }) {
                         break;
                     }
@@ -291,7 +300,9 @@ impl<'a> Job<'a> {
         Ok(Ok(()))
     }
 
-    /// Adds a record of the admins and essential keys, if they have changed.
+    /// Adds a file with the names of the cluster's named admins and essential keys (those that are
+    /// marked for use without a quorum), if they have changed. Snapshots include neither, so a
+    /// restore needs this record.
     fn record_names(&mut self, listing: &BackupListing) -> Result<(), Failure> {
         let Some(current) = &listing.names else {
             return Ok(());
@@ -312,6 +323,7 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
+    /// Notes the new file `name` in `added`, and prints it if the job is verbose.
     fn report(&mut self, name: &str) {
         if self.is_verbose {
             // Ignore the error: a closed pipe must not stop the backup.

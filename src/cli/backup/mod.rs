@@ -1,7 +1,8 @@
 //! `kes backup`, which copies the scheduled snapshots of a cluster into a folder.
 //!
-//! The nodes write, test and compare their snapshots. [`job`] only fetches them until a member
-//! confirms the folder's newest one, and [`check`] opens that file with archived root keys.
+//! The nodes write and test the snapshots themselves. [`job`] only fetches them, until a member
+//! confirms that the folder's newest one has the cluster's keys and changes of access. With
+//! `--check`, [`check`] instead tests that the operator's archived root keys open that file.
 
 pub(crate) mod args;
 mod check;
@@ -26,7 +27,8 @@ use crate::terminal::output::{Output, print_labeled_error};
 use crate::terminal::progress::{with_blocking_progress, with_progress};
 use crate::{block_on, block_on_without_ctrl_c_handler, connect};
 
-/// Time in which the nodes usually write an early snapshot.
+/// Default of `--timeout`: the time in which the nodes usually write a snapshot that the job has
+/// requested ahead of their schedule.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const KEYS_ELSEWHERE: &str =
@@ -93,11 +95,13 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
         ))?;
     }
 
-    // A scheduled job runs every minute, so it warns only if it has added a file.
+    // Without a terminal, the command is probably a scheduled job that runs every minute. It then
+    // warns only if it has added a file, so that the warning doesn't fill the log.
     Ok(success.keys_elsewhere && (output.terminal || !job.added.is_empty()))
 }
 
-/// Replaces `file` with the Unix `time` of the last success of the job for `folder`.
+/// Replaces `file` with a Prometheus metric: the Unix `time` of the last success of the job for
+/// `folder`, or 0 if it has never succeeded.
 fn write_metric(file: &Path, folder: &Path, time: i64) -> Result<(), Failure> {
     const NAME: &str = "kes_backup_last_success_timestamp_seconds";
 

@@ -16,7 +16,8 @@ use crate::terminal::output::print_labeled_error;
 
 /// What a grant has done.
 pub(super) struct Outcome {
-    /// Whether the identity has its rights. A server without a cluster can't be given new ones.
+    /// Whether the identity has its rights. False if the grant needs a change at a server without a
+    /// cluster, whose policies are only in its configuration file.
     pub(super) is_granted: bool,
     /// The changes in words.
     pub(super) changes: Vec<String>,
@@ -42,9 +43,10 @@ impl Grant<'_> {
             }
         }
 
-        // Change the server before writing the files. If an API key in a file has no access, a
-        // later command can then conclude that it was revoked, and not left by an interrupted
-        // command.
+        // Change the server before writing the files, so that an interrupted command never leaves
+        // an API key without access in a file. If a later command finds such a key, it can conclude
+        // that the key was revoked. At a server without a cluster, write the files anyway: the
+        // report shows the policy that the user must add to the configuration.
         let (is_granted, mut changes) = match self.change_server(plan).await {
             Err(ClientError::NotClustered) => (false, Vec::new()),
             changes => (true, changes.or_failure(&self.context)?),
@@ -89,7 +91,8 @@ impl Grant<'_> {
             self.client.assign_policy(self.name, self.identity).await?;
             changes.push("gave the identity access".to_owned());
 
-            // After a restore, the directory may come from a copy with a replaced API key.
+            // An existing API key lacked an existing policy. After a restore, the directory may
+            // come from an old copy, whose API key the user has since revoked and replaced.
             if plan.has_policy && !plan.credentials.is_new {
                 let warning = format!(
                     "the API key in '{}' had no access, although its policy exists. If you have \
@@ -103,8 +106,8 @@ impl Grant<'_> {
         Ok(changes)
     }
 
-    /// Writes the credentials. Takes the assignment of a new API key back if that key can't be
-    /// stored.
+    /// Writes the credentials. If a new API key can't be stored, removes its identity from the
+    /// server again.
     async fn write_files(&self, plan: &Plan) -> Result<Written, Failure> {
         let credentials = &plan.credentials;
         let kind = plan.wanted.kind;

@@ -1,7 +1,7 @@
 //! `kes access grant`: a [`plan`], its [`execution`], and its [`report`].
 //!
-//! A repeated command changes only what its flags ask for, and the servers and trusted
-//! certificates.
+//! The command can be repeated for an existing application. It then changes only what its flags ask
+//! for, but always updates the list of servers and the trusted certificates in the files.
 
 mod execution;
 mod overlap;
@@ -53,6 +53,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let credentials = Credentials::read_or_generate(directory, args)?;
     let has_rights_flags = !keys.is_empty() || !kv.is_empty() || args.preset.is_some();
     let has_client_flags = has_rights_flags || args.default_key.is_some();
+    // Without any of these flags, the command can only update existing files, and there are none.
     if credentials.is_new && !has_client_flags && args.out.is_none() {
         return Err(usage(format!(
             "there are no credentials in '{name}-access'; use '--keys' for a new application, or \
@@ -65,6 +66,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let admin_identity = admins::identity_of(client, name)
         .await
         .or_failure(&context)?;
+    // A named admin has no policy, and therefore needs none of the steps below.
     if admin_identity.is_some() || args.preset == Some(Preset::Admin) {
         let admin_identity = admin_identity.as_deref();
         return admins::grant(args, client, name, admin_identity, &credentials, directory).await;

@@ -1,4 +1,4 @@
-//! Warns if a grant shares keys or secrets with the policy of another application.
+//! Warns if a grant shares keys or KV secrets with the policy of another application.
 
 use std::collections::BTreeSet;
 
@@ -76,6 +76,9 @@ impl Grant<'_> {
     }
 }
 
+/// Warns that the policy `other` can also use the keys and secrets that `overlap` describes.
+/// `default_key` is the key with which the granted application, if it is MinIO, encrypts its
+/// settings.
 fn warn(other: &PolicyResponse, overlap: &str, default_key: Option<&str>) {
     let same_default_key = default_key
         .filter(|key| default_keys::of_policy(other).as_deref() == Some(*key))
@@ -115,6 +118,7 @@ fn shared_patterns<'a>(one: &'a Policy, other: &'a Policy, routes: &[&str]) -> V
                 .iter()
                 .find_map(|route| rule.as_str().strip_prefix(route))
         })
+        // A broad rule such as `/v1/*` starts with none of the routes, but allows every name.
         .chain(["*"])
         .collect::<BTreeSet<_>>();
 

@@ -1,4 +1,7 @@
 //! Decides what a grant changes, or refuses it. Nothing here changes a server or a file.
+//!
+//! The *default key* is the key with which MinIO encrypts its own settings. A *sidecar* is a key
+//! server on the application's own host, which forwards its requests to the cluster.
 
 use std::collections::BTreeSet;
 
@@ -54,8 +57,9 @@ impl Grant<'_> {
         if credentials.sidecar.is_some()
             && let Err(problem) = wanted.add_sidecar()
         {
-            // No sidecar can serve the wanted rights. If the sidecar was only inherited from a
-            // revoked identity, continue without it.
+            // No sidecar can serve the wanted rights. That is an error, unless the user has not
+            // asked for the sidecar, and it was only inherited from a revoked identity. In that
+            // case, continue without it.
             let is_from_revoked_identity =
                 credentials.is_new && policy.is_none() && !self.asks_for_sidecar();
             if !is_from_revoked_identity {
@@ -63,6 +67,8 @@ impl Grant<'_> {
             }
             credentials.sidecar = None;
         }
+        // Clients other than MinIO may use the sidecar's Vault transit API, which must have the
+        // same mount paths as the nodes.
         if let Some(sidecar) = &mut credentials.sidecar
             && wanted.kind != ClientKind::Minio
         {
@@ -117,7 +123,8 @@ impl Grant<'_> {
 
         let mut keys = BTreeSet::new();
         if let Some(policy) = policy {
-            // A key that the policy records stays its default key, unless '--default-key' is given.
+            // A default key that the policy records is replaced only with '--default-key'. Without
+            // that flag, it does not become a former key, even if the files name another one.
             let keeps_recorded_key =
                 self.args.default_key.is_none() && recorded_default_key(&policy.allow).is_some();
             if !keeps_recorded_key {
@@ -131,6 +138,8 @@ impl Grant<'_> {
         keys
     }
 
+    /// Returns the rules and the default key that follow from the flags, and from the application's
+    /// existing `policy` and `files`.
     fn wanted(
         &self,
         policy: Option<&PolicyResponse>,
@@ -167,10 +176,13 @@ impl Grant<'_> {
         changes.extend(removed_rules.map(|rule| format!("removed rule {rule}")));
         changes.extend(removed_denials.map(|rule| format!("removed 'deny' rule {rule}")));
 
+        // Inactive rules for KV secrets grant nothing until the policy is written again. Activating
+        // them is therefore a change, even if the rules stay the same.
         if policy.kv_rules_inactive && !self.args.kv.is_empty() {
             changes.push("activated the KV rules, for all identities of the policy".to_owned());
         }
 
+        // The rule for a sidecar's health check replaces nothing, so adding it needs no '--force'.
         let adds_only_sidecar = has_sidecar
             && changes.len() == 1
             && rules.allow.0.difference(&policy.allow.0).eq([SIDECAR_RULE]);
@@ -192,6 +204,7 @@ impl Grant<'_> {
         match self.client.describe_identity(self.identity).await {
             Ok(description) if description.policy == self.name => Ok(true),
             Ok(description) => {
+                // Only the configured admin is described without a policy name.
                 let owner = if description.policy.is_empty() {
                     "the admin"
                 } else {

@@ -1,4 +1,7 @@
 //! Prints the result of a grant, and warns of rights that won't serve the application.
+//!
+//! The *default key* is the key with which MinIO encrypts its own settings. A *login role* is an
+//! entry of the setting `transit.login`, which gives a policy to the clients that log in with it.
 
 use keswick_access::authz::policy::Policy;
 use keswick_base::os::system;
@@ -51,6 +54,7 @@ impl Grant<'_> {
             });
             output.print_json(&report, true)?;
         } else if outcome.is_granted {
+            // For a new application, everything is new, so don't list the changes.
             let has_former_files = plan.credentials.variables.client_kind().is_some();
             let is_first_identity =
                 plan.credentials.is_new && !plan.has_policy && !has_former_files;
@@ -62,6 +66,7 @@ impl Grant<'_> {
                 output.print(&sidecar::next_steps(&directory, is_further_identity))?;
             }
         } else {
+            // The server has no cluster, so the user must add the policy to its configuration file.
             output.print(&self.configuration(&plan.wanted.rules))?;
         }
 
@@ -72,7 +77,11 @@ impl Grant<'_> {
         }
     }
 
+    /// Warns of keys that the application needs, but that are missing, denied, overridden in the
+    /// shell, or of the wrong type.
     async fn warn_of_keys(&self, wanted: &Wanted) {
+        // A new MinIO creates its default key itself. A missing key is suspicious only if the flags
+        // suggest a MinIO that has run before.
         if let Some(key) = &wanted.default_key
             && (self.args.default_key.is_some() || self.args.reuse)
         {
@@ -85,8 +94,9 @@ impl Grant<'_> {
         wanted.warn_of_wrong_purposes(self.client).await;
     }
 
-    /// Warns if an application with a policy gets its first files here, so that the command can't
-    /// know its settings, its default key, or whether it is MinIO.
+    /// Warns if the application has a policy already, but the command has found none of its files.
+    /// The command then had to guess the application's settings, its default key, and whether it is
+    /// MinIO.
     fn warn_of_guesses(&self, plan: &Plan) {
         let wanted = &plan.wanted;
         if !plan.has_policy || plan.credentials.variables.client_kind().is_some() {
@@ -121,6 +131,7 @@ impl Grant<'_> {
     async fn report_login_roles(&self, plan: &Plan) -> Vec<String> {
         let roles = login_roles_of(self.client, self.name).await;
         if !roles.is_empty() {
+            // Changed rules also change the access of these roles, which the user may not expect.
             let label = if plan.rule_changes.is_empty() {
                 "NOTE:"
             } else {
@@ -265,6 +276,7 @@ impl Wanted {
         }
     }
 
+    /// Warns if RustFS may not create the key with which it checks the health of its key server.
     fn warn_if_probe_key_is_denied(&self) {
         let create = [routes::KEY_CREATE, RUSTFS_PROBE_KEY].concat();
         if self.preset == Preset::RustFs && !self.allows(&create) {
@@ -295,6 +307,8 @@ impl Wanted {
     /// Warns if the rules allow encrypting with a signing key, or signing with an encryption key.
     /// Skips patterns and missing keys.
     async fn warn_of_wrong_purposes(&self, client: &Client) {
+        // Each entry has a route, whether that route needs a signing key, and the description of a
+        // key of the other type.
         let purposes = [
             (
                 routes::KEY_GENERATE,

@@ -4,6 +4,10 @@
 //! a template of rules, which patterns of key names and of KV secrets complete. A policy whose
 //! rules equal those of no preset is *custom*. The *default key* is the key with which MinIO
 //! encrypts its own settings.
+//!
+//! A policy's rules for KV secrets are *inactive* if they are listed, but grant nothing until an
+//! admin writes the policy again. A *sidecar* is a key server on the application's own host, which
+//! forwards its requests to the cluster.
 
 use keswick_access::authz::policy::Policy;
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
@@ -21,6 +25,8 @@ pub(super) struct Wanted {
     /// The preset of the rules. An unchanged custom policy counts as `encrypt`.
     pub(super) preset: Preset,
     pub(super) rules: WritePolicyRequest,
+    /// Whether the files get the variables of MinIO, of another application, or, if that is
+    /// unknown, of both.
     pub(super) kind: ClientKind,
     /// MinIO's default key, or `None` if the application is no object store.
     pub(super) default_key: Option<String>,
@@ -52,6 +58,8 @@ impl Wanted {
         let known_preset = given_preset
             .or(policy.and_then(Preset::of))
             .or(preset_from_files);
+        // If flags change a custom policy, its new rules come from the preset that it resembles
+        // most.
         let preset = match (known_preset, policy) {
             (Some(preset), _) => preset,
             (None, Some(custom)) if has_rights_flags => Preset::underlying(custom)?,
@@ -107,6 +115,7 @@ impl Wanted {
             // Only '--preset' removes them.
             (None, Some(kind @ (ClientKind::Minio | ClientKind::Unknown))) => kind,
             _ if preset == Preset::ObjectStore => ClientKind::Minio,
+            // There are no files that would show whether the custom policy is that of a MinIO.
             (None, None) if custom.is_some_and(preset::may_be_of_minio) => ClientKind::Unknown,
             _ => ClientKind::Application,
         };
@@ -119,19 +128,23 @@ impl Wanted {
             is_default_key_guessed: false,
             is_custom: custom.is_some(),
         };
+        // A client that is or may be MinIO needs a default key.
         if kind != ClientKind::Application {
             wanted.keep_default_key(policy, files, keys.first().unwrap_or(&"*"));
         }
         Ok(wanted)
     }
 
-    /// Takes the default key from the `files` or the `policy`, or else derives it from `pattern`.
+    /// Sets `default_key` and `is_default_key_guessed`. Takes the key from the `files` or the
+    /// `policy`, or else derives its name from `pattern`, the application's first key pattern.
     fn keep_default_key(
         &mut self,
         policy: Option<&PolicyResponse>,
         files: &VariableFiles,
         pattern: &str,
     ) {
+        // `recorded_key` is named in a rule of the policy. `policy_key` is that key too or, without
+        // such a rule, the key that follows from the policy's only key pattern.
         let recorded_key = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
         let policy_key = policy.and_then(default_keys::of_policy);
         let derived_key = preset::default_key(pattern);
@@ -178,6 +191,7 @@ impl Wanted {
             .all(|route| self.allows(&format!("{route}{key}")))
     }
 
+    /// Returns how the user can allow a default key that the rules deny.
     pub(super) fn advice_for_denied_key(&self) -> &'static str {
         if self.is_custom {
             "let its rules allow 'generate' and 'decrypt' with that key"
@@ -199,6 +213,8 @@ impl Wanted {
             .0
             .iter()
             .any(|rule| rule.starts_with(SECRET_RIGHTS_PATH));
+        // A client with a default key may be MinIO, which can always have a sidecar. A custom
+        // policy passes this check because it counts as `encrypt`.
         if self.default_key.is_none() && (self.preset != Preset::Encrypt || has_secrets) {
             return Err(
                 "a sidecar needs the preset 'object-store' or 'encrypt', or a custom policy, and \
@@ -238,8 +254,9 @@ fn check_patterns_fit_preset(
     }
 }
 
-/// Returns a usage error if the edited `policy` has rules for keys or for secrets, but the patterns
-/// `keys` or `kv` that would keep them are unknown.
+/// Returns a usage error if `policy` has rules for keys or for KV secrets, but `keys` or `kv` is
+/// empty, because neither a flag nor the rules have yielded a pattern. Rewriting the policy would
+/// then drop those rules.
 fn check_patterns_are_known(
     policy: &PolicyResponse,
     keys: &[&str],
