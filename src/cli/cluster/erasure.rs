@@ -3,6 +3,10 @@
 //! A deleted key stays in a member's database file until that member rewrites the file, which is
 //! called an *erasure*. The command requests one through the Raft log, and waits until all members
 //! have finished it.
+//!
+//! An erasure doesn't delete *other copies* of keys, which are further files that a node knows of.
+//! If such a copy is inside a member's data directory, the erasure counts as unfinished there until
+//! the operator has moved or deleted the copy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,6 +28,7 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
     let context = "failed to erase deleted keys: ";
     let (member, first_status) = client.find_member().await.or_failure(context)?;
     let summary = match member.erase_deleted_keys().await {
+        // The server has just responded as a member, so this error means that it lacks the route.
         Err(ClientError::NotClustered) => {
             let node = escape_for_display(&first_status.node);
             return Err(Failure::Refused(format!(
@@ -32,11 +37,12 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
         }
         result => result.or_failure(context)?,
     };
-    // The member has applied the request, so the request is at or before this index in the log.
+    // The member has applied the request, so the request is at or before this index in the log. Any
+    // member that has applied this index therefore knows of the request.
     let request_index = member.cluster_status().await.or_failure(context)?.applied;
 
-    // Stop waiting when the only pending members are those that need the operator, or when a member
-    // is unreachable.
+    // Stop waiting when the only pending members are those that need the operator. Also stop when a
+    // member is unreachable, because such a member counts as pending until it returns.
     let check = async || {
         let status = member.cluster_status().await?;
         let mut pending = pending_members(&status, request_index);
@@ -83,7 +89,8 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
     }
 }
 
-/// Names the keys that an erasure has left alone, if there are any.
+/// Returns the row that names the removed keys which the erasure has kept, because they can still
+/// be restored. Returns `None` if there are no such keys.
 fn kept_row(summary: &ErasureSummary) -> Option<(&'static str, String)> {
     let more = match summary.kept_count.saturating_sub(summary.kept.len()) {
         0 => String::new(),
@@ -109,6 +116,8 @@ fn pending_members(status: &ClusterStatus, request_index: u64) -> Vec<&str> {
         let has_applied_request = member
             .applied
             .is_some_and(|applied| applied >= request_index);
+        // The status lists a member here while its disk may still have purged keys, or records that
+        // are encrypted with a former root key.
         let has_old_records = status.root_key.old_records.contains(&member.name);
         !has_applied_request || has_old_records
     });
@@ -118,6 +127,7 @@ fn pending_members(status: &ClusterStatus, request_index: u64) -> Vec<&str> {
 /// Returns the rows of the status about scheduled and unfinished erasures, and about other copies.
 pub(super) fn status_rows(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
+    // An unfinished rotation leaves older records too, but the status has its own note for that.
     if !status.root_key.rotating && !status.root_key.old_records.is_empty() {
         let progress = if !can_voters_rewrite(&status.members) {
             "no voter erases them until more voters run"
@@ -144,8 +154,9 @@ pub(super) fn status_rows(status: &ClusterStatus) -> Vec<(&'static str, String)>
     rows
 }
 
-/// Returns whether the voters can rewrite their databases, one at a time: either all of them accept
-/// changes, or a majority is left while one pauses.
+/// Returns whether the voters can rewrite their databases. They do so one at a time, and a voter
+/// pauses during its rewrite. That is allowed if all voters accept changes, or if those that do are
+/// still a majority without the pausing voter.
 fn can_voters_rewrite(members: &[MemberStatus]) -> bool {
     let voters = members.iter().filter(|member| member.voter);
     let voter_count = voters.clone().count();

@@ -1,4 +1,7 @@
 //! Removes and replaces members, and records changes of the members in the directory of `kes init`.
+//!
+//! That directory is on the operator's machine. Its *lists* are the files that enumerate the nodes,
+//! such as `admin.env`.
 
 use std::path::{Path, PathBuf};
 
@@ -44,8 +47,11 @@ pub(super) struct OwnDirectory {
 }
 
 impl OwnDirectory {
-    /// Returns the directory in `--directory`, or else the default one. Returns `None` unless it is
+    /// Returns the directory in `--directory` (`flag_path`), or else the default one, if it is
     /// known to belong to the cluster of `client`.
+    ///
+    /// If that is not known, fails for a directory that the user has named. For the default
+    /// directory, returns `None`, and also warns unless it certainly belongs to another cluster.
     pub(super) async fn find(
         flag_path: Option<&Path>,
         client: &Client,
@@ -54,6 +60,7 @@ impl OwnDirectory {
             return Ok(None);
         };
 
+        // An unreadable directory counts as one without nodes, so it matches no cluster.
         let nodes = NodeConfig::read_all(&path).unwrap_or_default();
         let mut cluster = RunningCluster::query(client, &nodes).await;
         // The query is not retried while the servers are busy, but a status request is. If that
@@ -66,6 +73,7 @@ impl OwnDirectory {
 
         match cluster {
             Ok(RunningCluster { status, .. }) => {
+                // Windows can't update the directory, so fail before the cluster is changed.
                 require_unix(loaded_directory::CHANGE)?;
                 Ok(Some(Self { path, status }))
             }
@@ -83,6 +91,8 @@ impl OwnDirectory {
         }
     }
 
+    /// Adds the new member `name` to the lists. Does nothing unless the directory has the
+    /// configuration of a node with this name and `address`.
     pub(super) fn record_join(&self, name: &str, address: &str) {
         let node = NodeConfig::find(&self.path, name).ok().flatten();
         if let Some(node) = node.filter(|node| node.cluster_address().as_deref() == Some(address)) {
@@ -92,6 +102,8 @@ impl OwnDirectory {
         }
     }
 
+    /// Removes the member `name` from `self.status`, and from the lists if the directory has its
+    /// configuration.
     pub(super) fn record_removal(&mut self, name: &str) {
         self.status.members.retain(|member| member.name != name);
 
@@ -103,8 +115,8 @@ impl OwnDirectory {
         }
     }
 
-    /// Prints the result of an update. A failure is only a warning, because the cluster has
-    /// changed.
+    /// Prints the result of an update of the lists. A failure is only a warning, because the change
+    /// of the cluster, which the user has asked for, has succeeded.
     fn report(&self, result: Result<(), DeploymentError>) {
         let path = self.path.display();
         match result {
@@ -119,7 +131,8 @@ impl OwnDirectory {
     }
 }
 
-/// Runs `kes cluster replace`, and returns the text to print.
+/// Runs `kes cluster replace`, which puts a node with an empty data directory in the place of the
+/// member `name`. Returns the text to print.
 pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<String, Failure> {
     let context = format!("failed to replace member {}: ", quote(name));
     // Send the request to one current member. The empty replacement node is usually among the
@@ -127,6 +140,7 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     let (member, before) = client.find_member().await.or_failure(&context)?;
 
     match with_progress("Replacing the member", member.replace_member(name)).await {
+        // The server has just responded as a member, so this error means that it lacks the route.
         Err(ClientError::NotClustered) => {
             return Err(Failure::Refused(format!(
                 "{context}{} runs an older release; use 'kes cluster remove' and 'kes cluster \
@@ -138,8 +152,8 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     }
 
     let after = member.cluster_status().await.or_failure(&context)?;
-    // If the node was no member before, `kes cluster remove` has also taken it off the lists in the
-    // directory of `kes init`. Add it there again.
+    // If the node was no member before this command, an earlier `kes cluster remove` has also taken
+    // it off the lists in the directory of `kes init`. Add it there again.
     if let (None, Some(new)) = (before.member(name), after.member(name))
         && require_unix(loaded_directory::CHANGE).is_ok()
         && let Some(directory) = OwnDirectory::find(None, &member).await?
@@ -147,7 +161,8 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
         directory.record_join(name, &new.address);
     }
 
-    // A replaced member has a new ID. A repeated command may only have completed its promotion.
+    // A replaced member has a new ID. Compare the roles too: if an earlier run was interrupted
+    // after it had added the new node, this run has only promoted that node to a voter.
     let [old_id_and_role, new_id_and_role] = [&before, &after]
         .map(|status| status.member(name).map(|member| (&member.id, member.voter)));
     let is_replaced = old_id_and_role != new_id_and_role;
@@ -176,7 +191,7 @@ pub(super) async fn remove(
 ) -> Result<(), Failure> {
     let mut directory = OwnDirectory::find(removal.directory, client).await?;
     // The status only serves for the order and for warnings, so continue if it is unavailable.
-    let (status, gap) = match client.cluster_status().await {
+    let (status, status_failure) = match client.cluster_status().await {
         Ok(status) => (status, None),
         Err(error) => (ClusterStatus::default(), Some(Unchecked::from(error))),
     };
@@ -198,8 +213,8 @@ pub(super) async fn remove(
         }
         if let Some(member) = status.member(name) {
             warn_if_still_serving(member);
-        } else if let Some(gap) = &gap {
-            gap.report(&format!("whether {} stops serving", quote(name)));
+        } else if let Some(failure) = &status_failure {
+            failure.report(&format!("whether {} stops serving", quote(name)));
         }
 
         let line = if is_removed {
@@ -241,8 +256,10 @@ fn warn_if_still_serving(member: &MemberStatus) {
     );
 }
 
-/// Warns on standard error if the cluster now has two voters, or voters at two sites. Returns an
-/// empty string for standard output.
+/// Warns on standard error if the cluster now has two voters, or voters at two sites. `removed`
+/// names the members that the command has just removed.
+///
+/// Always returns an empty string, which a request can pass on as its text for standard output.
 pub(super) async fn warn_about_voters(client: &Client, removed: &[&str]) -> String {
     let warn = || {
         print_labeled_error(

@@ -2,6 +2,12 @@
 //!
 //! Arguments are converted to a request before connecting, and a request returns its output as a
 //! string. Both steps can therefore be tested without starting a process.
+//!
+//! [`run`] first checks the arguments, which yields a [`Plan`]. Most plans contain a [`Request`]
+//! for one of the servers. The other plans work on local files, or connect by themselves.
+//!
+//! The *directory of `kes init`* has the configuration of each node, and lists of the members.
+//! Commands that add or remove a member also update these lists.
 
 pub(crate) mod args;
 mod erasure;
@@ -61,6 +67,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::Diagnose(args) => block_on(diagnose::run("kes cluster diagnose", args)),
         Plan::Add(args) => block_on(async {
             let client = add_node::run(args).await?;
+            // There is no client with `--files-only`, which doesn't change the members.
             if let Some(client) = client {
                 members::report_voters(&client, &[], || print_note(members::THIRD_VOTER)).await;
             }
@@ -85,8 +92,8 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
     }
 }
 
-/// Names the feature that `command` needs and that Windows lacks, or returns `None` if the command
-/// runs everywhere.
+/// Names the feature that `command` needs and that Windows lacks. Returns `None` if the command
+/// runs everywhere, or if its arguments are invalid, which [`run`] reports.
 pub(crate) fn unix_function(command: &ClusterCommand) -> Option<&'static str> {
     match Plan::from_command(command).ok()? {
         Plan::NewRootKey(_)
@@ -107,7 +114,7 @@ pub(crate) fn unix_function(command: &ClusterCommand) -> Option<&'static str> {
     }
 }
 
-/// Returns the `--config` path, or a usage error if the flag is missing.
+/// Returns the `--config` path, or a usage error that refers to `command` if the flag is missing.
 fn required_config<'a>(command: &str, config: Option<&'a Path>) -> Result<&'a Path, Failure> {
     config.ok_or_else(|| Failure::Usage {
         message: "no configuration specified; use '--config'".to_owned(),
@@ -135,6 +142,7 @@ async fn server_request(
     }
 
     let text = request.perform(&client, &output).await?;
+    // A request with a confirmation has returned an empty `text`, so no output is lost.
     match request.confirmation() {
         Some((line, result)) => report_change(call.json, &line, &result),
         None => output.print(&text),
@@ -169,7 +177,7 @@ enum Plan<'a> {
     Add(&'a AddArgs),
     /// Writes the ID of the cluster into configuration files.
     SaveId(&'a SaveIdArgs),
-    /// Makes a decision for a playbook.
+    /// Runs one step of an Ansible playbook, and prints the result by which the playbook continues.
     DeployStep(&'a deploy::args::DeployStepArgs),
     /// Sends a request to a server.
     Server(&'a ServerCommandArgs, Request<'a>),
@@ -178,7 +186,9 @@ enum Plan<'a> {
 /// A request that `kes cluster` sends to a server.
 enum Request<'a> {
     Status(&'a StatusArgs),
+    /// Creates an empty cluster.
     Bootstrap,
+    /// Makes the members erase deleted keys from their disks.
     Erase {
         json: bool,
     },
@@ -194,6 +204,7 @@ enum Request<'a> {
     },
     Demote(&'a str),
     TransferLeadership(&'a str),
+    /// Marks a key as essential: it also encrypts on a node that decrypts without a quorum.
     AddEssentialKey(&'a str),
     RemoveEssentialKey {
         name: &'a str,
@@ -204,12 +215,15 @@ enum Request<'a> {
         force: bool,
         directory: Option<&'a Path>,
     },
+    /// Moves the data directory at this path aside, once a server has confirmed its node's removal.
     Reset(&'a Path, &'a args::ResetArgs),
     Save(&'a Path, &'a SnapshotSaveArgs),
     Restore(&'a Path, &'a RestoreArgs),
     Merge(&'a Path, &'a SnapshotMergeArgs),
     RotateRootKey(&'a RootKeyRotateArgs),
+    /// Raises the cluster's feature level, which decides the formats that the nodes may write.
     Upgrade,
+    /// Performs one step of a migration of the keys to or from an external keystore.
     Migrate {
         step: &'static str,
         json: bool,
@@ -466,7 +480,11 @@ impl Request<'_> {
         })
     }
 
-    /// Sends the request and returns the text to print. It is empty for most changes.
+    /// Sends the request and returns the text to print. The text is empty if the request has a
+    /// [`Self::confirmation`], or has printed its result already.
+    ///
+    /// After a change of the members, `warn_about_voters` warns on standard error if the voters are
+    /// now at risk, and returns that empty text.
     async fn perform(&self, client: &Client, output: &Output) -> Result<String, Failure> {
         match self {
             Self::Status(args) => status::fetch(client, output, args).await,
@@ -526,6 +544,7 @@ impl Request<'_> {
                 without_output(bootstrapped.or_failure("failed to bootstrap the cluster: "))
             }
             Self::Leave { force, directory } => {
+                // Find the directory first, because that needs a server that is still a member.
                 let directory = OwnDirectory::find(*directory, client).await?;
                 let text = leave(client, *force).await?;
                 if let Some(mut directory) = directory {
@@ -573,6 +592,8 @@ async fn upgrade(client: &Client, output: &Output) -> Result<String, Failure> {
     }
 }
 
+/// Makes the contacted server leave its cluster. Fails if several servers are configured, because
+/// it is then unclear which one should leave.
 async fn leave(client: &Client, force: bool) -> Result<String, Failure> {
     match client.endpoints() {
         [_] => without_output(
@@ -588,6 +609,7 @@ async fn leave(client: &Client, force: bool) -> Result<String, Failure> {
     }
 }
 
+/// Turns a success into the empty text, for a request that has nothing to print.
 fn without_output(result: Result<(), Failure>) -> Result<String, Failure> {
     result.map(|()| String::new())
 }

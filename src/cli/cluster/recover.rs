@@ -1,5 +1,10 @@
 //! `kes cluster recover`, which inspects a stopped node's data directory and can turn the node into
 //! a single-member cluster.
+//!
+//! This is the way out after a cluster has lost the majority of its voters for good. The operator
+//! inspects each remaining node, and repeats the command with `--alone` on the one with the latest
+//! data. In the result of `recover`, the field `remains` is what the node has stored about its
+//! former cluster.
 
 use std::path::Path;
 
@@ -20,6 +25,7 @@ struct Report<'a> {
     node_id: String,
     cluster_id: String,
     last_entry: LastRaftEntry,
+    /// Time at which the node's database was last modified, in RFC 3339. Empty if it is unknown.
     written: String,
     keys: usize,
     /// Whether the keys are in an external keystore.
@@ -71,6 +77,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     })
 }
 
+/// Prints the report on standard output, and the warnings on standard error.
 fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
     let output = Output::detect().with_json(json);
     let text = if output.terminal {
@@ -91,6 +98,7 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
         );
     }
 
+    // `replaced` is set if this command has made the node the only member.
     if node.replaced.is_some() && !node.remains.others.is_empty() {
         let others = other_member_names(node).join(", ");
         print_labeled_error(

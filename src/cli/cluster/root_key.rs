@@ -1,5 +1,8 @@
 //! `kes cluster root-key`, which creates, wraps and rotates the key that encrypts all records of a
 //! cluster.
+//!
+//! A *wrapped* root key is encrypted by one or more *unseal services*, such as a cloud KMS. A node
+//! has one of them decrypt the key at its start, so that its disk needn't hold the plain key.
 
 use std::path::Path;
 
@@ -22,7 +25,7 @@ use crate::terminal::output::{Output, Style, print_labeled_error, print_note, pr
 use crate::terminal::progress::with_progress;
 use crate::unchecked::{OrReport as _, Unchecked};
 
-/// Runs `kes cluster root-key new`.
+/// Runs `kes cluster root-key new`. With `--config`, outputs the new key only in wrapped form.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
     let output = Output::detect_captured();
     let key = RootKey::generate().map_err(IdentityError::from)?;
@@ -42,7 +45,7 @@ pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
     )
 }
 
-/// Prints a root key, or writes it to a new file.
+/// Prints a plain root key, or writes it to the new file `out`. `json` has no effect with `out`.
 pub(super) fn print_key(
     output: &Output,
     key: &RootKey,
@@ -96,6 +99,7 @@ pub(super) fn wrap(args: &RootKeyWrapArgs) -> Result<(), Failure> {
             .transpose()?;
 
         let mut wrapped = Vec::new();
+        // Without `--key`, this opens the node's own root keys. Each key has its own result.
         for key in settings.open(file).await? {
             wrapped.push(wrap_key(settings, &key?, &args.service, None).await?);
         }
@@ -104,7 +108,8 @@ pub(super) fn wrap(args: &RootKeyWrapArgs) -> Result<(), Failure> {
     print_wrapped(&output, &wrapped, args.out.as_deref(), args.json)
 }
 
-/// Runs `work` with the root key settings of the configuration file `config`.
+/// Runs `work` with the root key settings of the configuration file `config`, and blocks until it
+/// has finished.
 pub(super) fn with_settings<T>(
     config: Option<&Path>,
     work: impl AsyncFnOnce(&RootKeySettings) -> Result<T, NodeError>,
@@ -116,7 +121,9 @@ pub(super) fn with_settings<T>(
     })
 }
 
-/// Wraps a root key like [`RootKeySettings::wrap`], and prints the warnings.
+/// Wraps a root key like [`RootKeySettings::wrap`], and prints the warnings. `services` are the
+/// unseal services that the user has chosen. `new_shares` describes the key shares if the key has
+/// just been split; otherwise the key keeps the shares that it has.
 pub(super) async fn wrap_key(
     settings: &RootKeySettings,
     key: &OpenedRootKey,
@@ -203,8 +210,8 @@ fn format_key(output: &Output, key: &SecretString, advice: Advice) -> Zeroizing<
     Zeroizing::new(text)
 }
 
-/// Makes the cluster re-encrypt all records with its next root key. Then saves a snapshot file if
-/// `--save` is given.
+/// Makes the cluster re-encrypt all records with its next root key, which the nodes must have
+/// loaded already. Then saves a snapshot file if `--save` is given. Returns the text to print.
 pub(super) async fn rotate(
     client: &Client,
     output: &Output,
@@ -218,6 +225,9 @@ pub(super) async fn rotate(
     .await
     .or_failure("failed to rotate the root key: ")?;
 
+    // Warn if the root keys in the directory of `kes init` differ from those of the nodes;
+    // `Subject::Secret` selects these warnings. The outer `Option` is `None` if the comparison has
+    // failed, and the inner one if the directory belongs to another cluster.
     if let Some(directory) = directory
         && let Some(Some(comparison)) = Comparison::with_client(&directory, client)
             .await
@@ -227,8 +237,9 @@ pub(super) async fn rotate(
         print_warnings(comparison.warnings(&[Subject::Secret]));
     }
 
+    let (store_config, force, json) = (None, false, false);
     let snapshot_text = match &args.save {
-        Some(path) => snapshot::save(client, output, path, None, false, false)
+        Some(path) => snapshot::save(client, output, path, store_config, force, json)
             .await
             .map_err(|error| {
                 error.explained(|error| format!("the root key was rotated, but: {error}"))

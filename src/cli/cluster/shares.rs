@@ -1,5 +1,9 @@
 //! Commands for root key shares: `kes cluster root-key split` creates them, `kes cluster unseal`
 //! sends them to servers, and `kes cluster root-key combine` reconstructs the root key.
+//!
+//! A split yields a *set* of shares, of which any `threshold` reconstruct the key. The same key can
+//! be split again, but shares of different sets don't combine. Instead of the key, the nodes get a
+//! file with public data by which they recognize the shares of the set.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, IsTerminal as _};
@@ -58,6 +62,7 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
         Some(path) => with_settings(config, async |settings| {
             let file = RootKeyFile::read("--key", path)?;
             let keys = settings.open(Some(file)).await?;
+            // The file may have several root keys, but a set of shares belongs to exactly one.
             match <[_; 1]>::try_from(keys) {
                 Ok([key]) => key,
                 Err(_) => Err(NodeError::Cluster(format!(
@@ -74,6 +79,7 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
         Some(_) => with_settings(config, async |settings| {
             wrap_key(settings, &key, &args.service, Some(&set)).await
         })?,
+        // Without a configuration, no unseal service wraps the key, so only the shares open it.
         None => WrappedRootKey::new(key.key.id(), Vec::new()).with_shares(set),
     };
 
@@ -81,6 +87,7 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     print_wrapped(&output, &[wrapped], Some(&args.out), false)?;
 
     let text = format_shares(&output, &shares, threshold);
+    // With `--json`, the output doesn't count as a terminal, so `text` has one bare share per line.
     let printed = if args.json {
         output.print_json(
             &BTreeMap::from([("shares", text.lines().collect::<Vec<_>>())]),
@@ -89,14 +96,15 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     } else {
         output.print(&text)
     };
-    // Without its shares, the file must not reach a node. Ignore the error of the removal: the
-    // command fails anyway.
+    // If the shares could not be printed, they are lost. Remove the file then, so that no node is
+    // set up with it. Ignore an error of the removal: the command fails anyway.
     printed.inspect_err(|_| drop(std::fs::remove_file(&args.out)))
 }
 
 /// Formats the shares for printing: with labels and advice on a terminal, and otherwise one per
 /// line.
 fn format_shares(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizing<String> {
+    // Reserve enough capacity, because a reallocation would leave unwiped copies of the shares.
     let mut text = Zeroizing::new(String::with_capacity(1024 + shares.len() * 128));
     for share in shares {
         let share_text = share.to_text();
@@ -150,6 +158,8 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
         // A share that is entered again replaces the earlier one.
         shares.retain(|earlier| earlier.number() != share.number());
         shares.push(share);
+        // Try after each share, so that the prompts end as soon as there are enough. One share of
+        // another set would spoil every attempt, so also try without each single share.
         if let Some(key) = combine(&shares).or_else(|| combine_all_but_one(&shares)) {
             let output = Output::detect_captured();
             return print_key(
@@ -193,6 +203,7 @@ fn combine_all_but_one(shares: &[KeyShare]) -> Option<RootKey> {
 /// Reads key shares from lines of standard input, or by prompting on a terminal.
 struct ShareReader {
     is_terminal: bool,
+    /// Number of the last line that was read from standard input, for error messages.
     line: usize,
 }
 
@@ -258,6 +269,7 @@ fn without_label(text: &str) -> &str {
     }
 }
 
+/// Prompt of `kes cluster unseal`.
 const PROMPT: &str = "Enter your key share: ";
 
 /// One server's response to a key share.
@@ -270,7 +282,8 @@ struct Row<'a> {
     error: Option<String>,
 }
 
-/// Runs `kes cluster unseal`.
+/// Runs `kes cluster unseal`, which sends each key share to all servers. A server that waits for
+/// shares opens its root key once it has enough of them.
 pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
     let flags = &args.call.connection;
     Arguments::new("kes cluster unseal", &args.call.rest).finish()?;
@@ -286,6 +299,8 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
         // No API key is needed, because the key share itself is the credential.
         let client = connect::connect_with_optional_credentials(flags)?.client;
 
+        // A problem with one share doesn't keep the next from being sent. The command fails at the
+        // end.
         let mut last_problem = None;
         while let Some(share) = next_share.take() {
             let responses = client.unseal(&share.to_text()).await;
@@ -293,6 +308,8 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
             let errors = responses
                 .iter()
                 .filter_map(|response| response.as_ref().err());
+            // A refusal has a 4xx status. Any other error with a status is a fault of the server,
+            // and an error without a status means that the server has not responded.
             let is_refused = errors.clone().any(ClientError::is_refusal);
             let server_error = errors
                 .clone()

@@ -1,4 +1,8 @@
 //! `kes cluster snapshot`, which saves, restores and merges snapshot files.
+//!
+//! A *restore* fills an empty cluster with the content of a snapshot. A *merge* adds only the keys
+//! and key versions that a running cluster lacks. Instead of a file, each command also accepts an
+//! `s3://` URL, which [`BucketPath`] handles.
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -24,7 +28,8 @@ use crate::terminal::progress::with_transfer_progress;
 use crate::terminal::units::size;
 
 /// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal, or
-/// with `json`. `config` describes the object store if `path` is a URL.
+/// with `json`. `config` describes the object store if `path` is a URL. `force` allows replacing an
+/// existing file.
 pub(super) async fn save(
     client: &Client,
     output: &Output,
@@ -49,6 +54,8 @@ pub(super) async fn save(
     let summary = saved.summary.as_ref();
     if json {
         let file = path.to_string_lossy();
+        // `old` is set if the snapshot came from the local data of a single server, which may lack
+        // recent changes.
         let may_be_old = saved.old.is_some();
         let report = serde_json::json!({
             "file": file,
@@ -104,6 +111,7 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
 }
 
 fn print_warnings(saved: &SavedSnapshot) {
+    // `kept` is set if an earlier snapshot at the same path was renamed instead of replaced.
     if let Some(kept) = &saved.kept {
         let path = kept.path.display();
         let reason = &kept.reason;
@@ -147,7 +155,9 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     warnings
 }
 
-/// Returns the ID of the lost cluster, if the user's directory of `kes init` has it.
+/// Returns the ID of the lost cluster that is to be restored, if the user's directory of `kes init`
+/// has it: in the configurations of its nodes, or in the restore that `kes init` has planned. The
+/// ID selects the snapshot in a folder that has those of several clusters.
 fn kept_cluster_id() -> Option<String> {
     let directory = loaded_directory::find(None).ok()??;
     let id_of_planned_restore = || Some(Deployed::read(&directory).ok()?.restore?.cluster_id);
@@ -163,10 +173,12 @@ pub(super) async fn restore(
 ) -> Result<String, Failure> {
     let object = BucketPath::object(argument, args.store.config.as_deref())?;
     let path = &*folder::choose(argument, kept_cluster_id().as_deref())?;
+    // On a terminal, the summary at the end names the chosen file.
     if path != argument && !output.terminal {
         print_note(&format!("the newest snapshot is '{}'", path.display()));
     }
-    // `kes backup` records the admins and essential keys beside its snapshots. Read these records
+    // A snapshot lacks the named admins and the marks of essential keys. `kes backup` records them
+    // beside its snapshots, and `commands` tells the user how to set them again. Read these records
     // before the restore, because a running backup job adds one for the restored cluster.
     let commands = names::commands_after_restore(path);
 
@@ -185,6 +197,7 @@ pub(super) async fn restore(
         Some(object) => object.modified().await,
         None => None,
     };
+    // Point out other snapshots that the operator must know of, and keys that are missing.
     report_other_snapshots(client, path, modified, start).await;
     warn_of_missing_keys(client, &summary).await;
 
@@ -211,6 +224,9 @@ const NAMES_SHOWN: usize = 20;
 
 /// Imports the keys from a snapshot file that the cluster doesn't have. With `--dry-run`, only
 /// lists them.
+///
+/// Returns the summary to print. If keys conflict with those of the cluster, prints the summary
+/// itself, and fails with `Failure::LeftOut`, which has its own exit code.
 pub(super) async fn merge(
     client: &Client,
     output: &Output,
@@ -273,7 +289,8 @@ pub(super) fn merge_text(
     format!("{verb} '{}'\n{}", path.display(), rows(output, &counts))
 }
 
-/// Returns the stored `name` of a key, or the path of a KV secret with a label.
+/// Formats a stored `name` for display. Keys and the secrets of the key-value API (KV) share one
+/// namespace, so this returns either the name of a key, or `KV secret` and the secret's path.
 pub(super) fn label(name: &str) -> String {
     match StoredName::decode(name) {
         StoredName::Key(name) => name.to_owned(),

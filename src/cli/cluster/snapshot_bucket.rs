@@ -109,7 +109,8 @@ impl BucketPath {
             () = stop_signal => Err(Failure::Interrupted { context: None }),
         };
 
-        // Ignore the timeout: a lifecycle rule of the bucket has to remove the parts then.
+        // `abort` removes only the parts of an unfinished upload, so it is harmless after a
+        // success. Ignore the timeout: a lifecycle rule of the bucket has to remove the parts then.
         let _ = tokio::time::timeout(ABORT_TIMEOUT, writer.abort()).await;
         saved
     }
@@ -125,6 +126,9 @@ impl BucketPath {
         )
     }
 
+    /// Streams a snapshot into `writer`, reads it back, and writes its marker. Warns if the bucket
+    /// may encrypt the snapshot with a key of this cluster, whose loss would make the snapshot
+    /// unreadable too.
     async fn upload(
         &self,
         client: &Client,
@@ -135,6 +139,7 @@ impl BucketPath {
         let write_error = |error| self.error("write", error);
         let marker = snapshot_marker(&self.name, SnapshotState::Verified);
 
+        // The marker's name starts with that of the snapshot, so this listing finds both.
         let objects_with_prefix = bucket
             .list(&self.name)
             .await
@@ -207,10 +212,13 @@ impl BucketPath {
             read_object(&*self.bucket, &self.name, &runtime, open)
         });
         let result = job.await.map_err(|error| error.to_string())?;
+        // `read_object` returns the result of `open` together with the object's encryption, which
+        // is not needed here.
         result.map_err(|error| error.to_string())?.0
     }
 
-    /// Opens the object, and returns a function that reads its next part.
+    /// Opens the object, and returns a function that reads its next part. An empty part marks the
+    /// end.
     async fn parts(
         &self,
     ) -> Result<impl AsyncFnMut() -> Result<Vec<u8>, ClientError> + '_, ClientError> {
@@ -292,7 +300,8 @@ fn store_of_environment() -> Result<S3Config, Failure> {
 }
 
 /// Returns how the bucket's `encryption` may depend on a key of the cluster behind `client`, or
-/// `None` if it certainly doesn't.
+/// `None` if it certainly doesn't. The result names the key if the cluster has it, and has no key
+/// if it is unknown whether the cluster has it.
 async fn dependency_on(client: &Client, encryption: ObjectEncryption) -> Option<BucketEncryption> {
     let key = match encryption {
         ObjectEncryption::Independent => return None,

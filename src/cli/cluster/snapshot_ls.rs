@@ -1,5 +1,8 @@
 //! `kes cluster snapshot ls`: lists the scheduled snapshots of all members, and counts the keys
 //! without a backup. Also lists a bucket without a server.
+//!
+//! With `cluster.snapshots`, the members take turns saving *scheduled* snapshots. The command finds
+//! them in the reports that the members provide for `kes diagnose`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -49,9 +52,11 @@ pub(crate) struct SnapshotListArgs {
 #[derive(Serialize)]
 struct Listing {
     keys: u64,
-    /// `None` if the number is unknown.
+    /// Number of keys whose newest version is in no backup. `None` if that is unknown, as after
+    /// `kes cluster snapshot save`, whose file the cluster cannot see.
     keys_without_backup: Option<u64>,
-    /// Upper bound of `keys_without_backup`, which is always known.
+    /// Number of keys whose newest version is not known to be in a scheduled snapshot. This upper
+    /// bound of `keys_without_backup` is always known.
     keys_without_verified_backup: u64,
     nodes: Vec<NodeFiles>,
 }
@@ -152,6 +157,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     // If no server has responded with a report, fail with the error of the first one.
     if results.iter().all(Result::is_err) {
         match results.swap_remove(0) {
+            // A server without the route is not a cluster node, or runs an old release.
             Err(ClientError::Api { status: 404, .. }) => Err(ClientError::NotClustered),
             result => result,
         }
@@ -165,7 +171,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         connection.endpoints.into_iter().zip(results).collect();
     let observations = Observations::new(&responses, Timestamp::now().seconds);
 
-    // Only the nodes of a cluster have names.
+    // Only the nodes of a cluster have names, so a report without one comes from a single server.
     if observations
         .nodes
         .values()
@@ -250,6 +256,7 @@ impl NodeFiles {
             Some(facts) => facts,
         };
 
+        // A member without a schedule gets the default, which has no files and an empty directory.
         let schedule = facts.snapshots.clone().unwrap_or_default();
         let files = schedule.files.iter().map(|file| File {
             path: Path::new(&schedule.directory)

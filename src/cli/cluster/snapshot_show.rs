@@ -1,4 +1,6 @@
 //! `kes cluster snapshot show`, which verifies a snapshot file and lists its content.
+//!
+//! The command needs no server, but it needs the root key with which the snapshot is encrypted.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -25,6 +27,7 @@ use crate::snapshot_files::root_keys;
 use crate::terminal::output::Output;
 use crate::terminal::progress::{with_blocking_progress, with_progress};
 
+/// Configuration file of a node that is installed on this host.
 const INSTALLED_CONFIG: &str = "/etc/kes/config.yml";
 
 /// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe
@@ -45,14 +48,18 @@ struct Content<'a> {
 #[derive(Serialize)]
 struct ListedKey<'a> {
     name: &'a str,
-    /// `enabled`, `disabled`, `removed`, or `added` for a removed key that is part of another key.
+    /// `enabled`, `disabled`, `removed` or `added`. An `added` key is a removed key that has become
+    /// part of another key with the same name, which can now decrypt its ciphertexts.
     state: &'static str,
-    /// Number of the version that encrypts, or of the highest version of a KV secret.
+    /// Number of the version that encrypts. If the entry is a secret of the key-value API (KV)
+    /// instead of a key, the number of its highest version.
     version: u32,
     created_at: String,
 }
 
-/// Returns a root key file of `./kes-cluster`, if neither `args` nor an installed node has one.
+/// Returns the root key file of a node in `./kes-cluster`, the default directory of `kes init`.
+/// Returns `None` if there is no such file, or if a configuration takes precedence: that of
+/// `--config`, or that of an installed node.
 fn key_of_directory(args: &SnapshotShowArgs) -> Option<PathBuf> {
     if args.config.is_some() || Path::new(INSTALLED_CONFIG).exists() {
         return None;
@@ -71,6 +78,8 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     let path = file(&mut arguments)?;
     arguments.finish()?;
 
+    // The root keys come from the first of these sources: `--key`, `--config`, the configuration of
+    // an installed node, and `./kes-cluster`.
     let key = args.key.clone().or_else(|| key_of_directory(args));
     let config = match args.config.as_deref() {
         None if key.is_none() => Some(Path::new(INSTALLED_CONFIG)),
@@ -90,6 +99,8 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
         let activity = "Reading the snapshot";
         let state = match (keyring, object) {
             (Ok(keyring), Some(object)) => with_progress(activity, object.open(keyring)).await,
+            // Either `path` is a local file, or opening the root keys has failed. `and_then` passes
+            // that error on.
             (keyring, _) => keyring.and_then(|keyring| {
                 with_blocking_progress(activity, || open_snapshot_file(path, keyring))
             }),

@@ -17,6 +17,7 @@ const GOOD: Style = Style::rgb(0x0000_f700).bold();
 const WARNING: Style = Style::rgb(0x00fe_de00).bold();
 const BAD: Style = Style::rgb(0x00fe_0000).bold();
 
+/// Text in the health column of a member without a problem.
 const OK: &str = "ok";
 
 /// Fetches the cluster status and formats it for printing. An unhealthy cluster is not an error.
@@ -51,7 +52,9 @@ pub(super) async fn fetch(
 async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     let status = client.cluster_status().await?;
     if status.health == ClusterHealth::Healthy && !status.cluster_id.is_empty() {
-        // A new cluster sets its first feature level a moment after it has formed.
+        // The feature level decides which formats the nodes may write. A new cluster has level 0,
+        // and raises it a moment after it has formed. Wait for that if the next level is due, which
+        // means that no member, no setting (`held`) and no delay holds it back.
         let next = &status.next_level;
         let is_due = !next.is_none() && next.members.is_empty() && !next.held && next.seconds == 0;
         return if status.level == Some(0) && is_due {
@@ -75,6 +78,8 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     } else {
         status.problem
     };
+    // A node that has not joined yet is a normal step of a start. The wait therefore shows
+    // `progress`, and uses `state` only for the error after a timeout.
     Err(NotYet::Starting { progress, state })
 }
 
@@ -90,6 +95,7 @@ pub(super) fn failure_text(args: &StatusArgs, failure: &Failure) -> String {
 
 /// Formats the status as human-readable text. Colors don't change the text.
 fn status_text(output: &Output, status: &ClusterStatus) -> String {
+    // Full disks on a minority are only a warning, because the cluster still accepts changes.
     let is_partly_full = status.health == ClusterHealth::DiskFull && has_quorum_with_space(status);
     let style = match status.health {
         _ if is_partly_full => WARNING,
@@ -107,6 +113,7 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
     };
 
     let health = match status.health {
+        // A node whose data directory was deleted or moved also reports the health `DiskFull`.
         ClusterHealth::DiskFull if status.is_directory_lost() => "directory lost",
         _ => status.health.as_str(),
     };
@@ -130,6 +137,7 @@ fn has_quorum_with_space(status: &ClusterStatus) -> bool {
     working.len() > others.len() && working.iter().any(|member| member.name == status.leader)
 }
 
+/// Returns the labels and values of the rows above the table of members.
 fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let mut rows = vec![("Node", status.node.clone())];
     // A node without a cluster has no cluster details.
@@ -159,6 +167,8 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         ));
     }
 
+    // An essential key also encrypts on a node that decrypts without a quorum. A key is *ending* if
+    // it has lost that mark, but some members have yet to confirm the change.
     let ending_keys = status
         .ending_essential_keys
         .iter()
@@ -174,6 +184,7 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
 
     rows.extend(site_texts(status).map(|text| ("Site", text)));
+    // Only a node that has a site and has lost the quorum reports up to when it has all changes.
     if !status.complete_as_of.is_empty() {
         rows.push(("Data", format!("complete as of {}", status.complete_as_of)));
     }
@@ -188,6 +199,7 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
     rows.extend(super::erasure::status_rows(status));
 
+    // A member rejects the leader if it has changes that the leader lacks.
     let rejecting_members = status.members.iter().filter(|member| member.rejects_leader);
     rows.extend(rejecting_members.map(|member| {
         (
@@ -236,6 +248,8 @@ fn site_texts(status: &ClusterStatus) -> impl Iterator<Item = String> {
     })
 }
 
+/// Returns the number of keys, or else says where the keys are. `status.pending` counts the keys
+/// that are being created or deleted in the external keystore.
 fn keys_text(status: &ClusterStatus) -> String {
     if !status.migration.is_none() {
         return migration_text(status);
@@ -251,6 +265,8 @@ fn keys_text(status: &ClusterStatus) -> String {
     }
 }
 
+/// Formats the feature `level`, and what the next level waits for: an upgrade of some members, the
+/// operator if the configuration holds the level back, or the end of a delay.
 fn level_text(level: u64, status: &ClusterStatus) -> String {
     let next = &status.next_level;
     if next.is_none() {
@@ -295,7 +311,7 @@ fn migration_text(status: &ClusterStatus) -> String {
         text.push_str(&format!("; {}", migration.problem));
     }
     if !migration.skipped.is_empty() {
-        // The precision limits the number of names that are listed.
+        // The precision limits the number of skipped entries that are listed, not the characters.
         text.push_str(&format!("; {:.20}", migration.skipped));
     }
     text
@@ -364,6 +380,7 @@ fn number_or_unknown(number: Option<u64>) -> String {
     number.map_or_else(|| "unknown".to_owned(), |number| number.to_string())
 }
 
+/// Returns the row of `member` in the table of members.
 fn cells(status: &ClusterStatus, member: &MemberStatus) -> [String; 8] {
     let voter = if member.voter { "yes" } else { "no" };
     let health = health_text(status, member);

@@ -40,6 +40,7 @@ pub(crate) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
     }
 
     let line = env("COMP_LINE")?;
+    // Connect as the typed command would: with its `--insecure` and its `--server`.
     let insecure = line
         .split_whitespace()
         .any(|word| ["-k", "--insecure"].contains(&word));
@@ -73,6 +74,8 @@ fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>)
         words.pop().unwrap_or_default()
     };
 
+    // Follow the complete words to the subcommand that is being typed. `path` collects the names of
+    // the subcommands, and `argument_count` counts the positional arguments after them.
     let root = Cli::command();
     let mut command = &root;
     let mut path = Vec::new();
@@ -145,6 +148,7 @@ fn flag_with_value<'a>(command: &'a Command, word: &str) -> Option<&'a str> {
     }
 }
 
+/// Returns the values to offer for the flag with the long name `flag`.
 fn flag_values(flag: &str) -> &'static [&'static str] {
     match flag {
         "check" => &["live", "ready"],
@@ -170,6 +174,7 @@ fn key_names(flags: &ConnectionFlags, selection: KeySelection, prefix: &str) -> 
     harden(true);
 
     let mut names = BTreeSet::new();
+    // Ignore the error: `names` then stays empty.
     let _ = block_on(async {
         if let Some(client) = connect::connect_without_prompt(flags)
             && let Ok(Ok(listed)) =
@@ -214,6 +219,7 @@ fn subcommands(command: &Command) -> Vec<String> {
         .get_subcommands()
         .filter(|command| !command.is_hide_set())
         .map(Command::get_name)
+        // `kes update` only explains that this program doesn't update itself.
         .filter(|name| *name != "update")
         .map(str::to_owned)
         .collect();

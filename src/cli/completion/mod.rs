@@ -1,4 +1,5 @@
-//! Prints and installs shell completion. The scripts get their candidates from `candidates`.
+//! Prints and installs shell completion. The scripts run this program to get the words that can
+//! complete a command line, which the module `candidates` finds.
 
 pub(crate) mod args;
 pub(crate) mod candidates;
@@ -49,7 +50,8 @@ enum InstallError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// Runs `kes --auto-completion`, which installs completion for the user's shell.
+/// Runs `kes --auto-completion`, which installs completion for the user's shell. `program` is the
+/// command name that the shell is to complete.
 pub(crate) fn install(program: &OsStr) -> Result<(), Failure> {
     let binary = std::env::current_exe().map_err(|source| Failure::System {
         what: "failed to locate this program",
@@ -63,7 +65,8 @@ pub(crate) fn install(program: &OsStr) -> Result<(), Failure> {
     Output::detect().print(&message)
 }
 
-/// Adds the missing completion lines to the shell's startup file. Returns the message for the user.
+/// Adds the missing completion lines to the shell's startup file, so that the shell runs `binary`
+/// to complete the command `name`. Returns the message for the user.
 fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, InstallError> {
     let shell = env("SHELL")
         .filter(|shell| !shell.is_empty())

@@ -3,6 +3,10 @@
 //! The requests run concurrently, so that a command doesn't wait one round trip for each. Their
 //! results keep the order of the names. Changes are never sent this way, because a command must
 //! make no further change after one has failed.
+//!
+//! A [`Pace`] decides when the next request may start. It slows down when the server reports an
+//! overload. It is *limited*, which means that it has a maximum rate from the start, if the
+//! requests reach an external keystore.
 
 pub(crate) mod keys;
 mod pace;
@@ -41,7 +45,8 @@ pub(crate) struct ConcurrentReads<'a> {
     next_turn: Mutex<()>,
     /// Number of the client's overload responses that `pace` knows of.
     seen_overloads: Cell<u64>,
-    /// Whether a request has succeeded. Until then, status 503 counts as an outage.
+    /// Whether a request has succeeded. Until then, status 503 counts as an outage, and is final.
+    /// Afterwards it counts as an overload, and the request is repeated.
     has_succeeded: Cell<bool>,
 }
 
@@ -122,12 +127,14 @@ impl<'a> ConcurrentReads<'a> {
         }
     }
 
-    /// Like [`Pace::try_start`], but first slows down after new overload responses. The client's
-    /// count includes the responses that its own retries hide.
+    /// Like [`Pace::try_start`], whose error is the time to try again, but first slows down if
+    /// there are new overload responses. They are taken from the client's counter, because the
+    /// client retries some requests by itself, and never returns those responses.
     fn try_start(&self) -> Result<(), Instant> {
         let mut pace = self.pace.borrow_mut();
         let overloads = self.client.overload_responses();
-        if self.seen_overloads.replace(overloads) != overloads {
+        let previous_overloads = self.seen_overloads.replace(overloads);
+        if previous_overloads != overloads {
             pace.record_overload();
         }
         pace.try_start()
@@ -138,7 +145,8 @@ impl<'a> ConcurrentReads<'a> {
         let is_temporary = match error.status() {
             Some(429) => true,
             Some(503) => self.has_succeeded.get(),
-            // All requests in flight time out while a pager doesn't read the command's output.
+            // If a pager stops reading the command's output, `receive` blocks, and all requests in
+            // flight time out although the server is fine. So retry a connection error once.
             _ => error.is_connection() && self.has_succeeded.get() && retries == 0,
         };
 

@@ -53,6 +53,7 @@ pub(crate) fn api_key_path() -> PathBuf {
 }
 
 /// Returns whether this process has acted as the admin of the development server on this machine.
+/// That is the case if its client has used the API key at [`api_key_path`].
 pub(crate) fn has_used_development_key() -> bool {
     let key = files::read_text(&api_key_path())
         .ok()
@@ -60,6 +61,7 @@ pub(crate) fn has_used_development_key() -> bool {
     key.is_some_and(|key| Some(&key.identity()) == super::used_identity())
 }
 
+/// Returns the directory in which this user's development servers store their certificates.
 fn directory() -> PathBuf {
     match std::env::var_os("XDG_RUNTIME_DIR").filter(|path| Path::new(path).is_absolute()) {
         Some(runtime) => Path::new(&runtime).join("kes"),
@@ -101,6 +103,8 @@ fn check_private_directory(directory: &Path) -> io::Result<()> {
 fn loopback_port(endpoint: &str) -> Option<u16> {
     let authority = endpoint.strip_prefix("https://").unwrap_or(endpoint);
     let authority = authority.split('/').next()?;
+    // The last colon starts a port unless it is part of an IPv6 address without brackets. Without a
+    // port, that of HTTPS applies.
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.starts_with('[') => {
             (host, port.parse().ok()?)

@@ -45,7 +45,8 @@ const CA_FILE: &str = "KES_CA_FILE";
 /// Endpoint that is used if no server is configured.
 const DEFAULT_SERVER: &str = "127.0.0.1:7373";
 
-/// The first client that the command has built.
+/// The first client that the command has built. [`used_identity`] and
+/// [`has_used_development_server`] read it, so that their callers need no client.
 static FIRST_CLIENT: OnceLock<ClientRecord> = OnceLock::new();
 
 /// Records with which identity a client contacts which servers.
@@ -188,7 +189,8 @@ pub(crate) fn connect_without_prompt(flags: &ConnectionFlags) -> Option<Client> 
     Some(connect(flags).ok()?.client)
 }
 
-/// Builds a client like [`connect`]. Uses a random API key if no credentials are configured.
+/// Builds a client like [`connect`], for requests that need no permission. A client always has
+/// credentials, so this uses a random API key if none are configured.
 pub(crate) fn connect_with_optional_credentials(
     flags: &ConnectionFlags,
 ) -> Result<Connection, Failure> {
@@ -248,6 +250,7 @@ pub(crate) fn has_used_development_server() -> bool {
     ca_file().is_none() && client.endpoints.iter().any(is_development_server)
 }
 
+/// Builds the client. If it is the command's first one, also records it in [`FIRST_CLIENT`].
 fn connection(
     flags: &ConnectionFlags,
     settings: &Settings,
@@ -282,8 +285,9 @@ fn connection(
     Ok(Connection { client, endpoints })
 }
 
-/// Chooses how to verify server certificates. Without `KES_CA_FILE`, also trusts this user's
-/// development server, and MinIO's sidecar.
+/// Chooses how to verify server certificates. Without `--insecure` and `KES_CA_FILE`, the client
+/// trusts the system's certificates, and also those of this user's development server and of
+/// MinIO's sidecar. The sidecar is a server of this program that runs beside MinIO.
 fn trust(flags: &ConnectionFlags, endpoints: &[String]) -> TrustedServerCertificates {
     if flags.insecure {
         return TrustedServerCertificates::Insecure;
@@ -335,6 +339,7 @@ impl Settings {
         let text = |names| first_set(names).map(|value| value.to_string_lossy().into_owned());
         let path = |names| match first_set(names).map(OsString::into_string) {
             Some(Ok(path)) => PathBuf::from(user_input::trim_input(&path)),
+            // A path that is not UTF-8 can't be trimmed, and is used as it is.
             Some(Err(path)) => PathBuf::from(path),
             None => PathBuf::new(),
         };
@@ -354,8 +359,8 @@ impl Settings {
         }
     }
 
-    /// Returns the endpoints without their scheme. An empty list yields one empty endpoint, which
-    /// the client rejects.
+    /// Returns the endpoints without their scheme. If the variable is set but names no server,
+    /// returns one empty endpoint, which the client rejects. The default server is not used then.
     fn endpoints(&self) -> Vec<String> {
         let list = self.server.as_deref().unwrap_or(DEFAULT_SERVER);
         let endpoints: Vec<_> = user_input::split_list(list)
@@ -369,6 +374,7 @@ impl Settings {
         }
     }
 
+    /// Returns whether the private key file is encrypted. A missing or unreadable file is not.
     fn needs_password(&self) -> bool {
         files::read(&self.key_file).is_ok_and(|key| pem::is_encrypted(key.expose()))
     }
@@ -419,6 +425,7 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
         source,
     })?;
     if let Some(first) = chain.first() {
+        // The identity is computed only to reject a malformed certificate.
         certificate::identity_of(first).map_err(ConnectError::Certificate)?;
         // Warn about a CA certificate here, because a server only reports that a certificate is
         // required.

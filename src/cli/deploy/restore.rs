@@ -1,4 +1,4 @@
-//! The steps of `restore.yml`, which restores the snapshot that `kes init` has checked.
+//! The steps of `restore.yml`, the Ansible playbook that restores a snapshot into new nodes.
 //!
 //! `kes init --snapshot` records the snapshot's path and digest in the deployment directory, as a
 //! [`PlannedRestore`]. The playbook calls [`describe`] before it changes any host, and [`run`] once
@@ -34,10 +34,13 @@ fn read_planned_restore(directory: &Path) -> Result<PlannedRestore, Failure> {
 pub(super) fn describe(directory: &Path) -> Result<String, Failure> {
     let planned = read_planned_restore(directory)?;
     let file = planned.file.display();
+    // Skip this check if an earlier run has begun the restore, which may be complete already. If
+    // the file is uploaded again, `upload` checks its digest.
     if !planned.is_begun && DigestReader::open(&planned.file)?.finish()? != planned.sha256 {
         return Err(refused(&format!("{file}: {HAS_CHANGED}")));
     }
 
+    // These commands set the named admins and the essential keys again, which a snapshot lacks.
     let commands = names::commands_after_restore(&planned.file);
     Ok(format!(
         "The cluster was restored from '{file}'.\n{commands}"
@@ -50,7 +53,8 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
     let directory = steps.nodes.directory;
     let planned = read_planned_restore(directory)?;
 
-    // A new cluster sets its feature level only a moment after it has a leader.
+    // A new cluster has feature level 0, and raises it only a moment after it has a leader, so wait
+    // for that too. A cluster that is still `Restoring` after an interrupted run needs no wait.
     let reason_to_wait = |status: &ClusterStatus| {
         let is_ready = status.health == ClusterHealth::Restoring
             || (status.has_quorum() && status.level != Some(0));
@@ -61,7 +65,8 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
     let is_restoring = status.health == ClusterHealth::Restoring;
     let has_data = status.keys + status.policies > 0;
     if !is_restoring && has_data {
-        // A restore gives the cluster the ID in the snapshot.
+        // A restore gives the cluster the ID in the snapshot. If the cluster has that ID, the data
+        // comes from an earlier run, and only the last step is left.
         let was_restored_earlier = planned.is_begun && status.cluster_id == planned.cluster_id;
         if was_restored_earlier {
             return steps.complete().await;
@@ -76,6 +81,7 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
         steps.await_health().await?;
     }
 
+    // Record the start before the upload, so that a repeated run recognizes the restored data.
     Deployed::edit(directory, |deployed| {
         deployed.restore = Some(PlannedRestore {
             is_begun: true,

@@ -3,6 +3,10 @@
 //! `kes cluster deploy-step` runs one step, and prints the string that the step returns. The
 //! playbook chooses its next task by that output. Once a node is known to use its new files, the
 //! step records that in the deployment directory with `Nodes::confirm`.
+//!
+//! The playbooks are run by Ansible. The *deployment directory* is written by `kes init`, and has
+//! the files of each node. A host is *dead* if the operator has named it as such, and the steps
+//! don't wait for its node.
 
 use std::time::Duration;
 
@@ -38,7 +42,8 @@ pub(super) struct Steps<'a> {
     pub(super) nodes: &'a Nodes<'a>,
     /// Time limit of each wait.
     pub(super) timeout: Duration,
-    /// Whether the operator allows restarting a node that serves while others don't.
+    /// Whether the operator allows a restart that may interrupt clients, because the node serves
+    /// requests while other nodes don't. The playbook variable `kes_restart_serving` sets this.
     pub(super) may_interrupt: bool,
 }
 
@@ -74,6 +79,8 @@ impl Steps<'_> {
         node: &NodeConfig,
         request: impl AsyncFn(&Client) -> Result<T, NotYet>,
     ) -> Result<T, Failure> {
+        // There is one client for each of the admin credentials, because the node may accept either
+        // the former or the new ones.
         let clients = self.nodes.clients_of(node);
         let check = async || {
             let mut problem = NotYet::Pending("no credentials of an admin are loaded".to_owned());
@@ -89,12 +96,16 @@ impl Steps<'_> {
         wait_until(&format!("Waiting for {}", node.name()), self.timeout, check).await
     }
 
-    /// Reloads `node`. Returns [`RESTART_NEEDED`] or [`PROCEED`].
+    /// Makes `node` reload its files. Returns [`PROCEED`] after recording that the node uses them,
+    /// or [`RESTART_NEEDED`]. Fails if the node rejects the files.
     pub(super) async fn reload(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
         // The client has only this node as its endpoint, so there is exactly one result.
         let reload = async |client: &Client| Ok(client.reload_all().await.remove(0)?);
         let report = match self.await_node(node, reload).await {
             Ok(report) => report,
+            // The node has not accepted the request within the time limit, so only a restart can
+            // load its files. The node may still be serving clients, so that needs the operator's
+            // consent.
             Err(_) if self.may_interrupt => return Ok(RESTART_NEEDED),
             Err(error) => {
                 return Err(Failure::Refused(format!(
@@ -111,7 +122,8 @@ impl Steps<'_> {
                 Ok(PROCEED)
             }
             ReloadResult::Partial if !report.needs_restart.is_empty() => Ok(RESTART_NEEDED),
-            // A node whose start is blocked serves nothing, and reads its files at a restart.
+            // The node can't finish its start, for example because it can't open its root key. It
+            // serves nothing, so a restart is harmless, and makes it read the new files.
             _ if is_still_starting => Ok(RESTART_NEEDED),
             _ => Err(Failure::Refused(format!(
                 "{} rejects its files: {}",
@@ -121,7 +133,7 @@ impl Steps<'_> {
         }
     }
 
-    /// Waits until the cluster can do without `node`.
+    /// Waits until all members other than `node` can serve requests.
     pub(super) async fn check_others(&self, node: &NodeConfig) -> Result<(), Failure> {
         self.await_cluster(|status| unhealthy_members(status, &[node.name()]))
             .await
@@ -144,11 +156,13 @@ impl Steps<'_> {
                 .map_err(NotYet::Pending)
         };
 
-        // If a restart is not allowed right now, try another reload before waiting. A node whose
-        // start was blocked notices a corrected `unseal` section by itself, so it may have started
-        // and completed the quorum since the first reload.
+        // If a restart is not allowed right now, try another reload before waiting. A node that
+        // could not open its root key notices a corrected `unseal` section by itself. It may
+        // therefore have finished its start since the first reload, and the quorum may now depend
+        // on it.
         let must_wait = Box::pin(check()).await.is_err();
-        if must_wait && matches!(self.reload(node).await, Ok(PROCEED)) {
+        let has_reloaded = must_wait && matches!(self.reload(node).await, Ok(PROCEED));
+        if has_reloaded {
             return Ok(RESTART_UNNEEDED);
         }
 
@@ -159,7 +173,8 @@ impl Steps<'_> {
         })
     }
 
-    /// Waits until `node` responds. It may need the other nodes in order to become ready.
+    /// Waits until `node` responds, even with an error, and records that it uses its new files.
+    /// Doesn't wait for readiness, for which the node may need the other nodes.
     pub(super) async fn await_start(&self, node: &NodeConfig) -> Result<(), Failure> {
         let check_responds = async |client: &Client| match client.live().await {
             Ok(_) | Err(ClientError::Api { .. }) => Ok(()),
@@ -169,7 +184,8 @@ impl Steps<'_> {
         Ok(self.nodes.confirm(node)?)
     }
 
-    /// Waits until `node` serves as a member again.
+    /// Waits until `node` serves as a member again, and records that it uses its new files. A new
+    /// node has not joined the cluster yet, so it only has to respond.
     pub(super) async fn await_restart(&self, node: &NodeConfig) -> Result<(), Failure> {
         if Deployed::read(self.nodes.directory)?
             .node(&node.name())
@@ -182,6 +198,8 @@ impl Steps<'_> {
             let (_, status) = client.find_member().await?;
             match unhealthy_members(&status, self.nodes.dead) {
                 None if status.has_quorum() => Ok(()),
+                // Either some members are unhealthy, or there is no quorum. In the latter case, the
+                // status may have a reason.
                 problem => Err(NotYet::Pending(problem.unwrap_or(status.problem))),
             }
         };
@@ -257,18 +275,19 @@ impl Steps<'_> {
         }
     }
 
-    /// Encrypts all records with the first root key, unless that is done, and waits until no member
-    /// needs the former key. Returns a line about the rotation, or an empty string.
+    /// Makes the cluster encrypt all records with the new root key, which is the first one that the
+    /// nodes have loaded, unless that is done. Then waits until no member needs the former key.
+    /// Returns a line about the rotation, or an empty string if none was needed.
     pub(super) async fn rotate(&self) -> Result<String, Failure> {
         let cluster = self.await_quorum().await?;
         let root = &cluster.status.root_key;
-        let mut secrets = cluster
+        let mut loaded_secrets = cluster
             .reports
             .values()
             .filter_map(|report| report.cluster.as_ref()?.secrets.as_ref());
         // The rotation is done if the key in use is the first one that a node has loaded.
         let is_done = !root.rotating
-            && secrets.any(|secrets| secrets.root_keys.loaded.first() == Some(&root.key_id));
+            && loaded_secrets.any(|secrets| secrets.root_keys.loaded.first() == Some(&root.key_id));
 
         let mut text = String::new();
         if !is_done {
@@ -280,14 +299,14 @@ impl Steps<'_> {
             text = format!("rotated to root key {}\n", summary.key_id);
         }
 
-        let is_clean = async || {
+        let check_erased = async || {
             let status = cluster.client.cluster_status().await?;
             match unfinished_erasure(&status) {
                 Some(problem) => Err(NotYet::Pending(problem)),
                 None => Ok(()),
             }
         };
-        wait_until("Erasing older records", self.timeout, is_clean).await?;
+        wait_until("Erasing older records", self.timeout, check_erased).await?;
         Ok(text)
     }
 }

@@ -1,4 +1,7 @@
 //! Writes the archive of `kes diagnose --bundle`.
+//!
+//! This *support bundle* is a tar archive with the findings, and with the report, settings, error
+//! log and metrics of each node.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -21,7 +24,8 @@ const FOLDER: &str = "kes-bundle/";
 /// another path.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
-/// Writes an archive with the named `summaries`, and a folder for each node that has reported.
+/// Writes an archive with the `summaries`, which are pairs of a file name and a text, and a folder
+/// for each node that has reported. Fails if no report includes the node's files.
 pub(crate) fn write(
     path: &Path,
     summaries: [(&str, String); 2],
@@ -39,8 +43,11 @@ pub(crate) fn write(
     }
 
     for (node, &report) in &observations.nodes {
+        // A node's name may be an address. Replace its dots and colons first, so that the folder's
+        // name stays readable.
         let folder = utf8_percent_encode(&node.replace(['.', ':'], "_"), ENCODED).to_string();
         let mut add = |name: &str, text| files.push((format!("{folder}/{name}"), text));
+        // Take the files out of a copy of the report, so that `status.json` doesn't repeat them.
         let mut report = report.clone();
         if let Some(node_files) = report.files.take() {
             add("settings.txt", node_files.settings);
@@ -64,7 +71,8 @@ pub(crate) fn write(
 /// Writes `archive` to `path`. Replaces only an empty file or an earlier bundle.
 fn save(path: &Path, archive: &[u8]) -> io::Result<()> {
     let mut file = OutputFile::create(path, PRIVATE, IfExists::Replace)?;
-    // A tar archive starts with the name of its first file.
+    // `file` replaces the existing file only in `finish`, so the old content can still be checked.
+    // A tar archive starts with the name of its first file, which in a bundle begins with `FOLDER`.
     let start = existing_start(file.path(), FOLDER.len())?;
     if !start.is_empty() && start != FOLDER.as_bytes() {
         return Err(io::Error::other(
@@ -76,7 +84,8 @@ fn save(path: &Path, archive: &[u8]) -> io::Result<()> {
     file.finish()
 }
 
-/// Builds a tar archive from the names and texts of `files`.
+/// Builds a tar archive from the names and texts of `files`. Redacts keys in the texts, and escapes
+/// their control characters.
 fn pack(files: &[(String, String)]) -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, text) in files {

@@ -4,6 +4,9 @@
 //! it reaches. `keswick_diagnosis` turns the surveys into findings. This module adds the checks
 //! that need local files or further requests, and prints the result. With `--store`, the module
 //! `store` examines an object store instead.
+//!
+//! A *sidecar* is a server of this program that runs beside an object store. With `--sidecar`, the
+//! command examines that server, and adapts the advice to it.
 
 pub(crate) mod args;
 pub(crate) mod bundle;
@@ -75,6 +78,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
 
     let now = Timestamp::now().seconds;
     let mut observations = Observations::new(&responses, now);
+    // The servers don't know which authorities this client trusts, so add their expiry here.
     observations.trusted_certificate = connect::ca_file().and_then(|path| {
         let expiry = Expiry::of_authorities(&certificates_at(&path), now)?;
         Some(certificate_facts(
@@ -85,7 +89,9 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         ))
     });
 
-    // Why the check of the default keys is incomplete, if it is.
+    // An object store such as MinIO encrypts its own settings with its default key, which should
+    // therefore be protected against removal. `default_keys_gap` is the reason why the check of
+    // that protection is incomplete, if it is.
     let mut default_keys_gap = None;
     if observations.is_ready_cluster_with_keys() {
         (observations.unprotected_object_stores, default_keys_gap) =
@@ -112,6 +118,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         && observations.has_ready_member()
     {
         match Comparison::with_client(&directory, &connection.client).await {
+            // `comparison` is `None` if the directory belongs to another cluster.
             Ok(comparison) => findings.extend(comparison.iter().flat_map(Comparison::findings)),
             Err(reason) => {
                 let question = format!("whether '{}' fits the cluster", directory.display());
@@ -144,7 +151,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     diagnosis.result()
 }
 
-/// Returns the note about a check without a complete result.
+/// Returns the note that the check of `question` has no complete result, for the reason `gap`.
 fn incomplete_check(gap: &Unchecked, question: &str) -> Finding {
     let action = if gap.is_unfinished() {
         "repeat the command as an admin, on a machine near the servers"
@@ -159,12 +166,15 @@ fn incomplete_check(gap: &Unchecked, question: &str) -> Finding {
     )
 }
 
+/// Fails, because this build lacks the S3 client that `--store` needs.
 #[cfg(not(feature = "aws"))]
 fn diagnose_store(_: &str, _: &DiagnoseArgs) -> std::future::Ready<Result<(), Failure>> {
     let problem = "'--store' needs a program that was built with the feature 'aws'";
     std::future::ready(Err(Failure::Refused(problem.to_owned())))
 }
 
+/// Classifies the error of a request for a survey. Status 404 means that the server lacks the
+/// route.
 pub(crate) fn survey_failure(error: ClientError) -> SurveyFailure {
     let absence = error.absence_cause();
     match error {
@@ -192,6 +202,7 @@ impl Diagnosis {
         if self.ok {
             Ok(())
         } else {
+            // This failure prints no message, because the findings are the explanation.
             Err(Failure::NotReady)
         }
     }

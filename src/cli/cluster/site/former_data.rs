@@ -3,6 +3,9 @@
 //! After one site has taken over from another, the nodes of the lost site may have keys that the
 //! cluster lacks. When such a node rejoins, it keeps this *old data* as snapshot files, compares
 //! them with the cluster in the background, and reports the results among its *facts*.
+//!
+//! The facts are part of the report that a node provides for `kes diagnose`. A *survey* is the
+//! response of one server, with its own report and those of the members that it reaches.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,11 +23,11 @@ use crate::wait::{NotYet, wait_until};
 /// Time within which the members must catch up, and compare their old data.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Waits until the responding members have compared their old data with all changes up to `status`,
-/// and returns their facts by name.
+/// Waits until the responding members have compared their old data with a state of the cluster that
+/// is at least as new as `status`. Returns their facts by name.
 ///
-/// `single_member` limits the wait to the member with this name, which must also have compared
-/// these files.
+/// `single_member` is the name of a member and some of its snapshot files. It limits the wait and
+/// the result to that member, whose comparisons must then include those files.
 pub(super) async fn compared_facts(
     client: &Client,
     status: &ClusterStatus,
@@ -66,8 +69,8 @@ pub(super) async fn compared_facts(
 }
 
 /// Returns whether a member has yet to compare `files` with the cluster as of the log index
-/// `applied`. `None` stands for all of its files, including the scheduled snapshots.
-fn is_comparing(facts: &MemberFacts, applied: u64, files: Option<&[PathBuf]>) -> bool {
+/// `required_index`. `None` stands for all of its files, including the scheduled snapshots.
+fn is_comparing(facts: &MemberFacts, required_index: u64, files: Option<&[PathBuf]>) -> bool {
     // A member without a site, or with an older release, never compares.
     let Some(data) = &facts.former_data else {
         return false;
@@ -80,6 +83,7 @@ fn is_comparing(facts: &MemberFacts, applied: u64, files: Option<&[PathBuf]>) ->
     };
     let lacks_file = match files {
         Some(files) => !files.iter().all(has_file),
+        // The member has scheduled snapshots, but had not listed them yet when it compared.
         None => data.awaits_listing,
     };
 
@@ -87,15 +91,19 @@ fn is_comparing(facts: &MemberFacts, applied: u64, files: Option<&[PathBuf]>) ->
         return true;
     }
 
-    // A member that has looked for old data and found none needn't catch up. That doesn't hold for
-    // a member with scheduled snapshots, which it compares only after it has applied the takeover.
+    // A member that has looked for old data (`applied > 0`) and found none needn't catch up. The
+    // exception is a member with a snapshot schedule (`facts.snapshots`): it compares its newest
+    // scheduled snapshot too, but only after it has applied the takeover.
     let has_nothing_to_compare =
         data.applied > 0 && data.snapshots.is_empty() && facts.snapshots.is_none();
-    !has_nothing_to_compare && data.applied < applied
+    !has_nothing_to_compare && data.applied < required_index
 }
 
-/// Returns the facts of all members that report to a server whose cluster has the member `node`.
-/// Leaves out partial reports, which would look as if their members had no old data.
+/// Returns the facts of the members by name, from the surveys of all configured servers.
+///
+/// Ignores a survey without a report of `node`, because its server may belong to another cluster.
+/// Also leaves out the partial reports of starting or slow members, which would look as if those
+/// members had no old data.
 async fn member_facts(
     client: &Client,
     node: &str,
@@ -131,7 +139,8 @@ async fn member_facts(
     }
 }
 
-/// Prints the differences of a `snapshot` that a merge leaves as they are, if there are any.
+/// Prints the differences between a `snapshot` and the cluster that merging the snapshot would not
+/// remove, if there are any.
 pub(super) fn print_differences(snapshot: &FormerSnapshot) -> Result<(), Failure> {
     if snapshot.differences.is_empty() {
         return Ok(());

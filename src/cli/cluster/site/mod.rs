@@ -1,5 +1,10 @@
 //! `kes cluster site`, which moves the voters between two sites.
 //!
+//! A *site* is a location, which each node names in `cluster.site`. Normally, one site has all
+//! voters, and the nodes of the other site are learners. A *switch* exchanges these roles while
+//! both sites run. In a *takeover*, the second site continues without the lost first one, whose
+//! nodes can *rejoin* later.
+//!
 //! Each command derives its steps from the current state, so it can be repeated after an
 //! interruption.
 
@@ -41,6 +46,7 @@ pub(super) async fn run(command: &SiteCommand) -> Result<(), Failure> {
         return perform(command).await;
     }
 
+    // With `--json`, `print_text` collects the command's lines in `MESSAGES` for the result.
     let collect = async {
         perform(command)
             .await
@@ -63,14 +69,16 @@ async fn perform(command: &SiteCommand) -> Result<(), Failure> {
 }
 
 impl PlanFlags {
-    /// Prints the `steps` of a plan, and returns whether to carry them out. Asks `question` unless
-    /// a flag has decided.
+    /// Prints the `steps` of a plan. Returns `true` if they are to be carried out, and `false` for
+    /// a dry run. Without `--yes` or `--dry-run`, asks `question`, and fails if the user declines
+    /// or can't be asked.
     async fn confirm(&self, steps: &[String], question: &str) -> Result<bool, Failure> {
         let steps = (1..)
             .zip(steps)
             .map(|(number, step)| format!("  {number}. {step}\n"));
         print_line(&format!("Plan:\n{}", steps.collect::<String>()))?;
 
+        // The two flags exclude each other, so `yes` is false in a dry run.
         if self.dry_run || self.yes {
             return Ok(self.yes);
         }
@@ -90,7 +98,8 @@ fn print_line(line: &str) -> Result<(), Failure> {
     print_text(&format!("{line}\n"))
 }
 
-/// Prints `text` for the operator. With `--json`, standard output is kept for the result.
+/// Prints `text` for the operator. With `--json`, standard output is kept for the result, so the
+/// text goes to standard error, and its lines are also added to `MESSAGES`.
 fn print_text(text: &str) -> Result<(), Failure> {
     let collected = MESSAGES.try_with(|messages| {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
@@ -119,8 +128,9 @@ async fn current_status(client: &Client) -> Result<ClusterStatus, Failure> {
     Ok(status)
 }
 
-/// Returns the members, or none after reporting an error. Waits briefly for the site of a new
-/// voter, which the leader records with a delay.
+/// Returns the members, or an empty list after printing why the status is unavailable. If the
+/// cluster uses sites, waits briefly for the site of a new voter, which the leader records with a
+/// delay.
 pub(super) async fn members_with_sites(client: &Client) -> Vec<MemberStatus> {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
@@ -141,8 +151,9 @@ pub(super) async fn members_with_sites(client: &Client) -> Vec<MemberStatus> {
     }
 }
 
-/// Returns the error for a member that was silent during a forced takeover, and has newer data than
-/// the new leader.
+/// Returns the error for a member that rejects the leader, because it has changes that the leader
+/// lacks. That happens if the member was unreachable during a forced takeover, and had newer data
+/// than the node that took over.
 fn rejected_leader(member: &MemberStatus) -> Failure {
     Failure::Refused(format!(
         "{} rejects the leader, and may have keys that the cluster lacks; {}",
@@ -151,8 +162,9 @@ fn rejected_leader(member: &MemberStatus) -> Failure {
     ))
 }
 
-/// Returns what to do about a `member` that rejects the leader. After a takeover, such a member is
-/// always a learner.
+/// Returns what to do about a `member` that rejects the leader. If a takeover is the cause, the
+/// member is always a learner with a site. Any other member gets the advice for a node that was
+/// started with an old disk.
 pub(super) fn advice_after_rejection(member: &MemberStatus) -> &'static str {
     if member.voter || member.site.is_empty() {
         "see 'An old disk' in repair/recovery.md"

@@ -33,6 +33,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Time within which the servers must know of a removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Runs `kes cluster site rejoin` on the host of the node that `--config` describes.
 pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site rejoin";
 
@@ -59,6 +60,8 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
 
     let mut steps = Vec::new();
     if let Some(member) = rejecting_member {
+        // A member that rejects the leader must be removed before it can join again. This command
+        // does that only for a stopped learner. For any other member, the error says what to do.
         if member.reachable || member.voter || data_directory::is_in_use(&node.path) {
             return Err(rejected_leader(member));
         }
@@ -67,6 +70,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         ));
     }
 
+    // The node stays a member if an earlier run has added it, or if the takeover has kept it.
     let is_member = member.is_some() && rejecting_member.is_none();
     if !is_member {
         steps.push(format!(
@@ -93,6 +97,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     // If this command is repeated, the node may be running already, with its new data directory.
     let is_running = !is_member && data_directory::is_in_use(&node.path);
     if !is_member && !is_running {
+        // Move the old data directory aside, so that the node starts with an empty one.
         reset::run(&client, &node.path, false).await?;
     }
 
@@ -133,9 +138,11 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
 }
 
-/// Returns whether `member`, whose configuration is `node`, rejects the leader, according to the
-/// cluster or to its own data directory. That happens if it was unreachable during a forced
-/// takeover, and has returned with newer data than the leader.
+/// Returns whether `member`, whose configuration is `node`, rejects the leader. That happens if it
+/// was unreachable during a forced takeover, and has returned with newer data than the leader.
+///
+/// A stopped member can't report its rejection to the cluster, so this also checks the marker in
+/// its data directory.
 fn rejects_leader(member: &MemberStatus, node: &ClusterConfig) -> bool {
     let rejecting_id = data_directory::node_that_rejected_leader(&node.path);
     member.rejects_leader || rejecting_id.is_some_and(|id| format!("{id:016x}") == member.id)
@@ -175,6 +182,8 @@ async fn save_former_data(config: &Path, node: &ClusterConfig) -> Result<(), Fai
     result
 }
 
+/// Saves the former data `directory` as a snapshot file, unless that file exists. `config` is the
+/// path of the node's configuration, and `cluster_config` its section `cluster`.
 async fn save_directory(
     config: &Path,
     cluster_config: &ClusterConfig,
@@ -215,6 +224,8 @@ async fn save_directory(
     ))
 }
 
+/// Asks the operator to start the node, unless it `is_running`, and retries adding it as a learner
+/// until that succeeds.
 async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result<(), Failure> {
     let name = node.name.clone();
     let address = node.advertise.clone();
@@ -259,7 +270,8 @@ async fn compare(
         .unwrap_or_default()
         .snapshots;
 
-    // During a takeover, deleted keys can be restored only from a certain feature level on.
+    // `can_restore` is whether `kes key restore` works now. During a takeover, which the status
+    // shows by listing the excluded members, it needs a certain feature level.
     let is_takeover_over = status.takeover_excluded.is_empty();
     let can_restore = is_takeover_over
         || status
@@ -308,9 +320,11 @@ async fn compare(
                     file.display()
                 ))?;
             }
+            // The file differs from the cluster. If only its keys do, this arm prints nothing, and
+            // `steps` has the advice.
             Some(comparison) if comparison.error.is_none() => print_differences(comparison)?,
-            other => {
-                let reason = other
+            failed_or_missing => {
+                let reason = failed_or_missing
                     .and_then(|comparison| comparison.error.as_deref())
                     .unwrap_or("it is stopped, or runs an older release");
                 print_labeled_error(
@@ -330,8 +344,9 @@ async fn compare(
     Ok(())
 }
 
-/// Tells the operator what to do about each kind of difference between the snapshot `file` and the
-/// cluster.
+/// Returns the advice for each kind of difference between the keys of the snapshot `file` and those
+/// of the cluster. `can_restore` is false if `kes key restore` must wait for the end of the
+/// takeover.
 fn next_steps(summary: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
     let restore = format!(
         "The deleted keys or versions were in the old data, and a merge leaves them deleted. Keep \
@@ -356,6 +371,7 @@ fn next_steps(summary: &MergeSummary, file: &Path, can_restore: bool) -> Vec<Str
              name' in operate/merge.md.",
         ),
         (summary.deleted.count, &restore),
+        // `removed` counts the restorable keys of the file that the cluster lacks altogether.
         (summary.missing.count + summary.removed.count, &merge),
     ];
     steps

@@ -1,5 +1,8 @@
 //! `kes cluster site switch`: promotes the members of a site, transfers leadership there, and
 //! demotes all other members.
+//!
+//! A *site* is a location, which each node names in `cluster.site`. The plan is computed again from
+//! the cluster's status before each step, so an interrupted switch can be repeated.
 
 use std::fmt;
 use std::time::Duration;
@@ -98,13 +101,17 @@ async fn perform_next_step(client: &Client, site: &str) -> Result<Option<Step>, 
     }
 }
 
-/// Returns the steps after which the members of `site` are the only voters.
+/// Returns the steps after which the members of `site` are the only voters, or an error message if
+/// the site has no member.
 fn remaining_steps(status: &ClusterStatus, site: &str) -> Result<Vec<Step>, String> {
     let mut members = Vec::from_iter(&status.members);
     members.sort_by_key(|member| &member.name);
     let (site_members, other_members): (Vec<_>, Vec<_>) = members
         .into_iter()
+        // Members without a site have the empty string, which an empty argument must not select.
         .partition(|member| !site.is_empty() && member.site == site);
+    // Prefer a ready member as the leader. Fall back to any member, so that only a site without
+    // members is an error here. `check_ready` reports members that are not ready.
     let Some(next_leader) = site_members
         .iter()
         .find(|member| is_ready(member))

@@ -1,9 +1,13 @@
 //! `kes cluster site take-over` and `end-takeover`, which continue a cluster at its second site
 //! after the first one was lost.
 //!
-//! [`begin`] prepares the data directory of one stopped node, which excludes the members of the
-//! lost site when it starts. Those members may have keys that the cluster lacks, so the cluster
-//! rejects new keys until the operator has compared their old data, and calls [`end`].
+//! [`begin`] prepares the data directory of one stopped node of the second site. At its next start,
+//! that node excludes the members of the lost site. Those members may have keys that the cluster
+//! lacks, so the cluster rejects new keys until the operator has compared their old data with the
+//! cluster, and has ended the takeover with [`end`].
+//!
+//! Here, a member's *old data* is what it had before the takeover: its former data directory, which
+//! `kes cluster site rejoin` saves as a snapshot file, and its newest scheduled snapshot.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +27,7 @@ use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::print_labeled_error;
 
+/// Runs `kes cluster site take-over` on the host of a stopped node.
 pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site take-over";
 
@@ -45,6 +50,7 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     }
 
     let name = &node.remains.member.name;
+    // The site of each member by node ID, as the cluster has recorded it in its replicated state.
     let labels = &node.state.sites().labels;
     if node.state.level() < SITES_LEVEL || labels.get(&node.id) != Some(&site) {
         return Err(Failure::Refused(format!(
@@ -53,6 +59,7 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
         )));
     }
 
+    // `remains.others` has the other members that the node knows. Select those of its own site.
     let site_member_ids = node
         .remains
         .others
@@ -89,7 +96,8 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
         });
     }
 
-    // A damaged database has been replaced already. Otherwise the next start does the takeover.
+    // Normally, the node's next start does the takeover. A node with a damaged database can't
+    // start, so the recovery has replaced that database, and has done the takeover at once.
     let result = match outcome.replaced {
         Some(_) => format!(
             "Site {site} has taken over. Start {name} at once: because of the damage, it does not \
@@ -106,6 +114,7 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     ))
 }
 
+/// Undoes a takeover that is prepared, but that no start of the node has carried out yet.
 fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
     let name = &node.name;
     if !data_directory::cancel_takeover(&node.path)? {
@@ -160,6 +169,7 @@ fn plan(node: &RecoveryPreview, site_member_ids: &BTreeSet<u64>) -> Vec<String> 
     steps
 }
 
+/// Runs `kes cluster site end-takeover`, after which the cluster accepts new keys again.
 pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster site end-takeover", &args.plan.rest).finish()?;
     let client = connect::connect(&args.connection)?.client;
@@ -172,6 +182,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
         return Err(super::rejected_leader(member));
     }
 
+    // A failed comparison counts as an obstacle too, so that `--force` can override it.
     let obstacles = find_obstacles(&client, &status)
         .await
         .unwrap_or_else(|error| vec![error.to_string()]);
@@ -189,7 +200,8 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     // The old data of an excluded node is compared only after that node has rejoined.
     let mut uncompared_nodes = status.takeover_excluded.clone();
     uncompared_nodes.retain(|name| status.members.iter().all(|member| member.name != *name));
-    // A member that has been silent since a forced takeover may have newer keys too.
+    // A forced takeover proceeds without the members that don't respond. Such a member may have
+    // newer keys too, so count each member that is unreachable now.
     let silent_members = status
         .members
         .into_iter()
@@ -237,7 +249,8 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
 /// should not end yet.
 async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String>, Failure> {
     let members = compared_facts(client, status, None).await?;
-    // A current member that the takeover has excluded must have rejoined since.
+    // This is only called with the names of current members. If the takeover has excluded such a
+    // member, it must have rejoined since.
     let has_rejoined = |name: &String| status.takeover_excluded.contains(name);
     let silent_members = status
         .members
@@ -275,6 +288,8 @@ async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<S
             );
         }
 
+        // A member marks a scheduled snapshot as `lost-keys` if it has keys that the cluster has
+        // lost.
         if let Some(schedule) = facts
             .snapshots
             .filter(|schedule| schedule.files_with_lost_keys > 0)
@@ -288,6 +303,7 @@ async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<S
 
         let data = facts.former_data.unwrap_or_default();
         if has_rejoined(&name) {
+            // These former data directories have not been saved as snapshot files yet.
             for directory in &data.unsaved {
                 reasons.push(format!(
                     "{} on {name} was not compared; run 'kes cluster site rejoin' there",

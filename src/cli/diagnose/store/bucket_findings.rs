@@ -1,5 +1,8 @@
 //! Checks the encryption rules of the buckets and the state of their objects, and reports how much
 //! of the store was read.
+//!
+//! A bucket's *encryption rule* makes the store encrypt new objects even if the client doesn't ask
+//! for it. A [`Gap`] is the reason why something could not be checked.
 
 use keswick_base::os::system;
 use keswick_diagnosis::Finding;
@@ -11,6 +14,7 @@ use super::counts::{BucketScan, ObjectGroup};
 use super::keys::STATIC_KEY;
 use super::report::{Coverage, StoreReport};
 
+/// Advice for unreadable objects whose cause is unknown.
 const FIND_CAUSE: &str = "run 'kes diagnose', which shows the requests that the cluster refuses. \
                           Bring back a lost key or version with 'kes cluster snapshot merge'; see \
                           'Unreadable objects' in repair/stores.md";
@@ -36,9 +40,11 @@ pub(super) fn check_rules(report: &StoreReport) -> Outcome {
         .collect()
 }
 
+/// Returns the failure for a `bucket` without an encryption rule, with the command that sets one.
 fn missing_rule_failure(report: &StoreReport, bucket: &str) -> Outcome {
     let message = "the bucket has no encryption rule, so it can get plain text";
-    // The store names no key for an object with SSE-S3.
+    // Suggest an SSE-S3 rule if the bucket already has such objects, and otherwise an SSE-KMS rule.
+    // An object with SSE-S3 is recognized by the store naming no key for it.
     let has_sse_s3 = report
         .buckets
         .iter()
@@ -69,6 +75,8 @@ pub(super) fn check_objects(report: &StoreReport) -> Outcome {
         let outcome = check_listing(report, bucket).and(check_read_objects(report, bucket));
         with_bucket(&bucket.name, outcome)
     });
+    // If the buckets could not be listed, their objects were not checked. `check_rules` reports
+    // why.
     let unlisted_buckets = report
         .settings
         .bucket_gap
@@ -93,6 +101,7 @@ fn check_listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
             unreadable_failure(report, None, message)
         }
         Some(gap) => Outcome::not_checked(&subject, gap),
+        // The whole scan has stopped early, which `check_coverage` reports.
         None if !bucket.has_ended => Outcome::blocked(),
         // A mistyped prefix must not pass.
         None if bucket.count() == 0 && !report.scope.prefix.is_empty() => {
@@ -182,6 +191,8 @@ fn check_coverage(report: &StoreReport) -> Outcome {
     } else {
         "repeat the command with '--resume FILE', so that a stopped scan can continue"
     };
+    // `not_applicable` is the neutral outcome: a scan that was not stopped adds only the note
+    // below.
     let stop_outcome = match &report.coverage {
         Coverage::Sample | Coverage::All => Outcome::not_applicable(),
         Coverage::Interrupted => Outcome::not_checked_because(&rest, "interrupted", resume_advice),

@@ -1,5 +1,8 @@
 //! Lists the parts of `kes diagnose --store`, each with its result. The command succeeds only if
 //! every part has passed or is not applicable, whatever the severity of the findings is.
+//!
+//! A [`Gap`] is the reason why something could not be checked, and its [`Obstacle`] is the kind of
+//! that reason.
 
 use keswick_diagnosis::{Finding, Severity};
 use keswick_providers::aws::inspection::{Gap, Obstacle};
@@ -17,7 +20,7 @@ pub(super) enum Part {
     KeyServer,
     /// No server of MinIO has logged a start without its configuration or users.
     Log,
-    /// MinIO can use its default key and the keys of its rules.
+    /// MinIO can use its default key, and the keys that the encryption rules of its buckets name.
     KeysInStore,
     /// The cluster has these keys, and all versions of the default key.
     KeysInCluster,
@@ -163,6 +166,7 @@ impl Checklist {
         }
 
         let mut diagnosis = Diagnosis::new(findings);
+        // Replace the usual verdict, which follows from the severity of the findings.
         diagnosis.ok = checks
             .iter()
             .all(|check| matches!(check.result, PartResult::NotApplicable | PartResult::Passed));

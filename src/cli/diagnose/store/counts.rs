@@ -1,4 +1,5 @@
-//! Counts the objects of a bucket by their state. The memory doesn't depend on their number.
+//! Counts the objects of a bucket by their state. Only counts and a few examples are kept, so the
+//! memory use doesn't grow with the number of objects.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 /// Number of objects that are named for each problem.
 const EXAMPLES_MAX: usize = 3;
 
-/// Number of different states in a bucket from which further keys and causes are counted together.
+/// Number of groups in a bucket from which new states get no group of their own. A state includes
+/// the object's key or the cause of its error, so there could be any number of states.
 const STATES_MAX: usize = 100;
 
 /// Stands for the keys and causes beyond [`STATES_MAX`]. No key has such a name.
@@ -89,6 +91,7 @@ impl BucketScan {
         self.group(state).count += count;
     }
 
+    /// Counts an object with a problem, and keeps its name if its group needs another example.
     pub(super) fn add_problem(&mut self, problem: &Problem) {
         self.group(&problem.reading.state).add(problem);
         if problem.reading.has_failed_replication {
@@ -125,6 +128,7 @@ impl BucketScan {
     }
 }
 
+/// Returns whether an object with this `reading` needs the user's attention.
 pub(super) fn is_problem(reading: &ObjectReading) -> bool {
     match reading.state {
         ObjectState::Plain | ObjectState::Unreadable { .. } | ObjectState::NotChecked(_) => true,

@@ -1,5 +1,9 @@
 //! Evaluates each part of the check. This file has the rules for the connection, the key server and
 //! the log; `key_findings` and `bucket_findings` have the others. They perform no I/O.
+//!
+//! The *key server* is the server from which MinIO gets its keys, which should be this cluster.
+//! Instead of one, MinIO may have a single *static* key in its environment. A [`Gap`] is the reason
+//! why something could not be checked.
 
 use keswick_diagnosis::Severity::Critical;
 use keswick_diagnosis::{Finding, Severity};
@@ -113,8 +117,9 @@ fn check_endpoints(report: &StoreReport, server: &KeyServer) -> Outcome {
     if server.is_static || are_all_online {
         Outcome::passed()
     } else if is_none_online && !report.settings.is_kms_down() {
-        // MinIO calls an address online if it gets the status there. It gets none, but nothing else
-        // shows an outage, so it may only lack the right to that request.
+        // MinIO calls an address online if its request for `/v1/status` succeeds there. No address
+        // is online, but nothing else shows an outage, so MinIO may only lack the right to that
+        // request.
         Outcome::not_checked_because(
             "that MinIO reaches each address of its key server",
             "it gets no status from that server",
@@ -140,6 +145,8 @@ fn unreachable_key_server(severity: Severity, message: String) -> Outcome {
     ))
 }
 
+/// Checks MinIO's log for a failed start. If the log was not read, the status of the key server
+/// tells whether `--skip-log` is the reason.
 fn check_log(report: &StoreReport) -> Outcome {
     match (&report.settings.kms, &report.settings.logs) {
         (_, Some(logs)) => check_start(report, logs).and(check_logs_are_complete(logs)),
@@ -149,11 +156,13 @@ fn check_log(report: &StoreReport) -> Outcome {
             "leave out '--skip-log' once after each restart of MinIO",
         ),
         (Ok(KmsStatus::OtherStore | KmsStatus::NotConfigured), None) => Outcome::not_applicable(),
+        // `check_key_server` reports the cause.
         (Ok(KmsStatus::Failing(_)) | Err(_), None) => Outcome::blocked(),
     }
 }
 
-/// Fails if the `logs` show that MinIO has started without its settings, users or tiers.
+/// Fails if the `logs` show that MinIO has started without its settings, users or tiers. A tier is
+/// a remote store to which MinIO moves objects.
 fn check_start(report: &StoreReport, logs: &Logs) -> Outcome {
     let Some(log_message) = logs.start_failure else {
         return Outcome::passed();
@@ -174,6 +183,8 @@ fn check_start(report: &StoreReport, logs: &Logs) -> Outcome {
         )
     };
     let message = format!("MinIO has logged '{log_message}': {effect}");
+    // MinIO encrypts these settings with its default key. If the cluster shows what is wrong with
+    // that key, its repair is better advice than the general one.
     let action = report
         .repair_of_objects(report.settings.default_key())
         .unwrap_or(usual_action);
@@ -198,6 +209,7 @@ fn check_logs_are_complete(logs: &Logs) -> Outcome {
             format!("{SEARCH_LOG}. Or restart that server"),
         )
     });
+    // One finding lists all servers whose log was not read, with the cause of the first one.
     let unread_logs = logs.unread_servers.first().map(|(_, gap)| {
         let urls: Vec<_> = logs.unread_servers.iter().map(|(url, _)| &**url).collect();
         Outcome::not_checked_because(

@@ -42,6 +42,8 @@ impl FormerKeys {
         keys
     }
 
+    /// Fills `disabled` and `removed`. If the search fails or is cancelled, the results of its
+    /// finished steps are kept.
     async fn search(
         &mut self,
         client: &Client,
@@ -56,14 +58,15 @@ impl FormerKeys {
         let disabled = disabled_keys(client, &names).await?;
         // A disabled key counts if its name suggests a default key, or if the cluster shows that an
         // object store may need it. `warn_if_needed` returns the latter, and also prints a warning.
+        // It returns `true` as well if its check could not be finished.
         let stores = DefaultKeys::find(client, &disabled).await;
         self.disabled = disabled
             .into_iter()
             .filter(|name| is_named_as_default(name, default_key) || stores.warn_if_needed(name))
             .collect();
 
-        // A removed key has lost its protection, so only its name can show that it was a default
-        // key.
+        // The cluster recognizes a former default key by its protection against removal. A removed
+        // key has lost that protection, so only its name can show that it was a default key.
         self.removed = client
             .deleted_keys("*")
             .await?
@@ -75,6 +78,7 @@ impl FormerKeys {
                 !current_keys.contains_key(&**name) && names.binary_search(name).is_err()
             })
             .collect();
+        // Several removed keys can have the same name.
         self.removed.dedup();
         Ok(())
     }
@@ -128,6 +132,8 @@ async fn disabled_keys(client: &Client, names: &[String]) -> Result<Vec<String>,
     Ok(disabled)
 }
 
+/// Returns the warning about the key `name` in this `state`. `verb` is the subcommand of `kes key`
+/// that makes it usable again.
 fn warning(name: &str, state: &str, verb: &str) -> Outcome {
     let message = format!(
         "a {state} key may have been the default key. If so, MinIO loses its users and settings at \
@@ -138,9 +144,12 @@ fn warning(name: &str, state: &str, verb: &str) -> Outcome {
     Outcome::failed(finding).with_key(Some(name))
 }
 
-/// Returns whether `kes access grant` derives the default key `name` from a pattern that also
-/// matches the `current` default key. For example, it derives `minio-default` from `minio-*` and
-/// from `minio*`.
+/// Returns whether `name` looks like an earlier default key of the store whose default key is now
+/// `current`.
+///
+/// `kes access grant` derives the name of a default key from the store's key pattern: `minio-*` and
+/// `minio*` both yield `minio-default`. So `name` counts if it ends with `default`, and its pattern
+/// would also match `current`.
 fn is_named_as_default(name: &str, current: &str) -> bool {
     name.strip_suffix("default")
         .is_some_and(|start| current.starts_with(start.trim_end_matches('-')))

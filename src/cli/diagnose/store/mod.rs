@@ -71,6 +71,8 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
     }
     let problems = args.out.as_deref().map(ProblemFile::create).transpose()?;
 
+    // The first request, for the status of the store's key server, also tests the connection. Any
+    // other error of it becomes part of the settings, and is reported with the findings.
     let mut settings = match store.kms_status().await {
         Err(gap) if matches!(gap.obstacle, Obstacle::Unreachable | Obstacle::Tls) => {
             let checklist = findings::unreachable(&gap);
@@ -83,6 +85,8 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         keys::look_up(&client, settings.keys().into_keys().collect()),
         can_protect_keys(&client)
     );
+    // Former default keys are searched among the disabled and removed keys, which only a cluster
+    // that stores its keys has. That is the same condition as for protecting keys.
     let former_keys = if can_protect_keys {
         Box::pin(FormerKeys::find(&client, &settings)).await
     } else {
@@ -92,6 +96,8 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
     let scanner = Scanner::new(&store, &settings, &scope.prefix, args, problems);
     let mut journal = args.resume.as_deref().map(Journal::open).transpose()?;
     let header = scan_header(&store, &scope, &cluster_keys, args);
+    // Pass the results of earlier runs to the scanner. `continued_from` is the time at which the
+    // first of these runs began, or `None` for a new scan.
     let continued_from = match &mut journal {
         Some(journal) => journal.replay(&header, |page| scanner.adopt(page))?,
         None => None,
@@ -114,8 +120,9 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         keys::add_refused_versions(&client, &mut cluster_keys).await;
     }
 
-    // The request for the key server's status suggested another product, but the store is now known
-    // to be MinIO. So that request has not reached MinIO's API.
+    // The response about the key server's status looked like that of another product, but later
+    // responses have shown that the store is MinIO. So that request has not reached MinIO's API,
+    // for example because a proxy has sent it to the web console.
     if settings.kms == Ok(KmsStatus::OtherStore) && store.is_known_as_minio() {
         let cause = "the store is MinIO, but the request has not reached its routes below /minio/";
         settings.kms = Err(Gap::new(Obstacle::Console, cause));
@@ -202,6 +209,7 @@ async fn read_objects(
     journal: Option<&mut Journal>,
     args: &DiagnoseArgs,
 ) -> Result<Coverage, Failure> {
+    // Only a scan of all objects handles signals, so `None` means that a sample is read.
     let stop_signal = args.all_objects.then(stop_signal).transpose()?;
     let reading = Box::pin(async {
         match stop_signal {
@@ -222,8 +230,8 @@ async fn read_objects(
     }
 }
 
-/// Drops the failed replications of buckets that are no longer replicated. Their objects keep that
-/// status for good.
+/// Drops the failed replications of buckets that are no longer replicated. Their objects keep the
+/// status of a failed replication for good, although there is nothing to repair.
 async fn drop_obsolete_replication_failures(store: &InspectedStore, buckets: &mut [BucketScan]) {
     for bucket in buckets {
         if bucket.unreplicated.count > 0 && store.lacks_replication(&bucket.name).await {
