@@ -60,7 +60,7 @@ pub(crate) enum Failure {
         context: String,
         source: ClientError,
     },
-    /// A failure within a longer message.
+    /// The failure `cause`, with a longer `message` that is printed instead of its own.
     #[error("{message}")]
     Explained { message: String, cause: Box<Self> },
     /// An API key, key file or certificate could not be created or read.
@@ -69,13 +69,15 @@ pub(crate) enum Failure {
     /// A local file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Work on a directory of `kes init` has failed.
+    /// A directory that `kes init` has written, with the files of all nodes, could not be read or
+    /// changed.
     #[error(transparent)]
     Deployment(#[from] DeploymentError),
     /// A node's data directory could not be read or changed.
     #[error(transparent)]
     DataDirectory(#[from] DataDirectoryError),
-    /// The cluster of a directory could not be queried before a change.
+    /// A command had to query the running cluster before changing the files that `kes init` has
+    /// written for it, and the query failed.
     #[error("{0}. Nothing was changed")]
     UnknownCluster(UnknownCluster),
     /// Keys could not be copied.
@@ -158,8 +160,9 @@ impl Failure {
                 print_labeled_error("Error:", &self.to_string());
                 return ExitCode::from(EXIT_KEYS_SKIPPED);
             }
-            // After an exit code, the user's shell would go on with its loop, such as one that
-            // removes keys. Programs still get the exit code 1.
+            // End the process by SIGINT, because a shell stops its loop after Ctrl-C only if the
+            // command ends that way. Otherwise, a loop that removes keys would continue with the
+            // next key. Outside of an interactive session, the next arm gives the exit code 1.
             Self::Interrupted { context: None } if is_interactive_session() => {
                 system::end_as_interrupted();
             }
@@ -177,7 +180,8 @@ impl Failure {
     }
 }
 
-/// Returns the failure of a command that has stopped before its first change.
+/// Returns the failure of a command that has stopped before its first change. Unlike a plain
+/// [`Failure::Refused`], its message ends with "Nothing was changed".
 pub(crate) fn refused(problem: &str) -> Failure {
     keswick_deployment::directory::refused(problem).into()
 }

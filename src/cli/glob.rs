@@ -112,6 +112,7 @@ impl Glob {
 impl Token {
     fn matches_char(&self, c: char) -> bool {
         match self {
+            // `Glob::matches` handles `*` itself, and never passes it here.
             Self::Any => false,
             Self::One => true,
             Self::Char(wanted) => *wanted == c,

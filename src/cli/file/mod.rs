@@ -1,5 +1,9 @@
 //! `kes file`: encrypts and decrypts files of any size, as streams in the age format. Only a data
 //! key comes from the server.
+//!
+//! A *data key* is a random key for one file, which the server returns both in plain form and
+//! encrypted with a named key. The file's header stores the encrypted form, and the server decrypts
+//! it again later. The content of the file never reaches the server.
 
 pub(crate) mod args;
 mod header;
@@ -109,6 +113,7 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
     let encrypted =
         EncryptedDataKey::read(&start).map_err(|error| header_failure(&name, &start, &error))?;
 
+    // A key that the user has named takes precedence over the name in the header.
     let key_name = key_name.unwrap_or(&encrypted.key_name);
     let context = format!(
         "failed to decrypt {} with key {}: ",
@@ -136,6 +141,7 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
         let decryptor = header::read(BufReader::new(Cursor::new(start).chain(input)));
         let plaintext =
             decryptor.and_then(|decryptor| decryptor.decrypt(std::iter::once(&key as _)));
+        // age reports a changed or truncated chunk as a read error of one of these two kinds.
         match transfer::copy(&mut plaintext.map_err(|_| damaged())?, output) {
             Err(StreamError::Read(error))
                 if matches!(
@@ -168,6 +174,7 @@ fn header_failure(name: &Path, start: &[u8], error: &DecryptError) -> Failure {
         DecryptError::NoMatchingKeys => {
             "the file is for another kind of age recipient; decrypt it with 'age'"
         }
+        // The second condition covers a file that was cut off within the magic bytes.
         _ if start.starts_with(AGE_MAGIC) || AGE_MAGIC.starts_with(start) => DAMAGED,
         _ => "the file is not from 'kes file encrypt'",
     };

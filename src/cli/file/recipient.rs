@@ -1,5 +1,8 @@
 //! The recipient type `keswick` of the [age format](https://age-encryption.org/v1).
 //!
+//! age encrypts a file with a random *file key*. A *recipient* encrypts that key into a *stanza*,
+//! an entry in the file's header, and an *identity* decrypts it from there. Our stanza is:
+//!
 //! ```text
 //! -> keswick KEY-NAME ENCRYPTED-DATA-KEY
 //! ENCRYPTED-FILE-KEY
@@ -25,8 +28,8 @@ use super::header;
 /// First word of the recipient's entry (stanza) in the header of a file.
 const TAG: &str = "keswick";
 
-/// Context of all data keys for files. A crafted file therefore can't make the server decrypt other
-/// ciphertexts.
+/// Encryption context of all data keys for files. The server decrypts a ciphertext only with the
+/// context that it was created with, so a crafted file can't make it decrypt other ciphertexts.
 pub(super) const CONTEXT: &[u8] = b"keswick/age/v1";
 
 /// A data key as it is stored in the header of a file.
@@ -98,6 +101,8 @@ impl age::Recipient for FileDataKey {
             ],
             body: aead_encrypt(&self.plaintext, file_key.expose_secret()),
         };
+        // The set holds age's *labels*, which restrict the other recipients of a file. Ours has
+        // none.
         Ok((vec![stanza], HashSet::new()))
     }
 }

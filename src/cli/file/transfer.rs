@@ -141,7 +141,9 @@ pub(super) fn output_path(args: &StreamArgs) -> Option<&Path> {
     args.out.as_deref().filter(|path| *path != Path::new("-"))
 }
 
-/// Calls `stream` with the input and the output, and then gives an output file its name.
+/// Calls `stream` on a worker thread, with the input and the output. An output file is written
+/// under a temporary name, and gets its real name only after success. `activity` labels the
+/// progress line.
 pub(super) async fn run(
     activity: &str,
     mut input: Input,
@@ -176,21 +178,24 @@ pub(super) async fn run(
     let details = progress_details(&input);
 
     let (sender, receiver) = oneshot::channel();
-    // This future also completes without the end of a pipe, once the worker drops the input.
+    // `end_of_input` is the main task's side of the handshake. It also completes if no handshake
+    // takes place: at once for a regular file, or when the worker drops the input.
     let end_of_input = input.hold_back_end();
     let result = async {
         end_of_input.await;
         receiver.await
     };
 
-    let is_file = output.is_some();
+    let has_output_file = output.is_some();
     let work = move || {
-        let stream_result = if is_file {
-            // Sync before the result is sent, so that a signal still ends the command.
+        let stream_result = if has_output_file {
+            // Sync on this thread, so that the main task can still react to a signal during a slow
+            // sync.
             write_and_sync(&writer, || stream(input, &mut &writer))
         } else {
             stream(input, &mut &writer)
         };
+        // Ignore the error: after a signal, the main task no longer waits for the result.
         drop(sender.send(stream_result));
     };
 
@@ -205,7 +210,7 @@ pub(super) async fn run(
 
     let completion = async {
         // Don't draw the progress line into decrypted text on the same terminal.
-        if !is_file && io::stdout().is_terminal() {
+        if !has_output_file && io::stdout().is_terminal() {
             result.await
         } else {
             with_progress_details(activity, details, result).await
@@ -246,6 +251,7 @@ fn write_and_sync(
             .map_err(StreamError::Write)?;
 
         write()?;
+        // Closing the channel makes the thread sync a last time and end.
         drop(stop_sender);
 
         sync.join()
@@ -273,6 +279,7 @@ fn create(path: &Path, force: bool) -> Result<OutputFile, Failure> {
 /// Returns a function that describes how much of `input` has been read.
 fn progress_details(input: &Input) -> impl Fn() -> String + use<> {
     let position = Arc::clone(&input.position);
+    // The length of a pipe is unknown and counts as 0, for which no percentage is shown.
     let length = input.file.metadata().map_or(0, |metadata| metadata.len());
     move || {
         let bytes_read = position.load(Ordering::Relaxed);

@@ -1,5 +1,8 @@
 //! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests, or
 //! replaces the secrets of all clients.
+//!
+//! A client's access key ID is its identity. Its *secret* access key is derived from an HMAC of
+//! that identity, which the server computes with the *clients key*.
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
@@ -34,6 +37,8 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
         };
         return Err(Failure::usage("kes identity aws", message));
     };
+    // The argument is an identity in hex, or else an API key or a file from which the identity is
+    // computed.
     let identity = match Identity::from_user_input(identity) {
         identity if identity.is_key_hash() => identity,
         _ => identity_of(identity)?,
@@ -42,11 +47,11 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
     let message = message_for(identity.as_str());
     let clients_key = args.clients_key.as_deref().unwrap_or(DEFAULT_CLIENTS_KEY);
-    let secret = client
+    let hmac = client
         .hmac(clients_key, message.as_bytes())
         .await
         .or_failure("failed to derive the secret access key: ")?;
-    let secret = secret_of(&secret);
+    let secret = secret_of(&hmac);
 
     if args.json {
         let fields = [
@@ -61,6 +66,8 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     ))
 }
 
+/// Replaces the secrets of all clients (`--replace`), or sets for how long the old secrets still
+/// work (`--keep-old`), or both.
 async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
     let usage = |message| Failure::usage("kes identity aws", message);
     if !args.rest.is_empty() {
@@ -76,6 +83,7 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
             KeyName::parse(name).ok_or_else(|| usage("--clients-key is not a valid key name"))
         })
         .transpose()?;
+    // This is `None` if the duration is negative or doesn't fit into a `u32`.
     let seconds = args.keep_old.map_or(Some(KEEP_OLD_SECONDS), |time| {
         u32::try_from(time.to_std()?.as_secs()).ok()
     });

@@ -27,6 +27,7 @@ pub(super) fn run(args: &IdentityCertArgs) -> Result<(), Failure> {
     arguments.finish()?;
 
     let key = match file {
+        // The argument is the API key itself, instead of the name of a file.
         Some(text) if has_key_prefix(text) => {
             return Err(
                 arguments.usage("pass the API key in a file, on standard input or in KES_API_KEY")

@@ -1,5 +1,8 @@
 //! `kes identity`: creates API keys, private keys and certificates, and computes their identities.
 //!
+//! An *API key* is an Ed25519 private key in text form. An *identity* is the hash of a public key,
+//! by which a server recognizes a client.
+//!
 //! Only `info`, `ls`, `aws` and `rm` contact a server. A private key is written only to the
 //! requested file, and an API key is shown once.
 
@@ -73,7 +76,7 @@ pub(crate) enum IdentityError {
     /// The confirmation doesn't match the password.
     #[error("passwords don't match")]
     PasswordMismatch,
-    /// The output file exists and `--force` is not set.
+    /// The output file exists and `--force` is not set. The field names the kind of file.
     #[error("{0} already exists. Use --force to overwrite it")]
     Exists(&'static str),
 }
@@ -180,6 +183,7 @@ fn computed_identity_text(output: &Output, argument: &str) -> Result<String, Ide
     match ApiKey::parse(trimmed) {
         Ok(key) => return Ok(identity_text(output, &key.identity())),
         Err(error) if trimmed.starts_with(API_KEY_PREFIX) => return Err(error.into()),
+        // The argument is not an API key, so treat it as a path.
         Err(_) => {}
     }
 
@@ -295,7 +299,8 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
         return Err(Failure::usage("kes identity new", "too many arguments"));
     }
 
-    // A P-256 key has no API key, so only its identity is printed.
+    // A P-256 key can't be written as an API key, so only its identity is printed. `checked_files`
+    // has made sure that `--p256` comes with output files.
     if args.p256
         && let Some(files) = &files
     {
@@ -308,6 +313,8 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
     if let Some(files) = &files {
         write_key_pair(args, files, &CertificateKey::from(&key))?;
     }
+    // With `--out`, the API key goes into that file and is not printed. An existing file is never
+    // replaced, even with `--force`.
     if let Some(path) = &args.out {
         files::write_private(path, api_key_line(&key).expose().as_bytes(), false)?;
         return print_identity(&key.identity(), args.json);

@@ -22,8 +22,8 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let identity = match args.rest.as_slice() {
         [] => None,
         [identity] => Some(user_input::trim_input(identity)),
-        // Set the `--help` hint here, because the default hint for this command names the wrong
-        // command.
+        // Don't use `Failure::usage` here. For this command, its `--help` hint names `kes policy
+        // ls`, a mistake that is kept in other messages because scripts match them.
         _ => {
             let hint = Some("kes identity info".to_owned());
             return Err(Failure::Usage {
@@ -37,6 +37,8 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let description = match identity {
         Some(identity) => {
             let response = client.describe_identity(identity).await.or_failure("")?;
+            // Convert the response, so that both cases are printed alike. It has no rules of the
+            // policy, so these stay empty.
             SelfDescription {
                 identity: identity.to_owned(),
                 admin: response.admin,

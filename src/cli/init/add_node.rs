@@ -7,6 +7,10 @@
 //! A node is either *local* or a *service*. A local node runs on this machine from its folder in
 //! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
 //! the packages, and has no `home`.
+//!
+//! The directory has two kinds of records besides the nodes' files. A *marker* in the folder of a
+//! node shows that it was removed from the cluster. [`Deployed`] tracks what Ansible has installed,
+//! and flags a service as `is_new` until it has joined. The *authority* is the directory's own CA.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -64,10 +68,12 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         return Err(arguments.usage(format!("{} is not a valid name for a node", quote(name))));
     }
 
+    // First update the directory for nodes that it marks as removed, but that are members again.
     loaded_directory::list_returned(&args.directory).await;
     let mut nodes = NodeConfig::read_all(&args.directory)?;
     let existing = NodeConfig::find(&args.directory, name)?;
     let node = plan(name, args, existing.as_ref(), &nodes)?;
+    // A node listens for other nodes on the port after its port for clients.
     let request = JoinRequest {
         name: existing.as_ref().map_or(name.to_owned(), NodeConfig::name),
         address: existing
@@ -77,7 +83,8 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         learner: args.learner,
     };
 
-    // `nodes` lacks a member that was removed. If it is added again, compare its files too.
+    // `read_all` skips the nodes that are marked as removed. If such a node is being added again,
+    // include it, so that its files are compared with the cluster too.
     if !nodes.iter().any(|other| other.directory.ends_with(name)) {
         nodes.extend(existing.clone());
     }
@@ -87,6 +94,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         Some(connect::connect(&args.connection)?.client)
     };
     let comparison = compare(&args.directory, &nodes, client.as_ref()).await?;
+    // This is `None` if the cluster could not be queried, which only `--files-only` tolerates.
     let status = comparison
         .cluster
         .as_ref()
@@ -99,13 +107,16 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     let member = nodes
         .iter()
         .find(|other| !comparison.has(Subject::NotMember, &other.name()));
-    // The node whose files the new node copies.
+    // The node whose files the new node copies, preferably a current member. A node whose files
+    // exist already is its own model.
     let model = existing.as_ref().or(member).unwrap_or(&nodes[0]);
     // Fail if the directory differs from the cluster in something that the new node would inherit.
     comparison.refuse(|subject, node_name| match subject {
         Subject::Admin | Subject::Secret => node_name == model.name(),
         // The operator may have adjusted the settings of a node after `--files-only`.
         Subject::Setting | Subject::ServedName => node_name == model.name() && existing.is_none(),
+        // A running node has a certificate of a later authority than the directory. Refuse to set
+        // up a service from such an outdated directory.
         Subject::Authority => node.home.is_none(),
         _ => false,
     })?;
@@ -128,6 +139,8 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     let config = NodeConfig::read(args.directory.join(name))?;
     nodes.retain(|other| other.directory != config.directory);
     let names = served_names(&node, &nodes).to_list();
+    // Existing files may have a certificate that clients no longer accept. If so, this replaces the
+    // node's key pair.
     if existing.is_some()
         && let Some(renewal_text) = with_warnings(|warnings| {
             key_pairs::renew_if_rejected(&args.directory, &config, &names, warnings)
@@ -172,6 +185,7 @@ fn print_steps(args: &AddArgs, text: &str) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Prints the result as JSON with `--json`, and nothing otherwise.
 fn print_result(args: &AddArgs, request: &JoinRequest) -> Result<(), Failure> {
     let JoinRequest { name, address, .. } = request;
     let result = serde_json::json!({ "name": name, "address": address, "added": !args.files_only });
@@ -198,7 +212,8 @@ async fn compare(
             .await
         }
         Some(client) => {
-            // Unlike the comparison, this request is retried, and explains its failure.
+            // Request the status only to fail early: unlike the query below, this request is
+            // retried, and explains its failure.
             client
                 .cluster_status()
                 .await
@@ -215,8 +230,8 @@ async fn compare(
 }
 
 /// Checks whether the configuration of the `joining` node grants rights that the members among
-/// `nodes` don't. That is an error for a former member, which has missed their revocation, and a
-/// warning for another node, where it may be intended.
+/// `nodes` don't. For a former member, that is an error: the rights were probably revoked after its
+/// removal. For another node, it is a warning, because it may be intended.
 fn check_rights(
     joining: &NodeConfig,
     nodes: &[NodeConfig],
@@ -246,6 +261,7 @@ fn plan(
         check_site(site, existing, model).map_err(usage)?;
     }
 
+    // `node` describes the model. If the node `name` exists, that is the node itself.
     let node = model.node()?;
     let others: Vec<_> = nodes
         .iter()
@@ -332,8 +348,8 @@ fn next_port(directory: &Path) -> Result<u16, Failure> {
         .ok_or_else(|| refused("no higher port is left for another node"))
 }
 
-/// Checks that the node can get `site`. Unless it is an `existing` one, its configuration is
-/// derived from `model`.
+/// Checks that the node can get `site`, the location of a node in a cluster with two sites. An
+/// `existing` node must have that site already. A new node needs a `model` that has any site.
 fn check_site(site: &str, existing: Option<&NodeConfig>, model: &NodeConfig) -> Result<(), String> {
     match (existing, model.get("cluster.site")) {
         _ if !is_valid_name(site) => Err(format!("{} is not a valid name for a site", quote(site))),
@@ -350,7 +366,8 @@ fn check_site(site: &str, existing: Option<&NodeConfig>, model: &NodeConfig) -> 
     }
 }
 
-/// Checks that `request` would neither move a member nor take its address.
+/// Checks that `request` would neither move a member nor take its address. Also warns of members
+/// whose site is configured in `nodes`, but unknown to the cluster.
 fn check_members(
     status: &ClusterStatus,
     request: &JoinRequest,
@@ -456,6 +473,7 @@ fn write_node(
             _ if model.directory.join(file).is_file() => {
                 contents.insert(home.join(file), files::read(&model.directory.join(file))?);
             }
+            // The model's folder lacks a file that the node needs, so the operator must copy it.
             _ if is_in_home || setting.contains("secret") || setting.contains("root_key") => {
                 let warning = format!("copy {} from another node, for '{setting}'", path.display());
                 print_labeled_error("WARNING:", &warning);
@@ -512,8 +530,11 @@ fn served_names(node: &PlannedNode, others: &[NodeConfig]) -> ServerNames {
     shared_names.fold(names_for(&node.host), |names, name| names.with(name))
 }
 
-/// Adds `node` to the lists of the directory. Returns whether clients need its certificate, because
-/// no authority of this program has signed it.
+/// Adds `node` to the directory's lists of members, servers and hosts. For a service, also records
+/// it in [`Deployed`].
+///
+/// Returns whether `node` is a service whose certificate no authority of this program has signed.
+/// Such a certificate is added to `servers.crt`, which clients then need again.
 fn add_to_lists(
     args: &AddArgs,
     config: &NodeConfig,
@@ -591,16 +612,18 @@ async fn join_when_running(
     };
     let new_node = connect::connect_with_optional_credentials(&flags)?.client;
 
-    let is_running = async || match new_node.live().await {
+    let check_running = async || match new_node.live().await {
         Err(ClientError::Connection { .. }) => {
             Err(NotYet::Pending(format!("start it at {}", node.url())))
         }
+        // The node responds, but its start may still wait for the operator, for example for the
+        // shares of its root key.
         _ => check_not_blocked(&new_node).await,
     };
     wait_until(
         &format!("Waiting for {}", node.name),
         START_TIMEOUT,
-        is_running,
+        check_running,
     )
     .await?;
 

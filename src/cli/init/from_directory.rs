@@ -8,6 +8,9 @@
 //! A node is either *local* or a *service*. A local node runs on this machine from its folder in
 //! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
 //! the packages, and has no `home`.
+//!
+//! The *authority* is the directory's own CA, which signs the certificates of the nodes. Clients
+//! trust the certificates in `servers.crt`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -43,9 +46,9 @@ use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings
 /// The cluster that was prepared.
 pub(super) struct Prepared {
     pub(super) nodes: Vec<PlannedNode>,
-    /// Whether a configuration has a [`POSTPONED_MARKER`].
+    /// Whether settings were commented out with [`POSTPONED_MARKER`] until after the restore.
     pub(super) has_postponed_settings: bool,
-    /// Path of the snapshot that was recorded for the playbook, if any.
+    /// Path of the snapshot that was recorded for the Ansible playbook of the restore, if any.
     pub(super) snapshot: Option<PathBuf>,
 }
 
@@ -108,6 +111,7 @@ pub(super) fn prepare(
         new_directory.add_root_key(&mut config, node, root_key)?;
         new_directory.add_key_pair(&mut config, &former_nodes[model_index], node)?;
         move_data(&mut config, &former_nodes[model_index], node)?;
+        // `--audit` asks for a log file, so replace a section `audit` that names none.
         if args.audit && config.get("audit.file.path").is_none() {
             config.comment_out("audit", "# ")?;
             config.text =
@@ -120,10 +124,12 @@ pub(super) fn prepare(
         }
         config.retain_members(|name| members.iter().any(|member| member == name))?;
 
+        // The new cluster starts empty, which a node with a `cluster.id` refuses to do.
         config.comment_out("cluster.id", "# ")?;
         // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
         config.comment_out("cluster.site", "# ")?;
-        // These sections would hinder the restore. The operator removes the marker afterwards.
+        // These sections make a node create keys at its start, but a restore needs an empty
+        // cluster. The operator removes the marker after the restore.
         config.comment_out("keys", POSTPONED_MARKER)?;
         config.comment_out("aws_kms", POSTPONED_MARKER)?;
 
@@ -155,6 +161,7 @@ pub(super) fn prepare(
 
     new_directory.check_kept_files(&configs, root_key.is_some());
     new_directory.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
+    // The kept Ansible inventory is valid only for the same nodes at the same addresses.
     if !has_moved && files::exists(&kept_directory.join(INVENTORY_FILE))? {
         new_directory.files.insert(
             INVENTORY_FILE.into(),
@@ -189,6 +196,7 @@ pub(super) fn await_restore(
     planned: Option<PlannedRestore>,
 ) -> Result<(), Failure> {
     Ok(Deployed::edit(root, |deployed| {
+        // The flag is for the Ansible playbooks, which deploy only services.
         deployed.awaits_restore = nodes[0].home.is_none();
         deployed.restore = planned;
     })?)
@@ -230,7 +238,8 @@ fn move_data(
     Ok(())
 }
 
-/// Makes `config` that of `node` in a cluster of the `members`.
+/// Sets the addresses of `node` and of all `members` in `config`. Comments out `cluster.routes`,
+/// which redirects connections to the former addresses.
 fn move_addresses(
     config: &mut NodeConfig,
     node: &PlannedNode,
@@ -249,9 +258,11 @@ fn move_addresses(
 /// The content of the new directory, before it is written.
 struct NewDirectory<'a> {
     kept: &'a Path,
-    /// The former hosts that have no node anymore. Their names may be pointed at any node.
+    /// The former hosts that have no node anymore. The operator may point their DNS names at any
+    /// new node, so each new certificate includes these names.
     lost_hosts: Vec<String>,
     authority: Option<Authority>,
+    /// The certificates for the new `servers.crt`, starting with those of the kept one.
     trusted: Vec<Certificate>,
     snapshot: Option<ChosenSnapshot>,
     /// Contents by their path in the directory.
@@ -267,6 +278,9 @@ impl NewDirectory<'_> {
         );
     }
 
+    /// Adds the root key file of `node`, which is `given_key` or else the kept one, and names it in
+    /// `config`. If a snapshot was chosen, the file must open it, and gets the former keys that it
+    /// needs.
     fn add_root_key(
         &mut self,
         config: &mut NodeConfig,
@@ -346,6 +360,8 @@ impl NewDirectory<'_> {
             })?
         };
 
+        // No trusted certificate verifies the chain, so add the node's own to the new
+        // `servers.crt`.
         if !verifies(&self.trusted, &chain, Some(host)) {
             self.trusted.push(chain[0].clone());
             self.warnings.push(format!(
@@ -388,6 +404,7 @@ impl NewDirectory<'_> {
             // Never copy the private key of an authority into a node's folder.
             if source.is_file() && !file.ends_with(AUTHORITY_FILE) {
                 let target = Path::new(&node.name).join(&*file);
+                // Keep a file that an earlier step has added, such as a new key pair.
                 self.files.entry(target).or_insert(files::read(&source)?);
                 config.replace_path(&path.to_string_lossy(), &installed_path(node, &file));
             }
@@ -425,6 +442,8 @@ impl NewDirectory<'_> {
         }
     }
 
+    /// Copies the keys of the admin and of the authorities, and adds `admin.env` and `servers.crt`.
+    /// Warns if the admin's key doesn't match `config`.
     fn add_admin_files(&mut self, config: &NodeConfig, environment: String) -> Result<(), Failure> {
         for file in [ADMIN_KEY_FILE, AUTHORITY_FILE, NEXT_AUTHORITY_FILE] {
             if files::exists(&self.kept.join(file))? {
@@ -472,6 +491,7 @@ impl NewDirectory<'_> {
         files::create_tree_of_bytes(&directories(root, nodes), &contents)?;
         make_certificates_public(root);
 
+        // Copy the archive of former root keys, which older snapshots may need.
         for (_, file) in root_key_archive::read(self.kept) {
             root_key_archive::add(root, &file)?;
         }

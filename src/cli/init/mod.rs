@@ -4,6 +4,11 @@
 //! A node is either *local* or a *service*. A local node runs on this machine from its folder in
 //! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
 //! the packages, and has no `home`. All nodes of a directory are of the same kind.
+//!
+//! The *root key* encrypts all keys and snapshots of the cluster. The *authority* is the
+//! directory's own CA, which signs the certificates of the nodes. With `--from` or `--snapshot`,
+//! the directory is prepared for a *restore*: its cluster starts empty, and then gets the snapshot
+//! of a lost cluster.
 
 pub(crate) mod add_node;
 pub(crate) mod args;
@@ -61,6 +66,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     let mut arguments = Arguments::new("kes init", &args.rest);
     let argument = arguments.optional().unwrap_or(DEFAULT_DIRECTORY);
     arguments.finish()?;
+    // In `kes init 3`, the user probably means a number of nodes.
     if argument.parse::<u8>().is_ok() {
         let message = format!(
             "use '--nodes {argument}' for a number of nodes, or './{argument}' for a directory"
@@ -93,6 +99,8 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         .map(|file| file.text);
 
     let quoted_directory = shell_word(argument.trim_end_matches('/'));
+    // `--from` names the operator's copy of the lost cluster's directory. Its secrets and settings
+    // are reused, instead of generating new ones below.
     if let Some(kept_directory) = &args.from {
         let prepared = from_directory::prepare(args, kept_directory, directory, root_key.as_ref())?;
         root_key_report::print(&NodeConfig::read_all(&root)?);
@@ -131,6 +139,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         &generate(&nodes, directory, &root_key, args.audit)?,
     )?;
     make_certificates_public(&root);
+    // Write the inventory, which lists the hosts for Ansible.
     print_warnings(inventory::update(&root, None));
 
     root_key_report::print(&NodeConfig::read_all(&root)?);
@@ -150,6 +159,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         has_postponed_settings: false,
         snapshot,
     };
+    // Without `--from`, `--snapshot` requires `--root-key`, so the root key was given.
     Ok(restore_instructions(&prepared, &quoted_directory, true) + note)
 }
 
@@ -220,7 +230,8 @@ fn generate(
     Ok(files)
 }
 
-/// Returns the shell commands that let `kes` act as the admin.
+/// Returns the content of `admin.env`: the shell commands that let `kes` act as the admin. If the
+/// admin's key file is missing, they keep the API key that the shell already has.
 fn admin_environment(nodes: &[PlannedNode], directory: &str) -> String {
     let file = EnvironmentFile {
         purpose: "Lets 'kes' act as the admin of this cluster. Load it with: . ./admin.env",
@@ -339,6 +350,8 @@ fn restore_instructions(
             &format!("  On each machine:\n    sudo {enable} /etc/kes/config.yml\n  Then here:\n")
         }
     };
+    // Settings that create keys were commented out with the marker, because a restore needs an
+    // empty cluster. The last step removes the marker.
     let last_step = if *has_postponed_settings {
         &format!(
             "\n5. Enable the sections 'keys' and 'aws_kms' again, which would have hindered the \

@@ -1,5 +1,8 @@
 //! `kes cluster save-id`: writes `cluster.id` into configuration files. The ID exists only after
 //! the cluster's first start.
+//!
+//! With this setting, a node that has lost its data can't start as an empty cluster. The arguments
+//! are configuration files, or directories that `kes init` has written.
 
 use std::path::{Path, PathBuf};
 
@@ -19,8 +22,8 @@ use crate::terminal::output::{Output, print_warnings};
 
 /// Runs `kes cluster save-id`. No file is changed unless all of them pass the checks.
 pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
-    // Without arguments, use `kes-cluster` if it exists, and else the directory of the loaded
-    // `admin.env`.
+    // Without arguments, use `kes-cluster` if it exists, and else the directory whose `admin.env`
+    // the user has loaded into the shell.
     let default_directory = PathBuf::from(DEFAULT_DIRECTORY);
     let default_paths = match loaded_directory::find(None)? {
         Some(loaded_path) if !default_directory.exists() => [loaded_path],
@@ -50,6 +53,7 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         .map(|path| files::read_text(path))
         .collect::<Result<_, _>>()?;
 
+    // With `--id`, no cluster is contacted, so the files are not checked against one.
     let (id, cluster) = match &args.id {
         Some(id) => (id.clone(), None),
         None => {
@@ -91,14 +95,15 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         }
     }
 
+    // Update the Ansible inventory of each directory.
     for directory in arguments.iter().filter(|path| path.is_dir()) {
         print_warnings(inventory::update(directory, None));
     }
     Ok(())
 }
 
-/// Returns the configuration `text` with `id`. If the `cluster` is known, the file must belong to
-/// it.
+/// Returns the configuration `text` with `id` as its `cluster.id`. Fails if the file has another
+/// ID, unless `force` is set. If the `cluster` is known, the file must belong to it.
 fn with_id(
     path: &Path,
     text: &str,
@@ -146,6 +151,8 @@ fn with_id(
         directory: parent_of(path).to_owned(),
         text: SecretString::new(text.to_owned()),
     };
+    // An address alone proves nothing, because trial clusters reuse addresses. So the file must
+    // also have the ID, the admin or a root key of the cluster, which `is_origin_of` checks.
     let names_a_member =
         addresses.any(|address| members.iter().any(|member| member.address == *address));
     if names_a_member && cluster.is_origin_of(&node) {

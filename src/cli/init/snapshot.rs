@@ -1,4 +1,8 @@
-//! `kes init --snapshot`: checks the snapshot of a restore, and records it for the playbook.
+//! `kes init --snapshot`: checks the snapshot of a restore, and records it for the Ansible playbook
+//! that restores it.
+//!
+//! A snapshot is encrypted with a *root key* of the lost cluster. If that key was rotated, the
+//! snapshot may also need former root keys, which are then added to the nodes' root key files.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +22,8 @@ pub(super) struct ChosenSnapshot {
     /// Earlier results of [`Self::fit`], so that the snapshot is read only once for all nodes that
     /// have the same root key file.
     checked: Vec<CheckedKeyFile>,
-    /// Whether the whole file was decrypted, and not only its header was read.
+    /// Whether the whole snapshot was decrypted. If a root key is wrapped by an external service or
+    /// split into shares, only the snapshot's header can be checked.
     is_opened: bool,
 }
 
@@ -67,6 +72,7 @@ impl ChosenSnapshot {
         let fitted = with_blocking_progress("Checking the snapshot", || {
             root_keys::fit(text.clone(), kept_directory, &self.path)
         })?;
+        // `state` is the decrypted content of the snapshot.
         self.is_opened |= fitted.state.is_some();
         self.checked.push(CheckedKeyFile {
             original: text.clone(),

@@ -82,7 +82,8 @@ enum RemovalCheck {
     Denied,
 }
 
-/// Fails if a new key would take the name of a restorable one, and so hide an accidental removal.
+/// Fails if a new key would take the name of a removed key that can still be restored. Otherwise, a
+/// script with `--if-missing` would silently replace a key that was removed by accident.
 async fn check_not_removed(
     client: &Client,
     name: &str,
@@ -90,6 +91,7 @@ async fn check_not_removed(
 ) -> Result<RemovalCheck, Failure> {
     let removal = match client.describe_key_with_versions(name).await {
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => removal_text(client, name).await,
+        // If the key exists, no new key will be created, so earlier removals don't matter.
         result => result.map(|_| None),
     };
 
@@ -117,7 +119,8 @@ async fn check_type(
                 "{context}it exists with the type {actual_type}"
             )))
         }
-        // Creating an encryption key needs no right to describe it.
+        // A client may create an encryption key without the right to describe it, so accept the
+        // existing key unchecked.
         Err(_) if wanted.is_none() => Ok(()),
         key => key
             .map(drop)

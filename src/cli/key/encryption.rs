@@ -1,4 +1,8 @@
 //! The `kes key` subcommands that use a key: `encrypt`, `decrypt`, `dek`, `rewrap` and `hmac`.
+//!
+//! `dek` generates a data encryption key, and `rewrap` encrypts a ciphertext again with the latest
+//! version of its key. The *context* is optional data that is bound to a ciphertext: decryption
+//! needs the same context.
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
@@ -121,6 +125,8 @@ pub(super) fn message(
     if let Some(file) = &input.file {
         arguments.finish()?;
         if input_file::is_standard_input(file) {
+            // Only check the stream: this fails if it is closed, or if a shell may have changed its
+            // bytes.
             system::binary_input().map_err(files::failed("open", Path::new("standard input")))?;
         }
         return Ok(files::read_input(file)?);

@@ -72,8 +72,8 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Parses a key in base64, which may follow `name` and a colon. Error messages contain nothing of
-/// the file.
+/// Parses a key in base64, which may follow `name` and a colon, as in MinIO's
+/// `MINIO_KMS_SECRET_KEY`. Error messages contain nothing of the file.
 fn parse_key_file(name: &str, content: &SecretBytes) -> Result<SecretBytes, String> {
     let content = decoding::utf8(content.expose());
     let Ok(text) = std::str::from_utf8(&content) else {
@@ -85,7 +85,8 @@ fn parse_key_file(name: &str, content: &SecretBytes) -> Result<SecretBytes, Stri
         text => match text.split_once(':') {
             None => text,
             Some((name_in_file, key)) if name_in_file == name => key,
-            // Objects name their key, so an object store would not find the key under another name.
+            // Each encrypted object records the name of its key, so an object store would not find
+            // a key that was imported under another name.
             Some(_) => return Err(format!("the name before the colon is not {}", quote(name))),
         },
     };

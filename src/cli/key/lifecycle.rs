@@ -1,5 +1,9 @@
 //! The `kes key` subcommands that rotate, disable and remove keys, and that change their versions.
 //! Also formats a key's state and last use for `kes key info`.
+//!
+//! A rotation adds a *version* to a key. A *removed* key or version can be restored until it is
+//! *purged*. The *default key* of an object store such as MinIO also encrypts its users and
+//! settings, so these commands warn before they make it unusable.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +55,8 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     })
     .await;
 
-    // `--every never` is parsed as 0 hours, and leads to no new version.
+    // Explain what a new version means for signing keys. Skip that for `--every never`, which is
+    // parsed as 0 hours and leads to no new version.
     if args.every != Some(0) {
         note_rotations(&client, &rotated_names).await;
     }
@@ -119,6 +124,8 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
         return each_with_progress("Enabling", &args.rest, change).await;
     }
 
+    // Unlike enabling, disabling withdraws access. `change_each` therefore also warns of members
+    // that have not confirmed the change, and may still serve the key.
     let mut disabled = Vec::new();
     let result = change_each(&client, &args.rest, async |name| {
         change(name).await?;
@@ -127,8 +134,8 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     })
     .await;
 
-    // Search for the default keys last, so that it doesn't delay the disabling of a leaked key.
-    // Also search after a failure, because the keys before it are disabled.
+    // Search for the default keys last, so that the search doesn't delay the disabling of a leaked
+    // key. Also search after a failure, because the keys before the failed one were disabled.
     if !disabled.is_empty() {
         let default_keys = DefaultKeys::find(&client, &disabled).await;
         for name in &disabled {
@@ -168,7 +175,8 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         quote(name)
     );
 
-    // `--id` selects a removed key that was merged into the current key. Expand it to the full ID.
+    // `--id` selects a removed key of this name, even one that `kes key restore --add` has merged
+    // into the current key. The user may give a prefix, so expand it to the full ID.
     let id = match id {
         Some(_) => Some(resolve_deleted_key_id(&client, name, id, true, &context).await?),
         None => None,
@@ -180,6 +188,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     };
 
     let subject = format!("version {number} of key {}", quote(name));
+    // The other commands make a version unusable. For a default key, this prints a warning.
     let may_be_default_key = match command {
         KeyVersionCommand::Enable(_) | KeyVersionCommand::Restore(_) => false,
         _ => DefaultKeys::find(&client, &[name])
@@ -226,6 +235,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     };
 
     if matches!(command, KeyVersionCommand::Disable(_)) && change_result.is_ok() {
+        // A member that has not confirmed the change may still use the version.
         unconfirmed::warn_of_members(&client).await;
         if number == FIRST_VERSION && is_signing_key(&client, name).await {
             print_note(
@@ -236,6 +246,8 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     }
 
     match change_result {
+        // The server reports a missing version like a missing key. Keep its own message if the
+        // change may have been made anyway.
         Err(error) if error.is_api(404, KEY_NOT_FOUND) && !error.is_result_unknown() => {
             Err(Failure::Refused(format!(
                 "{context}there is no such key, or it has no such version"
@@ -253,7 +265,8 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     }
 }
 
-/// Returns the reports of the nodes, and why some are missing, if any are.
+/// Returns the diagnostic reports of the nodes, and why some are missing, if any are. Fails if the
+/// client lacks the right to request them, or if its rights are unknown.
 async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchecked>), Unchecked> {
     Rights::of(client).await?.require(routes::DIAGNOSE, "")?;
 
@@ -267,6 +280,7 @@ async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchec
                 reports.push(survey.server);
                 for member in survey.members {
                     silent_members.insert(member.name);
+                    // A partial report has only basic facts, so its member counts as silent.
                     reports.extend(member.report.filter(|report| !report.is_partial()));
                 }
             }
@@ -322,6 +336,7 @@ fn version_outcome(command: &KeyVersionCommand, subject: &str) -> (&'static str,
             "disabled",
             format!("Restored {subject}, which is still disabled"),
         ),
+        // `Purge` never gets here, because it reports its own result.
         KeyVersionCommand::Rm(_) | KeyVersionCommand::Purge(_) => {
             ("removed", format!("Removed {subject}"))
         }
@@ -348,6 +363,8 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
             return Ok(());
         }
 
+        // List the keys of this name that were removed before, so that the hint below can tell them
+        // from this removal.
         let earlier_removals = if is_interactive {
             deleted_keys(&client, name).await
         } else {
@@ -392,6 +409,7 @@ async fn confirm_removal(
     let usage_reason = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
 
     let finality_reason = match client.deleted_keys_page(name).await {
+        // `keep_hours` is the time for which the server keeps removed keys.
         Ok(page) => (page.keep_hours == Some(0)).then_some("cannot be restored afterwards"),
         // The keystore or this server version doesn't keep removed keys.
         Err(error) if matches!(error.status(), Some(404 | 501)) => {
@@ -556,6 +574,7 @@ pub(crate) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     let operations = last.operations.join(", ");
     let hour = at.get(11..13).unwrap_or_default();
 
+    // A use in the future was recorded with a wrong clock, so its real time is unknown.
     let is_ahead = Timestamp::parse_rfc3339(&last.at)
         .is_some_and(|at| at.seconds > Timestamp::now().seconds + 3600);
     let clock_warning = if is_ahead {

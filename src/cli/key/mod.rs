@@ -62,6 +62,8 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
     let key = client.describe_key_with_versions(name).await;
     let context = "failed to describe keys: ";
+    // If the key is missing because it was removed, explain how to restore it. If that lookup
+    // fails, the plain error below is reported.
     if key
         .as_ref()
         .is_err_and(|error| error.is_api(404, KEY_NOT_FOUND))
@@ -78,7 +80,7 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
         return output.print_json(&key, false);
     }
 
-    // For compatibility, scripts get no newline at the end.
+    // For compatibility with MinIO KES, scripts get no newline at the end.
     let end = if io::stdout().is_terminal() { "\n" } else { "" };
     output.print(&format!(
         "{:<11} {}\n{:<11} {}\n{:<11} {}\n{:<11} {}{}{end}",

@@ -1,7 +1,8 @@
-//! The file of `--resume`, from which a scan continues.
+//! The file of `--resume`, from which an interrupted scan continues. A *scan* reads the objects of
+//! an object store, to find those that are unreadable or not encrypted.
 //!
-//! Its first line describes the scan, and each further line has the results of one page of a
-//! listing. A line that was cut off is dropped, so that a scan also continues after a crash.
+//! The first line of the file describes the scan, and each further line has the results of one page
+//! of a listing. A line that was cut off is dropped, so that a scan also continues after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -26,10 +27,12 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 pub(super) struct ScanHeader {
     /// URL of the store, with the bucket and the prefix.
     pub(super) scanned: String,
+    /// Whether the scan also reads the content of objects in remote tiers (`--read-tiers`).
     pub(super) reads_tiers: bool,
     /// Start of the first run, in RFC 3339 format.
     pub(super) began_at: String,
-    /// For each key of the store's settings, a description of each version at that time.
+    /// For each key that the settings of the store name, the state of the key and of each version
+    /// at the start of the first run. A key whose state could not be queried has no entry.
     pub(super) keys: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -74,8 +77,11 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Passes each page of the earlier runs to `apply`, and returns when the first run began.
-    /// Returns `None` for a new file, which gets the header `current`.
+    /// Passes each page of the earlier runs to `apply`, and returns when the first run began. Also
+    /// truncates the file after its last valid line.
+    ///
+    /// Returns `None` for a new file, which gets the header `current`. Fails if the results in the
+    /// file don't hold for the scan `current`.
     pub(super) fn replay(
         &mut self,
         current: &ScanHeader,
@@ -145,7 +151,8 @@ impl ScanHeader {
         }
 
         // Find a key of which a recorded version has changed or disappeared. A rotation only adds a
-        // version, and changes no result.
+        // version, and changes no result. A key without an entry in `current` can't be compared,
+        // and counts as unchanged.
         let (name, _) = self.keys.iter().find(|(name, versions)| {
             let current_versions = current.keys.get(*name);
             current_versions.is_some_and(|current_versions| !versions.is_subset(current_versions))

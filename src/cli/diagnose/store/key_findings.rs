@@ -1,5 +1,9 @@
 //! Checks a store's default key and the keys of its buckets: that the store can use them, and that
 //! the cluster has them.
+//!
+//! The *store* is an object store such as MinIO. The *purpose* of a key is its description in
+//! messages, such as "the default key". An outcome is *blocked* if the check could not be made, for
+//! a cause that another check reports.
 
 use keswick_client::ClientError;
 use keswick_diagnosis::Finding;
@@ -18,6 +22,8 @@ pub(super) fn check_store_can_use_keys(report: &StoreReport) -> Outcome {
     match settings.kms {
         Ok(KmsStatus::OtherStore | KmsStatus::NotConfigured) => return Outcome::not_applicable(),
         Ok(KmsStatus::Configured(_)) if !settings.is_kms_down() => {}
+        // MinIO's key server is down or its status is unknown, so the tests say nothing about the
+        // keys.
         _ => return Outcome::blocked(),
     }
 
@@ -64,15 +70,16 @@ pub(super) fn check_cluster_has_keys(report: &StoreReport) -> Outcome {
     })
 }
 
-/// Combines the outcomes of `check_key`, which gets the name and the purpose of each key.
+/// Combines the outcomes of `check_key`, which gets the name and the purpose of each key. Adds a
+/// blocked outcome if some settings were unreadable, because they may name further keys.
 fn check_each_key(report: &StoreReport, check_key: impl Fn(&str, &str) -> Outcome) -> Outcome {
     let keys = report.settings.keys().into_iter();
-    let unknown_keys = report
+    let unknown_keys_outcome = report
         .settings
         .may_have_unknown_keys()
         .then(Outcome::blocked);
     keys.map(|(name, purpose)| check_key(name, &purpose).with_key(Some(name)))
-        .chain(unknown_keys)
+        .chain(unknown_keys_outcome)
         .collect()
 }
 
@@ -94,12 +101,15 @@ fn unusable_key_failure(report: &StoreReport, name: &str, message: String) -> Ou
     ))
 }
 
+/// Returns the finding for a key that the store's settings name, but that the cluster lacks.
 fn missing_key_failure(
     report: &StoreReport,
     name: &str,
     purpose: &str,
     cluster_key: &ClusterKey,
 ) -> Outcome {
+    // If MinIO can use the key anyway, it has another source: a *static* key in its own
+    // environment, or another key server.
     let is_static = report
         .settings
         .key_server()
@@ -132,8 +142,8 @@ fn check_enabled(report: &StoreReport, key: &KeyDescription, purpose: &str) -> O
     }
 }
 
-/// Checks whether the default key has taken the name of a removed key. MinIO creates a missing
-/// default key at its start.
+/// Checks whether the default key has taken the name of a removed key. That happens if MinIO starts
+/// after the removal, because it then creates a new key with the same name.
 fn check_not_recreated(name: &str, cluster_key: &ClusterKey) -> Outcome {
     if !cluster_key.is_recreated {
         return Outcome::passed();
@@ -193,7 +203,8 @@ fn check_default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
         .collect()
 }
 
-/// Notes the versions of a bucket's key that can still be brought back.
+/// Adds a note if a bucket's key has disabled or removed versions. This is no failure, because it
+/// is unknown whether an object needs them.
 fn note_retired_versions(key: &KeyDescription, purpose: &str) -> Outcome {
     let Some(numbers) = version_numbers(key, is_retired) else {
         return Outcome::passed();
@@ -206,6 +217,7 @@ fn note_retired_versions(key: &KeyDescription, purpose: &str) -> Outcome {
     )
 }
 
+/// Returns whether `version` is unusable, but can be enabled or restored. An erased version can't.
 fn is_retired(version: &KeyVersionDescription) -> bool {
     matches!(version.state, KeyState::Disabled | KeyState::Removed)
 }

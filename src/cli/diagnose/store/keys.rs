@@ -1,4 +1,7 @@
-//! Looks up the keys of a store in the cluster, and chooses the command that repairs one.
+//! Looks up the keys of an object store in the cluster, and chooses the command that repairs one.
+//!
+//! A *removed* key can be restored until it is *purged*. In the meantime, a new key may take its
+//! name, and is then the *current* key of that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -30,8 +33,9 @@ pub(super) struct ClusterKey {
     pub(super) current: Result<Option<KeyDescription>, ClientError>,
     /// Whether a removed key of this name is known to be restorable.
     pub(super) has_removed_key: bool,
-    /// Whether the current key was created after the removal of a restorable key of this name. This
-    /// excludes the removed key that a migration leaves, which is a copy of the current one.
+    /// Whether the current key was created after the removal of a restorable key of this name. The
+    /// order matters, because a migration also leaves a removed key. That one is a copy of the
+    /// current key, and was removed after its creation.
     pub(super) is_recreated: bool,
     /// Versions for which the cluster has recently refused requests, as far as it reports them.
     refused_versions: BTreeSet<u32>,
@@ -124,7 +128,8 @@ impl ClusterKey {
         }
     }
 
-    /// Records whether one of the `removed` keys is a restorable key with this `name`.
+    /// Records whether one of the `removed` keys is a restorable key with this `name`, and whether
+    /// the current key was created after its removal.
     fn add_removed(&mut self, name: &str, removed: &[DeletedKeyDescription]) {
         let seconds = |time: &str| Timestamp::parse_rfc3339(time).map(|time| time.seconds);
         // Only a key that can still be restored has a time until its purge. A time that cannot be
@@ -207,7 +212,9 @@ impl ClusterKey {
     }
 }
 
-/// Returns the steps that add the removed key `name` to the current key of that name.
+/// Returns the steps that restore the removed key `name` although a new key has taken its name.
+/// `kes key restore --add` merges the two, so that the current key also decrypts the ciphertexts of
+/// the removed key.
 pub(super) fn addition_of_removed_key(name: &str) -> String {
     format!(
         "if the store has used the removed key of this name, run 'kes key restore --add {name}'. \

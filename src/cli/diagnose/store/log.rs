@@ -4,6 +4,8 @@
 //! The goal is to find a message about a failed start. MinIO sends only the last
 //! [`LOG_ENTRIES_MAX`] entries of a server, so a longer log may hide that message. A response can
 //! also include the entries of other servers.
+//!
+//! A [`Gap`] is the reason why something could not be checked.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -12,8 +14,9 @@ use futures_util::{StreamExt as _, stream};
 use keswick_providers::aws::inspection::{Gap, InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle};
 use tokio::time::timeout;
 
-/// Number of logs that are read at a time. After each read, MinIO logs every error once more until
-/// it restarts, but reads that overlap count as one.
+/// Number of logs that are read at a time. Each read has a side effect: from then on until its
+/// restart, MinIO logs every error one more time. Reads that overlap count as one, so reading many
+/// logs at once keeps this effect small.
 const PARALLEL_LOGS: usize = 32;
 
 /// Timeout for the log of one server of a distributed MinIO, whose address may not be reachable.
@@ -36,15 +39,16 @@ pub(super) struct Logs {
 pub(super) async fn read(store: &InspectedStore) -> Logs {
     let servers = store.servers().await;
     let is_single = matches!(servers.as_deref(), Ok([only]) if only == store.url());
-    // The log of a single server is the one at the store's address, so don't read it twice.
-    let others: &[String] = match &servers {
+    // The log of a single server is the one at the store's address, so don't read it twice. If the
+    // servers are unknown, only that address is left to read.
+    let server_urls: &[String] = match &servers {
         Ok(urls) if !is_single => urls,
         _ => &[],
     };
-    let others = stream::iter(others)
+    let server_reads = stream::iter(server_urls)
         .map(|url| async move { (url.clone(), read_server(store, url).await) })
         .buffered(PARALLEL_LOGS);
-    let (store_log, others) = tokio::join!(store.log(), others.collect::<Vec<_>>());
+    let (store_log, server_logs) = tokio::join!(store.log(), server_reads.collect::<Vec<_>>());
 
     let mut logs = Logs {
         gap: servers.err(),
@@ -53,10 +57,12 @@ pub(super) async fn read(store: &InspectedStore) -> Logs {
     let mut views = Vec::new();
     match store_log {
         Ok(view) if is_single => views.push((store.url().to_owned(), view)),
+        // It is unknown which server has responded at the store's address, so this view can't show
+        // whose log is full.
         Ok(view) => logs.start_failure = view.start_failure,
         Err(gap) => logs.gap = Some(gap),
     }
-    for (url, view) in others {
+    for (url, view) in server_logs {
         match view {
             Ok(view) => views.push((url, view)),
             Err(gap) => logs.unread_servers.push((url, gap)),

@@ -1,4 +1,8 @@
 //! Reads an alias from the settings of MinIO's client `mc`, in the same order as that program.
+//!
+//! An *alias* is the name under which `mc` keeps the URL and the credentials of an object store. It
+//! is looked up in the variable `MC_HOST_<alias>`, then in the file that `MC_CONFIG_ENV_FILE`
+//! names, and then in the `config.json` of each configuration directory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -40,11 +44,13 @@ struct McAlias {
     session_token: Option<SecretText>,
 }
 
-/// Returns the URL and the credentials of `alias`, and the authorities that verify its store.
+/// Returns the URL and the credentials of `alias`, and the CA certificates that verify its store.
 pub(super) fn resolve(alias: &str, variable: Variables<'_>) -> Result<(Login, Roots), Failure> {
     let directories = directories(variable);
     let (login, mut authorities) = match from_variables(alias, variable)? {
         Some(login) => {
+            // An alias from a variable belongs to no directory, so use the first directory that has
+            // CA certificates.
             let authorities = directories
                 .iter()
                 .map(|directory| authorities_of(directory))
@@ -90,6 +96,7 @@ fn authorities_of(directory: &Path) -> Vec<PathBuf> {
 fn certificate_files(path: &Path) -> Vec<PathBuf> {
     let mut files = match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
+        // `path` is not a readable directory, so try it as a single file.
         Err(_) => vec![path.to_owned()],
     };
     let has_certificates = |content: Vec<u8>| pem::certificates(&content).is_ok();
@@ -97,7 +104,9 @@ fn certificate_files(path: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Reads `MC_HOST_ALIAS` from the environment, or else from the file in `MC_CONFIG_ENV_FILE`.
+/// Reads `MC_HOST_<alias>` from the environment, or else from the file in `MC_CONFIG_ENV_FILE`. In
+/// that file, the prefix `MC_HOST_` is optional, and the last matching line counts. Returns `None`
+/// if neither has the alias.
 fn from_variables(alias: &str, variable: Variables<'_>) -> Result<Option<Login>, Failure> {
     let name = format!("MC_HOST_{alias}");
     let mut url = variable(&name).map(Zeroizing::new);
@@ -120,7 +129,8 @@ fn from_variables(alias: &str, variable: Variables<'_>) -> Result<Option<Login>,
         .transpose()
 }
 
-/// Splits `SCHEME://ACCESS:SECRET[:TOKEN]@HOST` as `mc` does, which decodes nothing.
+/// Splits `SCHEME://ACCESS:SECRET[:TOKEN]@HOST` as `mc` does, without percent-decoding. A missing
+/// session token becomes an empty string. Returns `None` if `url` has another form.
 fn split_credentials(url: &str) -> Option<Login> {
     let (scheme, rest) = url.split_once("://")?;
     let (secrets, host) = rest.rsplit_once('@')?;
@@ -161,6 +171,8 @@ fn from_directories<'a>(
     )))
 }
 
+/// Reads `alias` from the configuration `file`. Returns `None` if the file or the alias doesn't
+/// exist. Missing fields become empty strings.
 fn from_file(alias: &str, file: &Path) -> Result<Option<Login>, Failure> {
     use io::ErrorKind::{NotADirectory, NotFound};
 
@@ -192,6 +204,7 @@ fn from_file(alias: &str, file: &Path) -> Result<Option<Login>, Failure> {
     }))
 }
 
+/// Returns whether both the access key and the secret key are set. The session token is optional.
 pub(super) fn is_complete(credentials: &StaticCredentials) -> bool {
     !credentials.access_key.expose().is_empty() && !credentials.secret_key.expose().is_empty()
 }

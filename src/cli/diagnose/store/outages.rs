@@ -1,8 +1,12 @@
-//! Distinguishes an outage of the store from the fault of one object, and waits for the outage to
-//! end.
+//! Distinguishes an outage of the object store from the fault of one object, and waits for the
+//! outage to end.
 //!
-//! The errors of objects can't show that: MinIO reports a stopped sidecar like a disabled key. So
-//! after a failure, [`Outages`] repeats requests that have worked before.
+//! The error for an object doesn't show the difference. For example, MinIO reports the same error
+//! for a disabled key as for a stopped *sidecar*, the local proxy through which it reaches the
+//! cluster. So after a failure, [`Outages`] sends *probes*: requests that have worked before. If
+//! they fail too, there is an outage.
+//!
+//! A [`Gap`] is the reason why something could not be checked.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -44,6 +48,7 @@ struct OutageTimer {
     limit: Duration,
     /// When the scan began to wait, or `None` if it has made progress since its last wait.
     since: Cell<Option<Instant>>,
+    /// Whether the user has been notified of the current outage.
     is_reported: Cell<bool>,
 }
 
@@ -80,7 +85,8 @@ impl<'a> Outages<'a> {
         self.timer.reset();
     }
 
-    /// Records an encrypted object that the store has read, for later probes.
+    /// Records an encrypted object that the store has read, for later probes. Ignores empty objects
+    /// and those in a remote tier, because a probe reads no content from them.
     pub(super) fn record_readable(&self, bucket: &str, version: &ObjectVersion) {
         if !version.is_remote && !version.is_empty {
             self.readable
@@ -92,7 +98,7 @@ impl<'a> Outages<'a> {
     /// the probes have shown an outage. Fails with the cause of an outage that lasts too long.
     ///
     /// `rejection` is set if one of the failed requests was turned away (see [`is_rejection`]). In
-    /// that case, the first probe is delayed.
+    /// that case, the first probe is delayed, to give the store time to recover.
     pub(super) async fn wait(&self, bucket: &str, rejection: Option<&Gap>) -> Result<bool, Gap> {
         if let Some(gap) = rejection {
             self.timer.pause(gap).await?;
@@ -138,6 +144,8 @@ impl<'a> Outages<'a> {
             return self.probe_bucket(bucket).await;
         };
 
+        // An object that was deleted in the meantime shows no outage. An unreadable one shows an
+        // outage only if the key server can't be probed directly: otherwise, that probe decides.
         let reading = self.store.read_object(&bucket, &version, false).await;
         match reading.map(|reading| reading.state) {
             Some(ObjectState::NotChecked(gap)) if gap.obstacle != Obstacle::NotFound => Err(gap),
@@ -151,7 +159,8 @@ impl<'a> Outages<'a> {
     }
 
     async fn probe_bucket(&self, bucket: &str) -> Result<(), Gap> {
-        // Some stores always fail this request, so report an outage only if a listing fails too.
+        // Request the bucket's encryption rule. Some stores always fail this request, so report an
+        // outage only if a listing fails too.
         match self.store.rule(bucket).await {
             Err(gap) if gap.is_temporary() => {}
             _ => return Ok(()),
@@ -192,6 +201,7 @@ impl OutageTimer {
         }
 
         let is_notable = gap.obstacle != Obstacle::Overload || since.elapsed() >= SILENT_OVERLOAD;
+        // `replace` also marks the outage as reported, so that the note appears only once.
         if is_notable && !self.is_reported.replace(true) {
             let minutes = self.limit.as_secs() / 60;
             print_note(&format!(

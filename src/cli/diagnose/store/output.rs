@@ -1,4 +1,4 @@
-//! Prints the result of the check, as text or as JSON.
+//! Prints the result of `kes diagnose --store`, which checks an object store, as text or as JSON.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +97,8 @@ fn summary(report: &StoreReport) -> StoreSummary<'_> {
     }
 }
 
-/// Returns a row for each state of the objects in `bucket`. The findings have the causes.
+/// Returns a row for each state of the objects in `bucket`. The rows omit why objects are
+/// unreadable or were not checked, because the findings below the table explain that.
 fn table_rows(bucket: &BucketScan) -> Vec<[String; 3]> {
     let mut counts: Vec<(String, u64)> = Vec::new();
     for (state, group) in &bucket.groups {
@@ -124,6 +125,7 @@ fn table_rows(bucket: &BucketScan) -> Vec<[String; 3]> {
         .iter()
         .map(|(text, count)| row(count.to_string(), text))
         .collect::<Vec<_>>();
+    // Add a row for the objects that the scan has not reached, or one that shows an empty bucket.
     if !bucket.is_complete() {
         rows.push(row("unknown".to_owned(), "not checked"));
     } else if rows.is_empty() {

@@ -1,4 +1,6 @@
-//! Everything that the check has learned about a store.
+//! Everything that `kes diagnose --store` has learned about an object store.
+//!
+//! A [`Gap`] is the reason why something could not be checked.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,9 @@ use super::target::Scope;
 /// How many of the objects were read.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Coverage {
+    /// A few objects of each bucket were read.
     Sample,
+    /// The scan of all objects has run to its end. A bucket may still have a gap.
     All,
     /// The user has stopped the command.
     Interrupted,
@@ -33,12 +37,13 @@ pub(super) struct StoreReport {
     pub(super) coverage: Coverage,
     /// Whether the scan keeps its progress in the file of `--resume`.
     pub(super) is_resumable: bool,
-    /// When the first run of a continued scan began.
+    /// When the first run began, in RFC 3339 format. It is `None` unless this run continues a scan.
     pub(super) continued_from: Option<String>,
     /// The keys of the settings and of unreadable objects, by name.
     pub(super) cluster_keys: BTreeMap<String, ClusterKey>,
+    /// Disabled and removed keys that may once have been MinIO's default key.
     pub(super) former_keys: FormerKeys,
-    /// Whether the server can protect keys against removal.
+    /// Whether the key server can protect keys against removal.
     pub(super) can_protect_keys: bool,
 }
 

@@ -76,6 +76,7 @@ pub(super) struct Scanner<'a> {
     store: &'a InspectedStore,
     prefix: &'a str,
     parallel: usize,
+    /// Whether to read the content of objects that the store has moved to a remote tier.
     reads_tiers: bool,
     outages: Outages<'a>,
     /// The buckets, sorted by name.
@@ -111,7 +112,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Adopts a page that an earlier run has read, unless its bucket is gone.
+    /// Counts the results of a page that an earlier run has read, and moves the start of the
+    /// bucket's listing past that page. Ignores a page whose bucket no longer exists.
     pub(super) fn adopt(&self, page: PageRecord) -> Result<(), FileError> {
         let by_name = |bucket: &RefCell<BucketScan>| bucket.borrow().name.cmp(&page.bucket);
         let Ok(index) = self.buckets.binary_search_by(by_name) else {
@@ -173,6 +175,7 @@ impl<'a> Scanner<'a> {
             has_remote_content |= page.versions.iter().any(|version| version.is_remote);
             page.versions
                 .retain(|version| self.reads_tiers || !version.is_remote);
+            // Read one object at a time, because the buckets are already sampled in parallel.
             self.read(bucket, sample_of(page.versions), 1).await?;
             if bucket.borrow().count() > 0 {
                 return Ok(None);
@@ -279,7 +282,9 @@ impl<'a> Scanner<'a> {
         Ok(result)
     }
 
-    /// Reads and counts `versions`, at most `parallel` at a time. Returns their results.
+    /// Reads and counts `versions`, at most `parallel` at a time, and repeats each read until it
+    /// has a final result. Halves `parallel` whenever the store reports an overload. Returns the
+    /// results.
     async fn read(
         &self,
         bucket: &RefCell<BucketScan>,
@@ -378,7 +383,10 @@ impl<'a> Scanner<'a> {
         Ok(failures)
     }
 
-    /// Reads `item` once. If this may be its last attempt, also names the key that has failed.
+    /// Reads `item` once. Returns `None` if the version was deleted after the listing.
+    ///
+    /// If the object is unreadable and has failed before, the result may be final. Only in that
+    /// case, a second request fetches the name of its key for the report.
     async fn attempt(&self, bucket: &str, item: &Pending) -> Option<ObjectReading> {
         let mut reading = self
             .store
@@ -443,6 +451,8 @@ impl<'a> Scanner<'a> {
 /// Returns whether `state` is a failure that is worth a retry.
 fn is_failure(state: &ObjectState) -> bool {
     match state {
+        // A retry can't help if the object is in a tier that the user has not allowed to read, or
+        // has a name that can't be requested.
         ObjectState::NotChecked(gap) => !matches!(gap.obstacle, Obstacle::Tier | Obstacle::Name),
         state => matches!(state, ObjectState::Unreadable { .. }),
     }
@@ -456,7 +466,7 @@ fn rejection_in(reading: &ObjectReading) -> Option<&Gap> {
     }
 }
 
-/// Chooses versions of all ages, including the oldest and the newest.
+/// Chooses up to [`SAMPLE_OBJECTS`] versions, evenly spread from the oldest to the newest.
 fn sample_of(mut versions: Vec<ObjectVersion>) -> Vec<ObjectVersion> {
     versions.sort_by(|one, other| one.modified.cmp(&other.modified));
     if versions.len() <= SAMPLE_OBJECTS {

@@ -1,4 +1,8 @@
-//! Reads the settings of a store: its key server, the rules of its buckets, its keys and its log.
+//! Reads the settings of an object store: its key server, the rules of its buckets, its keys and
+//! its log.
+//!
+//! The *rule* of a bucket says how the store encrypts uploads that don't ask for encryption, and
+//! may name a key. A [`Gap`] is the reason why something could not be checked.
 
 use std::collections::BTreeMap;
 
@@ -30,11 +34,13 @@ impl KeyTest {
 
 /// The settings of a store.
 pub(super) struct StoreSettings {
+    /// What the store reports about its key server (KMS).
     pub(super) kms: Result<KmsStatus, Gap>,
     /// MinIO's logs, or `None` if the user skips them or no key server is known.
     pub(super) logs: Option<Logs>,
     /// Why the buckets are unknown, if they are.
     pub(super) bucket_gap: Option<Gap>,
+    /// The rule of each bucket, by the name of the bucket.
     pub(super) rules: BTreeMap<String, Result<BucketRule, Gap>>,
     /// Test result for MinIO's default key, and for each key of a rule.
     pub(super) key_tests: BTreeMap<String, KeyTest>,
@@ -106,6 +112,7 @@ impl StoreSettings {
     }
 
     /// Returns whether MinIO reaches no key server, so that its errors say nothing about its keys.
+    /// A successful test of a key overrides a status that reports the key server as offline.
     pub(super) fn is_kms_down(&self) -> bool {
         is_offline(&self.kms) && self.working_key().is_none()
     }

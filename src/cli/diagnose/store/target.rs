@@ -1,4 +1,7 @@
 //! Finds the address and the credentials of the store that `--store` names.
+//!
+//! The store is an object store such as MinIO. `--store` takes a URL, or an *alias*: the name under
+//! which MinIO's client `mc` keeps an address and credentials.
 
 use keswick_base::secret::SecretString;
 use keswick_http_client::Roots;
@@ -13,16 +16,18 @@ const DEFAULT_REGION: &str = "us-east-1";
 
 /// The part of a store that is examined.
 pub(super) struct Scope {
-    /// Name of the store in commands of `mc`.
+    /// Name of the store in the `mc` commands that findings suggest. It is the placeholder `ALIAS`
+    /// if the user gave a URL.
     pub(super) alias: String,
     /// The only bucket, or `None` for all of them.
     pub(super) bucket: Option<String>,
-    /// Start of the objects' names.
+    /// Start of the objects' names. It is empty for all objects.
     pub(super) prefix: String,
 }
 
 /// Parses `ALIAS`, `s3://` or a URL, each followed by an optional bucket and prefix.
 pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess, Scope), Failure> {
+    // Treat an empty variable as unset.
     let variable = |name: &str| variables(name).filter(|value| !value.is_empty());
     let split = |text: &'_ str| {
         let (first, rest) = text.split_once('/').unwrap_or((text, ""));
@@ -77,6 +82,7 @@ fn access_from_aws_variables(
         secret_key: secret("AWS_SECRET_ACCESS_KEY"),
         session_token: secret("AWS_SESSION_TOKEN"),
     };
+    // An `@` means that the URL itself contains credentials, which is not supported.
     if endpoint.contains('@') || !is_complete(&credentials) {
         return Err(refused(
             "a URL takes its credentials from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
@@ -93,8 +99,8 @@ fn access_from_aws_variables(
 }
 
 fn access_from_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, Failure> {
-    let is_name = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
-    if alias.is_empty() || !alias.chars().all(is_name) {
+    let is_name_char = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
+    if alias.is_empty() || !alias.chars().all(is_name_char) {
         return Err(refused(
             "name an alias of mc, or a URL with http://, https:// or s3://",
         ));

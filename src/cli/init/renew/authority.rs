@@ -7,6 +7,9 @@
 //! Between the first two steps, the new authority is the *next* one, and has a file of its own. The
 //! *file for clients* is `servers.crt`. It lists the certificates that clients trust, to which each
 //! new authority is appended.
+//!
+//! The flags of the steps are `--new-authority`, `--switch` and `--drop-old`. Each step returns the
+//! instructions for the user.
 
 use std::fs;
 
@@ -100,6 +103,7 @@ impl Directory<'_> {
         ))
     }
 
+    /// Fails unless the file for clients lists `authority`.
     pub(super) fn check_trusted(&self, authority: &Authority) -> Result<(), Failure> {
         if !self.trusted.contains(authority.certificate()) {
             return Err(refused(&format!(
@@ -128,6 +132,8 @@ impl Directory<'_> {
         for node in &self.nodes {
             let problem = match &node.presented {
                 _ if !is_signed_by(authority, &node.certificate) => {
+                    // `--switch` is refused unless clients still trust a former certificate, so the
+                    // advice differs.
                     if self.trusts_nothing_outdated(authority) {
                         "has no certificate of the current authority; run 'kes cert renew' first"
                     } else {
@@ -138,6 +144,8 @@ impl Directory<'_> {
                 Some(presented) if !is_signed_by(authority, presented) => {
                     "still presents its former certificate; install its new files"
                 }
+                // A local node reads its new files from the directory, but a remote node that was
+                // not reached may still have its former ones.
                 None if !node.is_local && !force => {
                     "was not reached; if it has its new files, or was removed, use '--force'"
                 }

@@ -3,8 +3,12 @@
 //!
 //! The *authority* is the directory's own CA, which signs the certificates of the nodes. Clients
 //! trust the certificates in `servers.crt`. The command first checks that the running nodes present
-//! certificates from this directory, and then performs the step that the flags select. The module
-//! `authority` has the steps that replace the authority.
+//! certificates from this directory, and then performs the step that the flags select.
+//!
+//! Without a flag, the current authority signs new certificates. Replacing it takes three steps,
+//! which are in the module `authority`: `--new-authority` creates the *next* authority and adds it
+//! to `servers.crt`, `--switch` renews the nodes with it, and `--drop-old` removes the former
+//! certificates from `servers.crt`. `--cancel` undoes the first step.
 
 mod authority;
 mod clocks;
@@ -42,8 +46,10 @@ use crate::terminal::output::{
 /// Runs `kes cert renew`.
 pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     let path = &args.directory;
+    // First update the directory for nodes that it marks as removed, but that are members again.
     loaded_directory::list_returned(path).await;
     let all_configs = NodeConfig::read_all(path)?;
+    // Don't verify the nodes' certificates: they may have expired, which this command repairs.
     let cluster = RunningCluster::of_directory(
         path,
         &all_configs,
@@ -101,7 +107,8 @@ fn run_step(
         ));
     }
 
-    // A directory that has never had an authority gets its first one.
+    // Without an authority, either its file was lost, or the directory has never had one and now
+    // gets its first.
     let Some(authority) = &directory.authority else {
         let has_lost_authority =
             !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der));
@@ -119,7 +126,8 @@ fn run_step(
         return directory.introduce_authority();
     };
 
-    // Clients trust a later authority, but the directory lacks its private key.
+    // Refuse if clients trust a later authority whose private key is missing. If that key existed,
+    // `--switch` and `--drop-old` would have been handled above.
     if (args.switch || args.drop_old) && directory.has_successor(authority) {
         return Err(refused(&format!(
             "{} is missing; put it back, or begin again with '--new-authority'",
@@ -138,7 +146,8 @@ fn run_step(
 }
 
 /// Returns the nodes that `args` names. Without names, returns all `configs` except those of remote
-/// nodes that are no longer members.
+/// nodes that are no longer members. A node that is still being installed (`is_new`) is not a
+/// member yet, but is included.
 fn select(
     args: &RenewArgs,
     mut configs: Vec<NodeConfig>,
@@ -174,7 +183,8 @@ fn select(
     Ok(configs)
 }
 
-/// Fails if the step that `args` asks for would spread the state of an outdated directory.
+/// Fails if the directory is outdated in a way that the selected step would spread to nodes or
+/// clients. Warns of other differences from the running cluster.
 fn check_differences(
     args: &RenewArgs,
     nodes: &[NodeConfig],
@@ -192,12 +202,16 @@ fn check_differences(
     };
 
     comparison.refuse(|subject, name| match subject {
+        // A node presents a certificate of a later authority than the directory has.
         Subject::Authority => true,
         Subject::ServedName => nodes
             .iter()
             .any(|node| node.name() == name && loses_name(node)),
+        // The directory lacks a member, or marks it as removed. That member may still use a
+        // certificate that `--drop-old` would make clients reject.
         Subject::MissingMember | Subject::MarkedMember => args.drop_old && !args.force,
-        // A cluster that rejects the admin doesn't list its members.
+        // A cluster that rejects the admin doesn't list its members, so such a member can't be
+        // ruled out.
         Subject::Admin => args.drop_old && !args.force && comparison.cluster.is_err(),
         _ => false,
     })?;
@@ -261,6 +275,9 @@ impl Directory<'_> {
             })
     }
 
+    /// Reads the certificates of a node from the directory. Fails if this command can't renew them:
+    /// if the node reads other files, clients don't trust them, or the operator's own CA has issued
+    /// them.
     fn read_node(&self, config: NodeConfig) -> Result<Node, Failure> {
         let planned = config.node()?;
         let file = config.directory.join(CERTIFICATE_FILE);
@@ -275,6 +292,8 @@ impl Directory<'_> {
             )));
         }
 
+        // Accept an untrusted chain only if the node was not a member while the authority was
+        // replaced.
         if !verifies(&self.trusted, &chain, None)
             && !key_pairs::is_from_dropped_authority(self.path, &config, &chain)
         {
@@ -338,6 +357,7 @@ impl Directory<'_> {
             .authority
             .as_ref()
             .is_some_and(|authority| is_signed_by(authority, &presented));
+        // Whether the certificate is from a former authority that clients no longer trust.
         let is_dropped = comparison.has(Subject::DroppedAuthority, &node.config.name());
         let is_known = is_signed
             || is_dropped

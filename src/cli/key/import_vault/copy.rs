@@ -1,9 +1,12 @@
-//! Copies one key from a transit engine, and proves that the copy decrypts, or has the same public
-//! keys.
+//! Copies one key from the *source*, a transit engine of Vault or OpenBao, and proves that the copy
+//! decrypts, or has the same public keys.
 //!
 //! The key travels as a Vault backup. If the source allows no backup yet, `--make-exportable`
 //! changes that, which cannot be undone, so all checks that are possible come first. An encryption
 //! key is proven by letting the cluster decrypt a test ciphertext of each version.
+//!
+//! [`CopyError::Single`] is an error that concerns only this key, so the other keys are still
+//! copied.
 
 use std::sync::Once;
 
@@ -41,7 +44,8 @@ pub(super) struct Copier<'a> {
 
 impl Copier<'_> {
     /// Copies the key `name`, or compares it with its earlier copy. Returns the result for the
-    /// report, and what the key can do only at the source.
+    /// report, and a remark that may be empty: why the key was skipped, or which of its uses the
+    /// copy doesn't support.
     pub(super) async fn copy(&self, name: &str) -> CopyResult {
         if !is_valid_key_name(name) {
             return Err(CopyError::Single(
@@ -67,6 +71,7 @@ impl Copier<'_> {
         Ok((self.copy_checked(name, info).await?, losses.to_owned()))
     }
 
+    /// Returns the features that the user has agreed to lose in a copy.
     fn accepted_losses(&self) -> AcceptedLosses {
         AcceptedLosses {
             convergence: self.args.allow_convergent,
@@ -82,19 +87,20 @@ impl Copier<'_> {
         info: TransitKeyInfo,
     ) -> Result<&'static str, CopyError> {
         let is_signing_key = SigningKeyType::parse(&info.kind).is_some();
-        let is_copied =
+        let check_copied =
             async |request: &BackupRequest| self.is_copied(name, request, is_signing_key).await;
 
         if !info.allows_backup() {
-            // Look for obstacles in the cluster before the step that can't be undone. An earlier
-            // copy would have left the key exportable, so an imported key with this name is another
+            // Look for obstacles in the cluster before the step that can't be undone. Without a
+            // backup, the cluster only checks the name and these two settings. An earlier copy
+            // would have left the key exportable, so an imported key with this name must be another
             // key.
             let settings = BackupRequest {
                 is_protected: !info.deletion_allowed,
                 has_retired_versions: info.has_retired_versions(),
                 ..BackupRequest::default()
             };
-            if is_copied(&settings).await? {
+            if check_copied(&settings).await? {
                 return Err(CopyError::Single(
                     "cluster: another imported key has this name".to_owned(),
                 ));
@@ -124,7 +130,7 @@ impl Copier<'_> {
             allow_sign_only: self.args.allow_sign_only,
             ..BackupRequest::default()
         };
-        let exists = is_copied(&request).await?;
+        let exists = check_copied(&request).await?;
         if self.args.dry_run {
             return Ok(if exists {
                 "already copied"
@@ -138,13 +144,13 @@ impl Copier<'_> {
             match self.cluster.import_backup(name, &request).await {
                 // A retry of this request, or an interrupted run, may have created the key in the
                 // meantime.
-                Err(error) if error.is_api(400, KEY_EXISTS) && is_copied(&request).await? => {}
+                Err(error) if error.is_api(400, KEY_EXISTS) && check_copied(&request).await? => {}
                 import_result => import_result?,
             }
         }
 
         // A signing key has no test ciphertexts, so compare it with the backup instead.
-        if is_signing_key && !is_copied(&request).await? {
+        if is_signing_key && !check_copied(&request).await? {
             return Err(CopyError::Single(
                 "the key was removed from the cluster during the copy".to_owned(),
             ));
@@ -203,7 +209,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Checks that no version is only a public key, before the key becomes exportable for good.
+    /// Checks that no version is only a public key, before the key becomes exportable for good. If
+    /// the Vault token lacks the right to find that out by signing, only prints a note.
     async fn check_private_keys(&self, name: &str, info: &TransitKeyInfo) -> Result<(), CopyError> {
         let has_private_keys = self
             .source
@@ -255,8 +262,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Returns a ciphertext of [`TEST_MESSAGE`] for each usable version, which the source has
-    /// created or has decrypted.
+    /// Returns a ciphertext of [`TEST_MESSAGE`] for each usable version. The source has created or
+    /// decrypted each of them, so they are valid for the original key. A signing key has none.
     async fn test_ciphertexts(
         &self,
         name: &str,
@@ -314,6 +321,7 @@ fn print_differences(name: &str, info: &TransitKeyInfo) {
             "min_encryption_version of {name} is not copied: every enabled version can sign"
         ));
     }
+    // The note concerns only the key types that sign a digest, and is printed once for all keys.
     if key_type.default_hash().is_some() {
         HASH_NOTE.call_once(|| {
             print_note(

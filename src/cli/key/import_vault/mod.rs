@@ -1,5 +1,9 @@
 //! `kes key import-vault`, which copies keys from a transit engine into a cluster.
 //!
+//! The *source* is a Vault or OpenBao server. A *transit engine* holds its encryption and signing
+//! keys, and a *mount* is the path of one such engine. The cluster can serve several mounts, but
+//! all of them share one set of keys.
+//!
 //! The command keeps no state: each key is created in one step, and a repeated run compares the
 //! keys that exist.
 
@@ -82,8 +86,9 @@ fn is_selected(patterns: &[(&str, Glob)], name: &str) -> bool {
     patterns.is_empty() || patterns.iter().any(|(_, pattern)| pattern.matches(name))
 }
 
-/// Names the selected keys that the cluster has from Vault, but that are not among the sorted
-/// `source_names`. A signing key doesn't show where it came from, so it is not named.
+/// Prints a note about the selected keys that were imported from Vault and are still enabled, but
+/// that the source no longer has. `source_names` must be sorted. Signing keys are left out, because
+/// they don't record where they came from.
 async fn note_keys_deleted_at_source(
     cluster: &Client,
     source_names: &[(String, &str)],
@@ -116,6 +121,7 @@ async fn note_keys_deleted_at_source(
                 imported_names.push(name.to_owned());
             }
             Err(error) if error.status() != Some(404) => return Err(error),
+            // The key is not from Vault, is disabled, or was removed after the listing.
             Ok(_) | Err(_) => {}
         }
         Ok(())
@@ -160,8 +166,8 @@ async fn compare_mounts(cluster: &Client, copied_mounts: &BTreeSet<&str>) {
     }
 }
 
-/// Returns the key names that match the patterns, each with its mount. Fails for a pattern without
-/// a match, and for a name that several mounts have.
+/// Returns the key names that match the patterns, sorted and each with its mount. Fails for a mount
+/// without keys, for a pattern without a match, and for a name that several mounts have.
 async fn select_names<'a>(
     copiers: &BTreeMap<&'a str, Copier<'_>>,
     patterns: &[(&str, Glob)],
