@@ -73,6 +73,8 @@ fn run_command() -> ExitCode {
     // Ignore the error: it only occurs if a default provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 
+    // A shell that completes a command line runs this program, and passes the line in the
+    // environment. Print the candidates instead of running a command.
     if let Some(candidates) =
         completion::candidates::requested_candidates(&|name| std::env::var(name).ok())
     {
@@ -88,8 +90,8 @@ fn run_command() -> ExitCode {
         Err(failure) => return failure.report(),
     };
 
-    if let Some(function) = cli.command.as_ref().and_then(unix_function)
-        && let Err(error) = require_unix(function)
+    if let Some(feature) = cli.command.as_ref().and_then(unix_function)
+        && let Err(error) = require_unix(feature)
     {
         return Failure::from(error).report();
     }
@@ -107,8 +109,8 @@ fn run_command() -> ExitCode {
     }
 }
 
-/// Names the function that `command` needs and that Windows lacks, or returns `None` if the command
-/// runs everywhere.
+/// Names the feature that `command` needs and that Windows lacks, for an error message. Returns
+/// `None` if the command runs everywhere.
 fn unix_function(command: &Command) -> Option<&'static str> {
     match command {
         Command::Init(_) | Command::Cert { .. } => Some(loaded_directory::CHANGE),
@@ -121,8 +123,8 @@ fn unix_function(command: &Command) -> Option<&'static str> {
 
 /// Runs any command other than `kes server` and `kes sidecar`.
 fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
-    // Harden the process: most commands handle API keys, root keys or plaintexts, and some handle
-    // every key.
+    // Disable core dumps and tracing, and lock the memory (`true`): most commands handle API keys,
+    // root keys or plaintexts, and some handle every key.
     harden(true);
 
     match &cli.command {
@@ -159,6 +161,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Completion(args)) => completion::run(args),
         Some(Command::Man(args)) => man::run(args),
         Some(Command::Update(_)) => update::run(),
+        // `run_command` handles the two server commands, so only `None` occurs here.
         Some(Command::Server(_) | Command::Sidecar(_)) | None => {
             Err(Failure::Incomplete("kes".to_owned()))
         }
@@ -208,6 +211,7 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
 /// signal itself.
 fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     block_on_without_ctrl_c_handler(async {
+        // Poll the command first, so that its own Ctrl-C handler takes precedence.
         tokio::select! {
             biased;
             result = command => result,
@@ -216,8 +220,8 @@ fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, F
     })
 }
 
-/// Runs a command like [`block_on`]. At a terminal, shows that it is still working whenever none of
-/// its steps shows a progress of its own.
+/// Runs a command like [`block_on`]. At a terminal, shows the line "Working" with the elapsed time,
+/// except while a step of the command shows its own progress line.
 fn block_on_with_progress(
     command: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {

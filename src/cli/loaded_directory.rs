@@ -35,9 +35,11 @@ pub(crate) fn find(explicit_path: Option<&Path>) -> Result<Option<PathBuf>, Fail
 }
 
 /// Finds the nodes that `directory` marks as removed, but that have joined the cluster again
-/// without updating it. Adds them back to its lists, and returns them.
+/// without updating the directory. Writes them back into its lists, and returns them. A failed
+/// write only causes a warning.
 ///
-/// Changes nothing unless the leader confirms their membership, and never changes the inventory.
+/// Changes nothing unless the leader confirms their membership. Never changes the Ansible inventory
+/// in the directory, and does nothing on Windows.
 pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
     if require_unix(CHANGE).is_err() {
         return Vec::new();
@@ -62,9 +64,11 @@ pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
     returned_nodes
 }
 
-/// Builds a client from `flags` and the environment. If its servers include all nodes of the
-/// directory that [`find`] returns, the client also gets the members that [`list_returned`] finds.
-/// Servers that the user has named with `--server` are never extended.
+/// Builds a client from `flags` and the environment, for a command that must reach every member.
+///
+/// An `admin.env` that was loaded earlier lacks the members that have rejoined since. They are
+/// added to the client, and [`list_returned`] also writes them into the directory. Servers that the
+/// user has named with `--server` are never extended.
 pub(crate) async fn connect_to_all(flags: &ConnectionFlags) -> Result<Connection, Failure> {
     let mut connection = connect::connect(flags)?;
     let Some(directory) = find(None)? else {
@@ -83,6 +87,8 @@ pub(crate) async fn connect_to_all(flags: &ConnectionFlags) -> Result<Connection
     };
     let endpoints = connection.client.endpoints();
     let directory_urls = urls_of(NodeConfig::read_all(&directory).unwrap_or_default());
+    // If the client lacks a node of the directory, the user has selected only some nodes or another
+    // cluster. Keep that selection.
     if !directory_urls.iter().all(|url| endpoints.contains(url)) {
         return Ok(connection);
     }

@@ -25,7 +25,8 @@ use crate::terminal::output::print_labeled_error;
 use crate::terminal::progress::each_with_progress;
 use crate::unchecked::{OrReport as _, Unchecked};
 
-/// Time limit of the check. A server itself waits 2 s for a silent member.
+/// Time limit of the check. It exceeds the 2 s for which a server waits for an unresponsive member
+/// before it responds with the status.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(2700);
 
 /// Milliseconds after which the status is requested, each time from the next server. A request
@@ -65,8 +66,9 @@ fn index_including_change(status: &ClusterStatus) -> Option<u64> {
         return status.read_index;
     }
 
-    // Older releases report no `read_index`, and neither does a node that can't catch up. Use the
-    // highest applied index instead, provided that the leader of a quorum has reported its own.
+    // Older releases report no `read_index`, and neither does a node that can't catch up with the
+    // leader. Use the highest applied index instead. It only includes the change for certain if the
+    // leader has reported its index, and still has a quorum.
     let has_leader = reporting_members(status).any(|member| member.name == status.leader);
     if !has_leader || !status.has_quorum() {
         return None;
@@ -77,6 +79,7 @@ fn index_including_change(status: &ClusterStatus) -> Option<u64> {
 }
 
 impl Confirmations {
+    /// Records the applied indices in `status`, and updates the target if `status` names one.
     fn add(&mut self, status: ClusterStatus) {
         for member in reporting_members(&status) {
             let applied = self.applied.entry(member.id.clone()).or_default();
@@ -116,6 +119,8 @@ impl Confirmations {
             (member.name.clone(), condition)
         });
 
+        // These members were removed, but may still serve clients. They report no applied index, so
+        // they always count as unconfirmed.
         let status = &self.target.as_ref()?.status;
         let former = status
             .former_members
@@ -170,7 +175,8 @@ pub(crate) async fn change_each<T>(
 /// Polls the cluster status until all reachable members have the change, or the time is up. Returns
 /// the name and the condition of each member that has not confirmed it.
 async fn find_unconfirmed(client: &Client) -> Result<Vec<(String, &'static str)>, Unchecked> {
-    // Check that this identity may read the status, until one such check has succeeded.
+    // Each request first checks that this identity may read the status. Once one check has
+    // succeeded, the later requests skip it.
     let has_right = Cell::new(false);
     let request = async |(delay, server): (u64, &Client)| {
         sleep(Duration::from_millis(delay)).await;
@@ -190,6 +196,7 @@ async fn find_unconfirmed(client: &Client) -> Result<Vec<(String, &'static str)>
         .collect::<FuturesUnordered<_>>();
 
     let mut confirmations = Confirmations::default();
+    // The error to return if no response names a target. It is a timeout until a request fails.
     let mut problem = Unchecked::timed_out(CHECK_TIMEOUT);
     let collect = async {
         while let Some(response) = responses.next().await {
@@ -198,7 +205,9 @@ async fn find_unconfirmed(client: &Client) -> Result<Vec<(String, &'static str)>
                 Err(error) => problem = error,
             }
 
-            // Only a member that responds is worth waiting for.
+            // Stop once only unreachable members are missing, because they are not worth waiting
+            // for. Also stop if this identity or server can never provide the status
+            // (`Unavailable`).
             let missing = confirmations.missing();
             let is_final =
                 missing.is_some_and(|missing| missing.iter().all(|member| !member.reachable));

@@ -1,4 +1,7 @@
 //! What the two `import-vault` commands share: the connection to the source, and the report.
+//!
+//! `kes key import-vault` copies keys, and `kes kv import-vault` copies key-value secrets. The
+//! *source* is the Vault or OpenBao server that they copy from, and the target is a cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -46,8 +49,8 @@ impl SourceFlags {
     pub(crate) fn read(&self, command: &str) -> Result<Source<'_>, Failure> {
         let usage = |message| Failure::usage(command, message);
 
-        // Don't fall back to `VAULT_ADDR`, which may already name the cluster when the command is
-        // repeated.
+        // Don't fall back to `VAULT_ADDR`. The cluster serves Vault's API too, so the user may
+        // already have pointed that variable at the cluster.
         let address = self
             .from
             .as_ref()
@@ -72,7 +75,8 @@ pub(crate) struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Returns a client for the engine at `mount`, without connecting.
+    /// Returns a client for the secrets engine at the path `mount`, without connecting. The TLS
+    /// settings and the namespace come from the environment.
     pub(crate) fn open(&self, mount: &str) -> Result<SourceEngine, Failure> {
         let path = |name| variable(name).map(Into::into);
         let tls = TlsOptions {
@@ -146,7 +150,10 @@ impl From<ClientError> for CopyError {
 /// The result of one copy for the report, and a remark that may be empty.
 pub(crate) type CopyResult = Result<(&'static str, String), CopyError>;
 
-/// Runs the named `copies`, and reports each result. `noun` says what they copy.
+/// Runs `copies`, each of which comes with the name of its key or secret, and prints the results in
+/// order. `noun` is the capitalized word for what they copy.
+///
+/// Stops at the first [`CopyError::Server`]. After other errors it continues, and fails at the end.
 pub(crate) async fn copy_all(
     noun: &str,
     json: bool,

@@ -23,7 +23,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) enum NotYet {
     /// A later check may succeed. The text describes the current state.
     Pending(String),
-    /// A normal step of a start, which must not read like an error until the wait has timed out.
+    /// The server is going through a normal step of its start. Like `Pending`, but with two texts,
+    /// because the step must not read like an error until the wait has timed out.
     Starting {
         /// Text that is shown during the wait.
         progress: String,
@@ -96,6 +97,7 @@ pub(crate) async fn wait_until<T>(
     }
 }
 
+/// Prints `progress_text` every [`REPORT_INTERVAL`] if it has changed. Never completes.
 async fn report_changes(activity: &str, progress_text: &RefCell<String>) -> Infallible {
     let mut last_reported = String::new();
     loop {
@@ -111,9 +113,11 @@ async fn report_changes(activity: &str, progress_text: &RefCell<String>) -> Infa
     }
 }
 
-/// Fails with the reason if the start of the server of `node` is blocked, for example until key
-/// shares are entered. Succeeds if the server doesn't report that.
+/// Fails with the reason if the server `node` is running, but can't finish its start until
+/// something outside it happens, such as operators entering the shares of its root key. Succeeds in
+/// all other cases, even if the server doesn't respond.
 pub(crate) async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
+    // A survey is a server's diagnostic report; `false` leaves out the files of a support bundle.
     let surveys = node.survey_all(false).await;
 
     // A server that is still starting reports nothing about its cluster. Its reasons for not being

@@ -1,4 +1,8 @@
 //! Administrative operations on the cluster, independent of the API that exposes them.
+//!
+//! A *root key* encrypts the records that the nodes store. The *feature level* is a number that
+//! determines which data formats the cluster may write. It is raised only when all members support
+//! the new level.
 
 pub(crate) mod status;
 
@@ -37,6 +41,7 @@ use crate::snapshot::save::SnapshotSaver;
 #[derive(Clone)]
 pub struct ClusterAdmin {
     raft: RaftHandle,
+    /// Encrypts and decrypts records with the root keys.
     seals: Arc<RecordSealer>,
     runtime: Handle,
     /// Allows one root key rotation at a time.
@@ -45,6 +50,7 @@ pub struct ClusterAdmin {
     backups: SnapshotSaver,
     /// State of the scheduled snapshots, or `None` if this node has no schedule.
     scheduled: Published<Option<ScheduledSnapshots>>,
+    /// Result of comparing the data that this node had before it rejoined with the cluster's data.
     pub(crate) former_data: Published<FormerData>,
     restores: RestoreCoordinator,
     secrets: SecretStore,
@@ -92,6 +98,8 @@ impl ClusterAdmin {
             runtime.clone(),
         );
 
+        // Key-value (KV) secrets are stored as records of the cluster's keystore. Removed secrets
+        // are kept as long as removed keys, but secrets are never rotated automatically (0).
         let rules = KeyLifecycleSettings {
             deleted_for: raft.local().settings().keep_deleted_hours,
             rotate_every: 0,
@@ -114,8 +122,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Makes the results of the [`SnapshotScheduler`](crate::SnapshotScheduler) and of `coverage`
-    /// part of the metrics and reports.
+    /// Makes the results of the [`SnapshotScheduler`](crate::SnapshotScheduler) part of the metrics
+    /// and reports. `coverage` tracks which keys the latest snapshot files contain.
     pub fn with_scheduled_snapshots(
         mut self,
         scheduled: Published<Option<ScheduledSnapshots>>,
@@ -125,7 +133,8 @@ impl ClusterAdmin {
         Self { scheduled, ..self }
     }
 
-    /// Makes the comparisons of this node's former data part of its reports.
+    /// Makes this node report how the data that it had before it rejoined compares with the
+    /// cluster's data.
     #[must_use]
     pub fn with_former_data(self, former_data: Published<FormerData>) -> Self {
         Self {
@@ -142,6 +151,7 @@ impl ClusterAdmin {
     /// Returns the cluster metrics of this node. Never blocks.
     pub fn metrics(&self) -> ClusterStats {
         ClusterStats {
+            // The metric also covers the join secret, by which the nodes authenticate each other.
             has_root_keys: self.availability.problem().is_none()
                 && self.availability.join_secret_problem().is_none(),
             backups: self.scheduled_snapshots().map(|snapshots| SnapshotStats {
@@ -183,7 +193,7 @@ impl ClusterAdmin {
     /// Returns the ID of the cluster, or `None` if the cluster is not bootstrapped or its keys are
     /// in an external keystore, which other clusters may use too.
     ///
-    /// Hot path.
+    /// This is on the hot path of requests, so it must stay cheap.
     pub fn id_as_key_holder(&self) -> Option<ClusterId> {
         self.raft
             .local()
@@ -191,7 +201,7 @@ impl ClusterAdmin {
     }
 
     /// Returns the IDs of the root keys that this node needs in order to start: its own, and those
-    /// that its unseal services need.
+    /// that its unseal services need. An unseal service decrypts the node's root key at each start.
     pub fn required_root_keys(&self) -> Vec<RootKeyId> {
         let keyring = self.seals.keyring();
         let own_ids = keyring.keys().iter().map(RootKey::id);
@@ -209,7 +219,9 @@ impl ClusterAdmin {
     }
 
     /// Returns an error message if key creation is blocked until an operator intervenes. This
-    /// happens when a second cluster with the same ID is detected, and after a takeover.
+    /// happens when a second cluster with the same ID is detected. It also happens after a
+    /// takeover, in which the nodes of a second site have replaced the lost voters and may lack
+    /// their last changes.
     pub fn problem(&self) -> Option<String> {
         self.raft
             .recovery()
@@ -218,7 +230,8 @@ impl ClusterAdmin {
             .or_else(|| self.takeover_problem())
     }
 
-    /// Returns the cluster's own keystore, in order to mark essential keys.
+    /// Returns the cluster's own keystore, through which the API marks keys as essential. Nodes may
+    /// use such keys without a quorum.
     pub fn keystore(&self) -> RaftKeyStore {
         RaftKeyStore::new(self.raft.clone(), Arc::clone(&self.seals))
     }
@@ -305,6 +318,8 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError::Cluster`] if this node can't catch up with the leader.
     pub async fn feature_level(&self) -> Result<Level, MembershipError> {
+        // A cluster that was just bootstrapped gets its level a moment later, so wait for that.
+        // Then catch up with the leader, so that the local state has the current level.
         self.raft.levels().until_first_level().await?;
         self.raft.reads().read_barrier().await?;
         Ok(self.raft.local().with_state(State::level))
@@ -339,6 +354,10 @@ impl ClusterAdmin {
 
         let raft = self.raft.clone();
         let seals = Arc::clone(&self.seals);
+        // Rotate in a separate task, which outlives a cancelled caller, and holds the permit until
+        // it ends. The two wrappers attribute the task's log lines and writes to the current
+        // request. The task is unsupervised: its panic becomes an error below, and doesn't stop the
+        // server.
         let rotation = task::spawn_unsupervised_on(
             &self.runtime,
             with_current_request(effects::inherited(async move {

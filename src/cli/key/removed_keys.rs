@@ -1,4 +1,12 @@
 //! The `kes key` subcommands that list, restore and purge removed keys.
+//!
+//! A removed key can be restored until it is *purged*, which deletes it permanently. Its name is
+//! free in the meantime, so several removed keys and one *current* key can have the same name. IDs
+//! tell the removed keys apart.
+//!
+//! `kes key restore --add` merges a removed key into the current key of its name, which then also
+//! decrypts the data of the removed key. Such an *added* key is still listed as removed, but has no
+//! purge time.
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
@@ -23,7 +31,8 @@ use crate::{connect, ls};
 /// Minimum number of digits to show when abbreviating a removed key's ID.
 const SHORT_ID_DIGITS_MIN: usize = 8;
 
-/// Advice after a repair. An object store reads its encrypted settings only at its start.
+/// Advice after a key has become usable again. An object store, such as MinIO, decrypts its
+/// settings with the key only when it starts.
 pub(super) const RESTART_ADVICE: &str =
     "Restart the object stores that use the key, if there are any";
 
@@ -46,7 +55,8 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
     };
 
     match client.restore_key(name, &request).await {
-        // An earlier attempt may have caused the errors below.
+        // If the client has retried the request, an earlier attempt may have restored the key and
+        // so caused one of the errors below. Their advice would then be wrong.
         Err(error) if error.is_result_unknown() => Err(error).or_failure(&context),
         Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
             let advice = if is_signing_key(&client, name).await {
@@ -113,6 +123,7 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     }
     let id = id?;
 
+    // Warn if an object store, such as MinIO, still needs the key as its default key.
     DefaultKeys::find(&client, &[name])
         .await
         .warn_if_needed(name);
@@ -125,14 +136,14 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
         skip_member_check: args.members.skip_member_check,
         ..RestoreOrPurgeRequest::default()
     };
-    let pending = client.purge_key(name, &request).await;
+    let response = client.purge_key(name, &request).await;
     let subject = format!("key {}", quote(name));
     let result = json!({ "name": name, "id": request.id });
     report_purge(
         args.keys.json,
         &subject,
         result,
-        &pending.or_failure(&context)?,
+        &response.or_failure(&context)?,
     )
 }
 
@@ -152,7 +163,8 @@ pub(super) async fn confirm_or_keep(question: &str, subject: &str) -> Result<boo
     Ok(is_confirmed)
 }
 
-/// Confirms the purge of `subject`, which the disks of the `pending` nodes may still have.
+/// Reports that `subject` was purged. `pending` names the nodes whose disks may still have it.
+/// `result` has the JSON fields that identify it, and is printed if `json` is set.
 pub(crate) fn report_purge(
     json: bool,
     subject: &str,
@@ -167,9 +179,12 @@ pub(crate) fn report_purge(
     Ok(())
 }
 
-/// Handles the purge of a name that no removed key has. Such a key may have expired or been deleted
-/// at once, and then stays on the nodes' disks until a scheduled erasure. Starts that erasure now.
-/// The purge still fails, because the name may also be mistyped.
+/// Starts the erasure of deleted keys from the disks, unless a removed key has the name `name`.
+///
+/// A key is not listed as removed if its time for a restore has expired, or if it was deleted
+/// without such a time. It still stays on the nodes' disks until a scheduled erasure, so a purge of
+/// its name starts that erasure early. The purge fails nevertheless, because the name may also be
+/// mistyped. Errors are ignored here, because the caller already has one to report.
 async fn erase_if_already_deleted(client: &Client, name: &str) {
     let Ok(removed) = client.deleted_keys(name).await else {
         return;
@@ -189,6 +204,7 @@ async fn erase_if_already_deleted(client: &Client, name: &str) {
     }
 }
 
+/// Prints where purged data may remain: on the disks of `nodes`, and in earlier snapshots.
 fn report_pending_nodes(nodes: &[String]) {
     if !nodes.is_empty() {
         let names: Vec<_> = nodes
@@ -207,11 +223,11 @@ fn report_pending_nodes(nodes: &[String]) {
     );
 }
 
-/// Expands an ID prefix to the full ID of a removed key named `name`. Fails if no key or several
-/// keys match.
+/// Returns the full ID of the removed key that is named `name`, and whose ID starts with `id` if
+/// that is given. Fails if no key or several keys match. Error messages start with `context`.
 ///
-/// If `with_added` is set and nothing matches, also searches removed keys that have been merged
-/// into the current key.
+/// Keys that have been merged into the current key only count if `with_added` is set and no other
+/// removed key matches.
 pub(super) async fn resolve_deleted_key_id(
     client: &Client,
     name: &str,
@@ -267,8 +283,8 @@ pub(super) async fn resolve_deleted_key_id(
     }
 }
 
-/// Abbreviates a removed key's ID to the shortest prefix that is unique among `others`. Keeps at
-/// least `SHORT_ID_DIGITS_MIN` digits.
+/// Abbreviates the ID of `deleted` to the shortest prefix that is unique among `others`, which
+/// includes `deleted` itself. Keeps at least `SHORT_ID_DIGITS_MIN` digits.
 fn shortest_unique_id<'a>(
     deleted: &'a DeletedKeyDescription,
     others: &[&DeletedKeyDescription],
@@ -285,6 +301,7 @@ fn shortest_unique_id<'a>(
         .map_or(&deleted.id, prefix)
 }
 
+/// Runs `kes key ls --deleted` for the names that match `pattern`.
 pub(crate) async fn list_deleted(
     client: &Client,
     pattern: &str,
@@ -302,6 +319,7 @@ pub(crate) async fn list_deleted(
 
     if args.quiet {
         let mut names = deleted.into_iter().map(|key| key.name).collect::<Vec<_>>();
+        // Removed keys with the same name are adjacent in the listing.
         names.dedup();
         return ls::print("", names, args);
     }
@@ -314,6 +332,8 @@ pub(crate) async fn list_deleted(
         .max()
         .unwrap_or(0)
         .max(4);
+    // Build both the aligned `text` and its `rows`. `fit_table` prints the rows in another layout
+    // if the text is too wide for the terminal.
     let mut text = format!(
         "{:<width$}  {:<9} {:<time_width$} Restorable for\n",
         "Key", "ID", "Removed"
@@ -357,7 +377,8 @@ fn added_key_text(key: &DeletedKeyDescription) -> String {
     format!("is part of the current key{}", versions.collect::<String>())
 }
 
-/// Formats a number of hours for display, in days where appropriate.
+/// Formats a number of hours for display. Exactly one day, and two or more days, are shown in whole
+/// days.
 pub(crate) fn format_hours(hours: u64) -> String {
     match (hours / 24, hours % 24) {
         (0, 1) => "1 hour".to_owned(),

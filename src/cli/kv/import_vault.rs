@@ -2,6 +2,10 @@
 //!
 //! The command keeps no state: each secret is created in one step, and a repeated run compares the
 //! secrets that exist.
+//!
+//! The *source* is a key-value (KV) engine of Vault or OpenBao, and the *mount* is the path at
+//! which that server serves it. A *deleted* version of a secret can be undeleted there, and a
+//! *destroyed* one can't. Neither can be read.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{ENCODED_BYTES_MAX, KEY_VERSIONS_MAX};
@@ -109,6 +113,7 @@ impl Copier<'_> {
 
             let entry_paths = entries.iter().map(|entry| format!("{folder}{entry}"));
             for path in entry_paths.filter(|path| path.starts_with(prefix)) {
+                // An empty entry yields the folder itself, which must not be walked again.
                 if path.ends_with('/') && path != folder {
                     folders.push(path);
                 } else {
@@ -160,6 +165,8 @@ impl Copier<'_> {
         if !self.args.skip_deleted
             && let Some(number) = first_deleted
         {
+            // Without any readable version, the whole secret counts as deleted, which is not a
+            // failure.
             if versions.iter().all(|(_, json)| json.is_none()) {
                 let reason = "it is deleted at the source; an earlier copy stays readable here";
                 return Ok((SKIPPED, reason.to_owned()));
@@ -213,6 +220,9 @@ impl Copier<'_> {
         let mut first_deleted = None;
         let mut bytes = 0;
         for number in 1..=metadata.current_version {
+            // A version that the metadata no longer lists is treated like a destroyed one, with the
+            // creation time of the secret. It keeps its place, so that later versions keep their
+            // numbers.
             let version = metadata.versions.get(&number);
             let time = version.map_or(&metadata.created_time, |version| &version.created_time);
             let time = Timestamp::parse_rfc3339(time)
@@ -310,7 +320,8 @@ impl From<InvalidSecretPath> for CopyError {
     }
 }
 
-/// Warns if the mount or secret at `path` has settings. The cluster has none of them.
+/// Warns if the mount or secret at `path` has settings that differ from the defaults. The cluster
+/// does not support such settings, so they are not copied.
 fn warn_of_settings(path: &str, settings: &KvSettings) {
     let names = settings.changed().join(", ");
     if !names.is_empty() {

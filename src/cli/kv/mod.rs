@@ -1,4 +1,9 @@
 //! `kes kv`: the admin's commands for the secrets of storage systems. None prints a value.
+//!
+//! A *secret* is a versioned JSON value in the key-value (KV) API that is compatible with Vault.
+//! Its path starts with a *mount*, a top folder that the nodes are configured to serve. These
+//! commands restore or purge a *removed* secret, which is gone as a whole, or a single *destroyed*
+//! version. A *deleted* version is less final, because clients can undelete it themselves.
 
 pub(crate) mod args;
 mod import_vault;
@@ -27,8 +32,8 @@ pub(crate) async fn run(command: &KvCommand) -> Result<(), Failure> {
     }
 }
 
-/// Returns the prefix in `text`, without the leading `/` of a stored name and the final `*` of a
-/// rule.
+/// Returns the path prefix in `text`, or an empty prefix for `None`. Drops a leading `/` and a
+/// final `*`, so that users can paste a secret's stored name or the pattern of a policy rule.
 fn parse_prefix(text: Option<&str>) -> &str {
     let text = text.unwrap_or_default();
     text.trim_start_matches('/').trim_end_matches('*')
@@ -119,6 +124,7 @@ async fn restore(args: &KvTargetArgs) -> Result<(), Failure> {
         .or_failure(&target.context)?;
 
     let mut result = target.fields();
+    // A restore turns a destroyed version into a deleted one, which clients must still undelete.
     result["state"] = args.version.map_or("restored", |_| "deleted").into();
     let line = format!("Restored {}", target.description);
     report_change(args.common.json, &line, &result)?;
@@ -174,6 +180,7 @@ impl Target {
         let context = format!("failed to {verb} {description}: ");
 
         let client = connect::connect(&args.common.connection)?.client;
+        // Only a removed secret needs an ID, because several of them can have the same path.
         let id = match args.version {
             Some(_) => None,
             None => Some(removed_id(&client, text, args.id.as_deref(), &context).await?),

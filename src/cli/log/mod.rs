@@ -19,7 +19,8 @@ use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style, print_labeled_error, print_stderr};
 use super::terminal::time;
 
-/// Prefix for connection errors. The audit stream uses the same text, because scripts may match it.
+/// Prefix for connection errors. It says "error log" for the audit stream too, because scripts may
+/// match the text.
 const CONTEXT: &str = "failed to connect to error log: ";
 
 const HEADER: Style = Style {
@@ -45,6 +46,7 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     }
 
     let connection = connect::connect(&args.connection)?;
+    // The audit log is the default, so `--audit=false` without `--error` selects no log at all.
     if args.audit == Some(false) && !args.error {
         return Err(Failure::Incomplete("kes log".to_owned()));
     }
@@ -67,6 +69,8 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     let following = printer.follow_all(&clients, &connection.endpoints);
     tokio::select! {
         result = following => result,
+        // Ctrl-C is the normal end of the text output. With `--json`, it is reported as the error
+        // "context canceled", for which the empty context adds no prefix.
         _ = tokio::signal::ctrl_c() => if args.json {
             Err(Failure::Interrupted { context: Some(String::new()) })
         } else {
@@ -86,8 +90,8 @@ struct EventPrinter<'a> {
 }
 
 impl EventPrinter<'_> {
-    /// Follows all servers, and returns the result of the last stream. Warns about each stream that
-    /// ends before that.
+    /// Follows all servers until the last stream ends, and returns the result of that stream. Warns
+    /// about each stream that ends earlier. `servers` has the address of each of the `clients`.
     async fn follow_all(&self, clients: &[Client], servers: &[String]) -> Result<(), Failure> {
         let streams = clients.iter().zip(servers).map(async |(client, server)| {
             if self.args.error {
@@ -99,6 +103,7 @@ impl EventPrinter<'_> {
 
         let mut streams = streams.collect::<FuturesUnordered<_>>();
         while let Some((server, result)) = streams.next().await {
+            // If standard output has failed, the other streams could not print their events either.
             if streams.is_empty() || matches!(result, Err(Failure::Output(_))) {
                 return result;
             }
@@ -131,7 +136,9 @@ impl EventPrinter<'_> {
 
     async fn follow_audit(&self, client: &Client, server: &str) -> Result<(), Failure> {
         let mut events = client.audit_log().await.or_failure(CONTEXT)?;
+        // The streams of all servers share one table, so only the first prints the header.
         if !self.args.json && !self.has_header.replace(true) {
+            // The time column has `HH:MM:SS` and the zone.
             let width = 8 + time::zone_suffix().len();
             let header = format!(
                 "{:<width$}    {:<6}    {:<20}    {:<15}    {:<30}    Latency",

@@ -50,6 +50,7 @@ pub(crate) async fn run(args: &MetricArgs) -> Result<(), Failure> {
     result
 }
 
+/// Prints a sample every `rate`, which is the time between two samples. Returns only with an error.
 async fn sample_repeatedly(
     args: &MetricArgs,
     rate: Duration,
@@ -71,7 +72,7 @@ async fn sample_repeatedly(
         let now = Instant::now();
 
         if output.terminal {
-            let frequency = previous.as_ref().map_or(0.0, |(earlier, sampled_at)| {
+            let requests_per_second = previous.as_ref().map_or(0.0, |(earlier, sampled_at)| {
                 let requests = sample.requests().saturating_sub(earlier.requests());
                 let seconds = now.duration_since(*sampled_at).as_secs_f64();
                 to_f64(requests) / seconds.max(f64::EPSILON)
@@ -81,7 +82,10 @@ async fn sample_repeatedly(
             } else {
                 HIDE_CURSOR.to_owned()
             };
-            output.print(&format!("{start}{}", table(output, &sample, frequency)))?;
+            output.print(&format!(
+                "{start}{}",
+                table(output, &sample, requests_per_second)
+            ))?;
             previous = Some((sample, now));
         } else {
             output.print_json(&sample, false)?;
@@ -93,7 +97,9 @@ async fn sample_repeatedly(
 #[derive(Serialize, Default, PartialEq, Eq, Debug)]
 struct Sample {
     kes_http_request_success: u64,
+    /// Number of responses with a 4xx status.
     kes_http_request_error: u64,
+    /// Number of responses with a 5xx status.
     kes_http_request_failure: u64,
     kes_http_request_active: u64,
     kes_log_audit_events: u64,
@@ -137,10 +143,12 @@ impl Sample {
             }
         }
 
+        // The server reports its uptime in seconds.
         sample.kes_system_up_time = sample.kes_system_up_time.saturating_mul(1_000_000_000);
         sample
     }
 
+    /// Returns the field for the metric `name`, or `None` if a sample has no such counter or gauge.
     fn field(&mut self, name: &str) -> Option<&mut u64> {
         Some(match name {
             "kes_http_request_success" => &mut self.kes_http_request_success,
@@ -160,6 +168,7 @@ impl Sample {
         })
     }
 
+    /// Returns the number of completed requests.
     fn requests(&self) -> u64 {
         self.kes_http_request_success
             .saturating_add(self.kes_http_request_error)
@@ -217,7 +226,8 @@ fn ratio(part: u64, total: u64) -> f64 {
     }
 }
 
-/// Formats the eight-line table that is shown on a terminal.
+/// Formats the eight-line table that is shown on a terminal. `frequency` is the number of requests
+/// per second.
 fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
     // The style, the column width and the number of each kind of response.
     let counts = [

@@ -19,7 +19,7 @@
 //! uses it after an interruption.
 //!
 //! The names are listed first, and then several keys are copied concurrently. The slower keystore
-//! determines the total time. If its quota is used up, the command waits.
+//! determines the total time. If a keystore's quota (its rate limit) is used up, the command waits.
 
 pub(crate) mod args;
 mod error;
@@ -102,6 +102,8 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
     };
 
     let result = migration.run_with_progress(&output, !args.json).await;
+    // Close both keystores even if the migration has failed. `MigrateError::List` passes a keystore
+    // error on unchanged, so it also serves for operations other than listing.
     from.close().await.map_err(MigrateError::List)?;
     to.close().await.map_err(MigrateError::List)?;
     result?;
@@ -136,6 +138,7 @@ pub(crate) struct Migration<'a> {
     colliding_names: RefCell<HashSet<String>>,
     /// Whether the migration has stopped starting new copies, after Ctrl-C or the first error.
     stopping: Cell<bool>,
+    /// Repeats the keystore calls that have hit a rate limit.
     waiter: QuotaWaiter,
 }
 
@@ -192,6 +195,9 @@ impl Migration<'_> {
 
         let names = self.names().await?;
         let first_listing: HashSet<String> = names.iter().cloned().collect();
+        // Record the names that the target can't tell apart, so that `--force` never replaces the
+        // copy of one source key with another source key. `insert` returns false for a repeated
+        // name.
         if self.to.properties().ignores_case {
             let mut lowercase_names = HashSet::new();
             let collisions = names
@@ -202,6 +208,8 @@ impl Migration<'_> {
         }
         self.copy_all(names).await?;
 
+        // Some keystores list a new key only after a delay. Wait for that long, in short steps so
+        // that Ctrl-C is noticed, and then copy the keys that have appeared.
         if self.waits && !self.from.properties().listing_lag.is_zero() {
             let mut remaining_time = self.from.properties().listing_lag;
             print_note(&format!(
@@ -222,7 +230,8 @@ impl Migration<'_> {
         // would report an unread key as absent, and let clients create it again. `check_in_use`
         // fails while the target has the mark.
         let has_all_keys = copies_all_keys && self.counts.damaged.borrow().is_empty();
-        if has_all_keys && check_in_use(self.to).await.is_err() {
+        let must_remove_mark = has_all_keys && check_in_use(self.to).await.is_err();
+        if must_remove_mark {
             self.check_complete().await?;
             self.call(|| mark_complete(self.to))
                 .await
@@ -234,12 +243,14 @@ impl Migration<'_> {
 
     /// Checks that the target has every valid key that the source has now.
     async fn check_complete(&self) -> Result<(), Failure> {
+        // In a comparison, "old" is the source. A value that is not a valid key is never copied.
         let is_missing = |key: &KeyComparison| {
             matches!(
                 key,
                 KeyComparison::OnlyInOld(value) if KeyVersion::decode(value.expose()).is_ok()
             )
         };
+        // One missing key is enough to fail, so limit the search to one result.
         let missing = find_keys(self.from, self.to, self.names().await?, is_missing, 1).await;
         match missing.map_err(MigrateError::List)?.pop() {
             Some((name, _)) => Err(MigrateError::Missing(name).into()),
@@ -250,6 +261,7 @@ impl Migration<'_> {
     /// Copies the named keys concurrently, starting them in order. On failure, waits for the copies
     /// in flight and returns the first error.
     async fn copy_all(&self, names: Vec<String>) -> Result<(), Failure> {
+        // Add to the total, because `--wait` calls this function a second time.
         let total = self.counts.total.get().unwrap_or_default();
         self.counts.total.set(Some(total + names.len() as u64));
 
@@ -272,8 +284,8 @@ impl Migration<'_> {
         let mut first_error = None;
         while let Some(result) = copies.next().await {
             match result {
-                // The stop has made this copy give up its wait for a quota. Its error is only a
-                // consequence, so don't report it.
+                // This copy was waiting for a quota, and has given up because the migration is
+                // stopping. Its error is only a consequence, so don't report it.
                 Err(MigrateError::Key { source, .. })
                     if self.stopping.get() && source.is_throttled() => {}
                 Err(error) => {
@@ -322,8 +334,9 @@ impl Migration<'_> {
                 Ok(_) => return Ok(Some(value)),
                 Err(error) => counts.add_damaged(name.as_str(), error),
             },
-            // Keys with dots in their names are stored under other entry names, so this entry
-            // belongs to another program.
+            // KES stores a key whose name has dots under a different entry name. If that lookup
+            // finds nothing, the listed entry has the dots literally, and belongs to another
+            // program.
             Err(StoreError::NotFound) if has_dots(name.as_str()) => {
                 counts.foreign.borrow_mut().push(name.to_string());
             }
@@ -336,6 +349,7 @@ impl Migration<'_> {
             ) => counts.absent.borrow_mut().push(name.to_string()),
             // The key is soft-deleted in the source keystore, and a migration can't recover it.
             Err(error @ StoreError::Deleted { .. }) => counts.skip(name.as_str(), error),
+            // KES has not written this entry.
             Err(error) if error.is_foreign_entry() => counts.skip(name.as_str(), error),
             Err(error @ (StoreError::Failed { .. } | StoreError::NotAuthentic { .. }))
                 if counts.unreadable.get() < UNREADABLE_MAX =>
@@ -355,7 +369,9 @@ impl Migration<'_> {
         };
 
         let read_target = || self.call(move || self.to.get_newest(name));
-        // Read first if the key may exist, because services allow far fewer writes than reads.
+        // With `--merge` or `--force`, the target may well have the key. Read it first, because
+        // keystores allow far fewer writes than reads. A dry run can only find a conflict by
+        // reading.
         if self.dry_run || self.on_conflict != OnConflict::Fail {
             match read_target().await {
                 // A soft-deleted key blocks its name. A real run gets that error when it creates
@@ -366,6 +382,7 @@ impl Migration<'_> {
                         ..
                     },
                 ) if self.dry_run => return Err(key_error(name, error)),
+                // The target has no value for the name, so continue with the creation.
                 Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
                 target_value => return self.resolve(name, value, target_value).await,
             }
@@ -442,6 +459,8 @@ impl Migration<'_> {
                 add_one(&self.counts.migrated);
             }
             OnConflict::Fail | OnConflict::Skip if is_same => add_one(&self.counts.same),
+            // The difference is recorded above. `Fail` only gets here in a dry run, which reports
+            // all conflicts instead of stopping at the first.
             OnConflict::Fail | OnConflict::Skip => {}
         }
         Ok(())

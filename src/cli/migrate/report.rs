@@ -29,7 +29,8 @@ pub(crate) struct MigrationCounts {
     pub(crate) differing: RefCell<Vec<String>>,
     /// Key names that appear in the source's listing but have no value.
     pub(crate) absent: RefCell<Vec<String>>,
-    /// Names in the source that are not valid key names.
+    /// Names in the source that no key can have: invalid names, and entries of other programs whose
+    /// names have dots.
     pub(crate) foreign: RefCell<Vec<String>>,
     /// Names of entries that are soft-deleted, expired or not written by KES, each with the reason.
     pub(crate) skipped: RefCell<BTreeSet<String>>,
@@ -40,21 +41,24 @@ pub(crate) struct MigrationCounts {
 }
 
 impl MigrationCounts {
-    /// Returns whether any source key is missing from the target or differs there.
+    /// Returns whether any source entry was left out as damaged or skipped, or still differs at the
+    /// target.
     pub(crate) fn has_unmigrated_keys(&self, on_conflict: OnConflict) -> bool {
         let has_differences =
             on_conflict != OnConflict::Replace && !self.differing.borrow().is_empty();
         has_differences || !self.damaged.borrow().is_empty() || !self.skipped.borrow().is_empty()
     }
 
-    /// Records an entry that holds no usable key. The target is complete without it.
+    /// Records an entry that holds no usable key. It counts as not migrated in the summary and the
+    /// exit code, but doesn't keep a server from using the target.
     pub(crate) fn skip(&self, name: &str, reason: impl Display) {
         self.skipped
             .borrow_mut()
             .insert(format!("{name}: {reason}"));
     }
 
-    /// Records a key that can't be read or decoded. The target is incomplete without it.
+    /// Records a key that can't be read or decoded. A target that is marked as incomplete then
+    /// keeps that mark, so that no server uses it.
     pub(crate) fn add_damaged(&self, name: &str, reason: impl Display) {
         self.damaged.borrow_mut().push(format!("{name}: {reason}"));
     }
@@ -74,6 +78,7 @@ pub(crate) fn summary_json(migration: &Migration<'_>) -> serde_json::Value {
         "migrated": counts.migrated.get(),
         "same": counts.same.get(),
         "different": *counts.differing.borrow(),
+        // This field also has the skipped entries, so it names all entries that gave no usable key.
         "unreadable": damaged.iter().chain(&*skipped).collect::<Vec<_>>(),
         "skipped": *skipped,
         "deleted": *counts.absent.borrow(),
@@ -156,8 +161,9 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
     text
 }
 
-/// Prints a note if the migration may have succeeded only because of a wrong configuration. Scripts
-/// rely on its summary and its exit code, so these stay.
+/// Prints a note if the migration had nothing to do, which may be due to a wrong configuration: the
+/// source lists no keys, or it has the same location as the target. This is only a note, because
+/// scripts rely on the summary and the exit code of such a run.
 pub(crate) fn note_suspicious_configuration(migration: &Migration<'_>) {
     if migration.counts.total.get() == Some(0) {
         print_note("the source lists no such keys; check its location, and the pattern");
@@ -177,6 +183,7 @@ pub(crate) fn progress(output: &Output, counts: &MigrationCounts) -> String {
         return format!("Migrated {count:6} {noun} ...\n");
     }
     let Some(total) = counts.total.get().filter(|total| *total > 0) else {
+        // The escape sequence erases the line, so that each update replaces the previous one.
         return "\r\x1b[2KListing keys ...".to_owned();
     };
 

@@ -82,13 +82,19 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.connection)?.client;
     let context = format!("failed to create policy {}: ", quote(name));
+    // Read the policy that is about to be replaced. A failure only costs a warning, and is reported
+    // after the write.
     let old_policy = existing_policy(&client, name).await;
     client
         .write_policy(name, &policy)
         .await
         .or_failure(&context)?;
 
+    // The policy is stored, and the remaining steps only print warnings. The first names the
+    // cluster members that have not applied the change yet. If a check fails, `or_report` prints
+    // that, and returns `None`.
     unconfirmed::warn_of_members(&client).await;
+    // The inner `Option` is `None` if there was no policy with this name.
     if let Some(Some(old_policy)) = old_policy.or_report("which rules this has replaced") {
         warn_of_removed_rules(&old_policy, &policy);
     }
@@ -98,6 +104,8 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", &rule.to_string());
     }
 
+    // Rules for key-value (KV) secrets stay inactive if they were written before the cluster was
+    // upgraded to support them.
     if policy.has_secret_rules()
         && let Some(stored_policy) = client
             .get_policy(name)
@@ -125,8 +133,8 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     report_change(args.json, &line, &json!({ "name": name }))
 }
 
-/// Names the rules of the `replaced` policy that the `new` one lacks. Another command may have
-/// added them, as `kes access grant` does for a sidecar.
+/// Warns of the rules of the `replaced` policy that the `new` one lacks. The user may not know of
+/// them, because another command, such as `kes access grant`, may have added them.
 fn warn_of_removed_rules(replaced: &PolicyResponse, new: &WritePolicyRequest) {
     for (section, old, new) in [
         ("allow", &replaced.allow, &new.allow),
@@ -223,6 +231,8 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
     change_each(&client, &args.rest, async |identity| {
         let identity = user_input::trim_input(identity);
         let context = format!("failed to remove identity {}: ", quote(identity));
+        // Describe the identity while it still exists, to learn whether it is an admin. The access
+        // that an admin has granted outlasts the admin, which deserves a note.
         let former = existing_identity(&client, identity).await;
         client
             .delete_identity(identity)
@@ -236,7 +246,8 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
                 }
             }
             Err(gap) if gap.is_unfinished() => gap.report("whether the identity was an admin"),
-            // A user who lacks the right is no admin, and so has not removed one.
+            // Either the identity had no access, or the user may not describe identities. Such a
+            // user is not an admin, and so can't have removed one.
             _ => {}
         }
 
@@ -252,6 +263,7 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
     let content = decoding::utf8(content.expose());
     let Members(members) = serde_json::from_slice(&content)?;
     for (index, (name, value)) in members.iter().enumerate() {
+        // Ignore the case of field names, as the server does.
         let is_named = |other: &str| other.eq_ignore_ascii_case(name);
         if !POLICY_FILE_FIELDS.into_iter().any(is_named) {
             return Err(PolicyFileError::UnknownMember(name.clone()));

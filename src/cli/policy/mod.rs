@@ -73,6 +73,8 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     let policy = client.describe_policy(name).await.or_failure("")?;
 
     let output = Output::detect().with_color(args.color.color);
+    // Finding the identities takes one request for each. Without `--identities`, try it only for a
+    // user at a terminal.
     let identities = if info.identities || (io::stdout().is_terminal() && !args.json) {
         identities_with(&client, name, info.identities).await?
     } else {
@@ -118,8 +120,9 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     output.print(&text)
 }
 
-/// Returns the identities that have the `policy`. Unless `is_required` is set, returns `None` if
-/// that fails or takes long.
+/// Returns the identities that have the `policy`. Unless `is_required` is set, prints the reason
+/// and returns `None` if a request fails, or if there are more than [`QUICK_IDENTITIES_MAX`]
+/// identities to read.
 async fn identities_with(
     client: &Client,
     policy: &str,
@@ -141,10 +144,10 @@ async fn identities_with(
         return Ok(None);
     };
 
-    let members = entries
+    let assigned = entries
         .into_iter()
         .filter(|entry| entry.description.policy == policy);
-    Ok(Some(members.map(|entry| entry.identity).collect()))
+    Ok(Some(assigned.map(|entry| entry.identity).collect()))
 }
 
 /// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than

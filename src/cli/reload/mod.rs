@@ -1,4 +1,8 @@
 //! `kes reload`: makes servers read their configuration files again, and prints the result of each.
+//!
+//! A *server* is an address that the command sends its request to. A *member* is a node of a
+//! cluster. Each server reports the members of its cluster, so the command also notices members
+//! that it has not reached.
 
 pub(crate) mod args;
 
@@ -45,6 +49,7 @@ struct Row {
 #[serde(rename_all = "snake_case")]
 enum Outcome {
     Applied,
+    /// The server has applied only some changes. The others need a restart, or have failed.
     Partial,
     /// The server has responded that it has not applied its files.
     Failed,
@@ -119,6 +124,7 @@ fn missing_members(reports: &[&ReloadReport]) -> Vec<Row> {
         })
     };
 
+    // Every report lists all members, so collect them by ID to remove duplicates.
     let missing = reports
         .iter()
         .flat_map(|report| &report.members)
@@ -140,6 +146,7 @@ fn missing_members(reports: &[&ReloadReport]) -> Vec<Row> {
 }
 
 impl Row {
+    /// Converts the response of a server. The caller fills in `endpoint`.
     fn of_report(report: &ReloadReport) -> Self {
         Self {
             endpoint: String::new(),
@@ -156,6 +163,8 @@ impl Row {
         }
     }
 
+    /// Converts a failed request. A 4xx status or an unsent request proves that nothing was
+    /// applied. After any other error, the outcome is unknown. The caller fills in `endpoint`.
     fn of_error(error: &ClientError) -> Self {
         let (result, message) = match error {
             ClientError::Api { status: 404, .. } => (

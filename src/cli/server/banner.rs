@@ -29,9 +29,12 @@ pub(super) fn banner_addresses(text: &str, address: SocketAddr) -> Result<Vec<St
 /// left out.
 #[derive(Clone, Default)]
 pub(super) struct Banner {
+    /// Description of the keystore.
     store: String,
     pub(super) addresses: Vec<String>,
+    /// Identity of the admin, as it is configured.
     pub(super) admin: String,
+    /// API key of the admin. Only a development server, which generates the key, shows it.
     pub(super) api_key: Option<ApiKey>,
     error_severity: Option<Severity>,
     audit_severity: Option<Severity>,
@@ -50,6 +53,7 @@ impl Banner {
         }
     }
 
+    /// Sets the fields that come from the configuration, and so can change with a reload.
     pub(super) fn fill(&mut self, prepared: &PreparedConfig) {
         self.store = prepared.store_description().to_string();
         self.admin.clone_from(&prepared.admin);
@@ -105,6 +109,7 @@ impl Banner {
         if let Some(severity) = self.error_severity {
             line("Logs", format!("error=stderr level={severity}"));
         }
+        // Audit events have the severity `INFO`, so with a higher threshold none is printed.
         if let Some(severity) = self.audit_severity
             && severity <= Severity::INFO
         {

@@ -30,8 +30,8 @@ use self::reload::ReloadTriggers;
 use self::signals::listen_for_stop;
 use super::args::ServerArgs;
 
-/// Exit code used when an actor dies or a background task panics. MinIO KES doesn't use this code,
-/// so orchestrators can recognize the cause.
+/// Exit code used when an actor dies or a background task panics. MinIO KES, which this server
+/// replaces, doesn't use this code, so orchestrators can recognize the cause.
 const EXIT_INTERNAL_ERROR: u8 = 70;
 
 /// Exit code used when a cluster node's disk fails. This is `EX_TEMPFAIL`, because the operator can
@@ -47,12 +47,15 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
         return check::run(args);
     }
 
+    // Remember on disk which credentials a service, such as the keystore, has rejected. A server
+    // that restarts in a loop would otherwise retry them until the account is locked.
     if let Some(cache) = cache_directory() {
         rejected_credentials::remember_in(&cache);
     }
 
     let lock_memory = !args.dev;
     let hardening = harden(lock_memory);
+    // Merge the error of starting the runtime with the error of `serve`.
     let outcome = run_system(serve(args, hardening)).and_then(|outcome| outcome);
     match outcome {
         Ok(StopReason::Signal) => ExitCode::SUCCESS,
@@ -80,9 +83,9 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     }
 }
 
-/// Applies test overrides from environment variables. Tests can change the feature level to
-/// simulate a mixed-version cluster, set a memory limit, speed up the cluster clock and early
-/// snapshots, and make the election task panic.
+/// Applies test overrides from environment variables. Tests can make the election task panic,
+/// simulate an older release by its feature level, set a memory limit, shorten the pause between
+/// the snapshots that follow changes, and shorten the hour by which the cluster measures time.
 #[cfg(debug_assertions)]
 fn apply_test_overrides() {
     if let Some(file) = std::env::var_os("KES_TEST_PANIC_FILE") {
@@ -130,12 +133,14 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
     let (node, _development_files) = if args.dev {
         start_development(args, telemetry, reloader, &mut banner).await?
     } else {
+        // `check_server_arguments` has made sure that the path is set without `--dev`.
         let path = args.config.clone().unwrap_or_default();
         let logs = telemetry.clone();
         let load = async move || PreparedConfig::load_to_start(&path, &logs).await;
 
-        // Loading may block on a mount, so listen for stop signals too. With our handlers
-        // installed, they no longer terminate the process by default.
+        // Loading may hang on an unresponsive file system, so listen for stop signals too. Our
+        // handlers are already installed, so the signals no longer terminate the process by
+        // themselves.
         let mut prepared = tokio::select! {
             prepared = reload::prepare_off_thread(load) => prepared?,
             () = signals.stop() => return Ok(StopReason::Signal),

@@ -46,10 +46,12 @@ impl ReloadTriggers {
         ))
     }
 
-    /// Waits for SIGHUP during startup, and postpones its reload until [`Self::serve`] runs.
+    /// Waits for SIGHUP during startup, and postpones its reload until [`Self::serve`] runs. Never
+    /// completes for a development server.
     ///
-    /// The server avoids repeating a login with credentials that a service has rejected. The signal
-    /// lifts that block immediately, because the startup may be waiting for such a login.
+    /// The server avoids repeating a login with credentials that a service, such as the keystore,
+    /// has rejected. The signal lifts that block immediately, because the startup may be waiting
+    /// for such a login.
     pub(super) async fn postpone_signal(&mut self) {
         let Some((hangup, _)) = &mut self.sources else {
             return pending().await;
@@ -59,8 +61,8 @@ impl ReloadTriggers {
         self.has_postponed_signal = true;
     }
 
-    /// Reloads the file `config` after each trigger. Dropping the future fails the waiting
-    /// requests.
+    /// Reloads the file `config` after each trigger, and never completes. Does nothing for a
+    /// development server. Dropping the future fails the waiting requests.
     pub(super) async fn serve(
         self,
         node: &Node,
@@ -78,7 +80,8 @@ impl ReloadTriggers {
         }
 
         loop {
-            // All requests that wait before the files are read share one reload.
+            // Take all queued requests at once. One reload serves them all, because it reads the
+            // files after they have arrived.
             let mut waiting_requests = Vec::new();
             let limit = requests.max_capacity();
             let trigger = tokio::select! {
@@ -138,7 +141,7 @@ async fn reload(
     // Refuse a configuration that would lock out an admin who has requested the reload.
     let is_admin_replaced = new_banner.admin != banner.admin;
     for caller in callers {
-        // An admin that the file replaces loses its access on purpose.
+        // If the file names another admin identity, the former admin is meant to lose its access.
         if is_admin_replaced && caller.identity.as_str() == banner.admin.as_str() {
             continue;
         }
@@ -158,6 +161,8 @@ async fn reload(
         report
             .warnings
             .push(format!("the admin identity is now {admin}"));
+        // Record the new admin now, because it is in effect even if the keystore has failed and the
+        // function returns early. The next reload compares its admin with this value.
         banner.admin.clone_from(&new_banner.admin);
     }
 
@@ -177,6 +182,7 @@ async fn reload(
     report
 }
 
+/// Builds the response to a reload. The API handler adds the fields that identify the server.
 fn report_of(applied: &AppliedReload) -> ReloadReport {
     let (result, message) = match &applied.keystore_error {
         Some(error) => (ReloadResult::Partial, error.without_secrets()),
@@ -204,7 +210,8 @@ fn report_of(applied: &AppliedReload) -> ReloadReport {
     }
 }
 
-/// Runs `load` on a blocking thread, so that file reads stall neither the actors nor a stop.
+/// Runs `load` on a blocking thread, so that a hanging file read delays neither requests nor a
+/// shutdown. If that thread panics or is cancelled, the error is `ActorUnresponsive`.
 pub(super) async fn prepare_off_thread(
     load: impl AsyncFnOnce() -> Result<PreparedConfig, NodeError> + Send + 'static,
 ) -> Result<PreparedConfig, NodeError> {

@@ -9,6 +9,9 @@
 //! settings that the cluster has lost, and `.unverified` that it can't be compared with the
 //! cluster. Nodes never remove a marked file, so [`SnapshotState::is_kept`] is true exactly for the
 //! states that have a mark.
+//!
+//! `.early` denotes a snapshot that was saved soon after a change, ahead of the schedule. It is as
+//! complete as any other. The `.names.json` files are handled by the module `names`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -182,8 +185,9 @@ impl Folder {
             .collect()
     }
 
-    /// Returns the snapshot to restore. `expected_cluster` is the ID of the lost cluster, if it is
-    /// known.
+    /// Returns the snapshot to restore: the newest one without a mark. `expected_cluster` is the ID
+    /// of the cluster to restore, if it is known. Fails if there is no such snapshot, or if another
+    /// file may be the better choice.
     fn choose(&self, expected_cluster: Option<&str>) -> Result<&SnapshotName, UnclearChoice<'_>> {
         let newest_of_each = self.newest_of_each_cluster();
         let cluster = match (expected_cluster, &newest_of_each[..]) {
@@ -220,6 +224,7 @@ impl Folder {
             .snapshots_of(cluster)
             .filter(is_doubtful)
             .collect::<Vec<_>>();
+        // The newest doubtful file provides the reason.
         let reason = match doubtful_files.first() {
             None => return Ok(newest),
             Some(file) if file.is_from_future() => {
@@ -233,6 +238,7 @@ impl Folder {
             Some(_) => "its newest file is marked as '.unverified'",
         };
 
+        // Offer the newest file without doubts first, followed by the doubtful ones.
         let regular_file = self.snapshots_of(cluster).find(|file| !is_doubtful(file));
         Err(UnclearChoice {
             reason: reason.to_owned(),
@@ -265,6 +271,7 @@ impl Folder {
 /// Returns the cluster ID in the snapshot at `path`, or `None` unless that is a regular file with
 /// the header of a snapshot.
 pub(crate) fn cluster_id_in(path: &Path) -> Option<String> {
+    // Check the type before opening the path, because reading a pipe could block or consume it.
     path.metadata().ok().filter(fs::Metadata::is_file)?;
     let header = SnapshotHeader::read(&mut File::open(path).ok()?).ok()?;
     Some(header.cluster_id.to_string())
@@ -284,8 +291,9 @@ pub(crate) fn cluster_id_of(configs: &[NodeConfig]) -> Option<String> {
     }
 }
 
-/// Returns `path`, or the newest snapshot in it if it is a folder. `expected_cluster` is the ID of
-/// the lost cluster, if it is known. If the choice is unclear, fails and lists the candidates.
+/// Returns `path`, or the newest snapshot in it if it is a folder. `-` means standard input.
+/// `expected_cluster` is the ID of the cluster to restore, if it is known. If the choice is
+/// unclear, fails and lists the candidates.
 pub(crate) fn choose(path: &Path, expected_cluster: Option<&str>) -> Result<PathBuf, Failure> {
     if path == Path::new("-") || !path.is_dir() {
         return Ok(path.to_owned());

@@ -37,8 +37,9 @@ fn records(folder: &Folder, cluster: &str) -> Vec<(i64, PathBuf)> {
     records
 }
 
-/// Returns the record at `path`, or `None` if it is unreadable or has an invalid name. Anyone who
-/// can write to the folder can have changed it.
+/// Returns the record at `path`, or `None` if it is unreadable or contains an invalid name. The
+/// names are checked because they end up in suggested commands, and any user with write access to
+/// the folder can have changed them.
 fn read(path: &Path) -> Option<UnsavedNames> {
     let names: UnsavedNames = serde_json::from_slice(files::read(path).ok()?.expose()).ok()?;
     let is_valid = names.admins.iter().all(|name| is_valid_name(name))
@@ -49,8 +50,8 @@ fn read(path: &Path) -> Option<UnsavedNames> {
     is_valid.then_some(names)
 }
 
-/// Returns the name and the content of a new record with the `current` names, or `None` if the
-/// newest record has them.
+/// Returns the file name and the content of a new record with the `current` names, or `None` if the
+/// newest record already has them.
 pub(crate) fn next_record(
     folder: &Folder,
     cluster: &str,
@@ -82,8 +83,8 @@ pub(crate) fn next_record(
     Ok(Some((stem + SUFFIX, text + "\n")))
 }
 
-/// Returns the commands that bring back the admins and marks which are recorded beside `snapshot`.
-/// The text is empty if there are none.
+/// Returns a text with the commands that bring back the admins and essential keys, according to the
+/// records in the folder of `snapshot`. The text is empty if there is nothing to report.
 pub(crate) fn commands_after_restore(snapshot: &Path) -> String {
     let Some((cluster, folder)) =
         cluster_id_in(snapshot).zip(Folder::read(parent_of(snapshot)).ok())
@@ -154,6 +155,7 @@ fn last_list(
         .position(|(_, names)| !list(names).is_empty())?;
     let (time, names) = &history[position];
 
+    // The newest record comes first, so the last of the later records directly follows `names`.
     let later_records = &history[..position];
     let was_emptied_by_admin = later_records
         .last()

@@ -21,12 +21,15 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Advice for a restore that is only a rehearsal. The restored cluster has the ID of the original
+/// one, so both would treat the files in a shared snapshot location as their own.
 const REHEARSAL_ADVICE: &str = "If the original cluster is still running, stop this one now, \
                                 because its snapshots displace the real ones; see 'Rehearse a \
                                 restore' in operate/restore.md";
 
-/// Warning for a restore into a cluster whose configuration may lack its external keystore. Clients
-/// would create their keys again.
+/// Warning after a restore without keys. The keys may be in an external keystore that is missing
+/// from the configuration. Clients would then find no keys, and create different ones with the same
+/// names.
 const NO_KEYS_WARNING: &str = "no keys were restored, so keep all clients stopped. If the snapshot \
                                is older than the keys, merge a newer one. If they are in an \
                                external keystore that these nodes do not use, add the section \
@@ -50,7 +53,8 @@ struct EarlierFile {
     node: String,
 }
 
-/// Warns if the restore that `summary` describes has brought back no keys.
+/// Warns if the restore that `summary` describes has brought back no keys, unless the cluster
+/// reports that its keys are in an external keystore.
 pub(crate) async fn warn_of_missing_keys(client: &Client, summary: &RestoreSummary) {
     if summary.keys == 0
         && !client
@@ -112,7 +116,7 @@ pub(crate) async fn report_other_snapshots(
 }
 
 /// Warns if the name of the scheduled snapshot at `path` has a time in the future. Such a file
-/// sorts after all later ones.
+/// looks like the newest one, even if other files were written after it.
 pub(crate) fn warn_if_named_in_future(path: &Path) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let now = Timestamp::now().seconds;
@@ -146,6 +150,7 @@ fn time_of(path: &Path, modified: Option<i64>) -> Option<i64> {
 
 /// Queries all nodes for the snapshot files that they had before the restore began at `start`.
 async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
+    // A survey is a server's diagnostic report; `false` leaves out the files of a support bundle.
     // `Observations` takes each survey with the address of its server, which is not needed here.
     let responses = client
         .survey_all(false)
@@ -161,12 +166,13 @@ async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
     };
     let mut cluster_ids = BTreeSet::new();
     for (node, report) in &observations.nodes {
-        let Some((now, facts)) = report.time.zip(report.cluster.as_ref()) else {
+        let Some((node_time, facts)) = report.time.zip(report.cluster.as_ref()) else {
             files.is_complete = false;
             continue;
         };
         cluster_ids.insert(&facts.cluster_id);
 
+        // A node without a snapshot schedule has no files to list.
         let Some(schedule) = &facts.snapshots else {
             continue;
         };
@@ -178,7 +184,8 @@ async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
 
         // Leave out the files that the restored cluster may have written itself. Their times come
         // from the node's clock, so convert `start` to that clock, rounding down.
-        let start_on_node = now.saturating_sub_unsigned(start.elapsed().as_secs() + 1);
+        let start_on_node = node_time.saturating_sub_unsigned(start.elapsed().as_secs() + 1);
+        // The files are sorted newest first.
         let newest = schedule
             .files
             .iter()

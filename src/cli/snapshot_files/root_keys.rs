@@ -26,17 +26,21 @@ use crate::terminal::output::print_labeled_error;
 /// A root key file with the keys that a snapshot needs.
 pub(crate) struct FittedKeys {
     pub(crate) text: SecretString,
-    /// Content of the snapshot. `None` if a key is not plain, or the snapshot comes from a pipe.
+    /// Decrypted content of the snapshot. `None` if a key is wrapped, or the snapshot comes from a
+    /// pipe.
     pub(crate) state: Option<State>,
 }
 
 /// Returns the name and the content of the root key file in the kept folder of the node `config`.
-/// Returns `None` if the configuration has the key itself, or names a variable.
+/// Returns `None` if the configuration names no file, but has the key itself or names an
+/// environment variable.
 pub(crate) fn of_node(config: &NodeConfig) -> Result<Option<(String, SecretString)>, Failure> {
     let Some(path) = config.get("cluster.root_key.file") else {
         return Ok(None);
     };
 
+    // The configured path is the one on the node's host. The kept folder has the file under the
+    // same name.
     let file = Path::new(&path).file_name().unwrap_or_default();
     let content = RootKeyFile::read("--from", &config.directory.join(file)).map_err(|error| {
         Failure::Refused(format!(
@@ -47,7 +51,8 @@ pub(crate) fn of_node(config: &NodeConfig) -> Result<Option<(String, SecretStrin
 }
 
 /// Adds the former keys that `snapshot` needs to the end of the root key file `text`. They come
-/// from the archive in `kept_directory`. Opens the whole snapshot if all keys are plain.
+/// from the archive in `kept_directory`. If all keys are plain and the snapshot is a regular file,
+/// also decrypts it, which proves that the keys suffice.
 pub(crate) fn fit(
     text: SecretString,
     kept_directory: Option<&Path>,
@@ -88,6 +93,8 @@ pub(crate) fn fit(
             Err(error) => return Err(not_opened(snapshot, &error.to_string())),
         }
     }
+
+    // A key is wrapped, so the snapshot can't be decrypted here.
     Ok(FittedKeys { text, state: None })
 }
 
@@ -107,6 +114,7 @@ fn with_key(
     }
 
     // Take the key in the same form as the first key of the file: both plain, or both wrapped.
+    // `keys[0]` exists, because a file without a key fails to parse.
     let is_wrapped = |key: &KeyProtection| key.wrapped().is_some();
     let fits = |key: &KeyProtection| {
         key.id().to_string() == key_id && is_wrapped(key) == is_wrapped(&keys[0])
@@ -139,10 +147,11 @@ fn plain_keyring(text: &SecretString) -> Option<Keyring> {
     Keyring::new(keys).ok()
 }
 
-/// Loads and unwraps the root keys in `file`, or else those of the node with `config`.
+/// Loads and unwraps the root keys in `file`, or else those that the node configuration file
+/// `config` names.
 ///
-/// Fails if no key is usable. If only some keys are unusable, prints a warning for each, because
-/// the snapshot may not need them.
+/// Fails if no key is usable. If only some keys are unusable, prints a warning for each and
+/// continues, because the snapshot may not need them.
 pub(crate) async fn open(
     config: Option<&Path>,
     file: Option<RootKeyFile>,

@@ -29,6 +29,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
         return Err(Failure::usage("kes status", "too many arguments"));
     }
 
+    // A health check (`Check`) only tests liveness or readiness, and may run without credentials.
     let connection = match args.check {
         Some(_) => connect::connect_with_optional_credentials(&args.connection())?,
         None => connect::connect(&args.connection())?,
@@ -84,6 +85,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
         output.paint(ENDPOINT, endpoint)
     );
     if !args.short {
+        // Round to the nearest millisecond.
         let milliseconds = u64::try_from((latency.as_micros() + 500) / 1000).unwrap_or(0);
         text.push_str(&details(&output, &status, milliseconds));
     }
@@ -93,7 +95,8 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     output.print(&text)
 }
 
-/// Prints one line per server, either once or repeatedly in watch mode.
+/// Prints one line per server, either once or repeatedly in watch mode. Outside of watch mode,
+/// fails unless all servers are ready.
 async fn show_all(args: &StatusArgs, client: &Client) -> Result<(), Failure> {
     let output = Output::detect().with_color(args.color.color);
     if let Some(interval) = args.watch.interval() {
@@ -134,8 +137,8 @@ async fn check(kind: Check, client: &Client) -> Result<(), ClientError> {
     }
 }
 
-/// Succeeds if all `servers` pass the health check `kind`. Without a check, their status must be
-/// ready.
+/// Succeeds if all `servers` pass the health check `kind`. If `kind` is `None`, each must instead
+/// report in its status that it is ready.
 async fn check_all(servers: &[Client], kind: Option<Check>) -> Result<(), NotYet> {
     for server in servers {
         match kind {
@@ -279,10 +282,10 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
         text.push_str(&row("Problem", &cluster.problem));
     }
 
-    // Blame the keystore only if the server reports no phase (its readiness state). With a phase,
-    // `keystore_unavailable` may be set for other reasons.
-    let is_blamed = status.keystore_unavailable && status.phase.is_empty();
-    if status.keystore_unreachable || is_blamed {
+    // A server that reports its phase (readiness state) may also set `keystore_unavailable` when it
+    // is not ready for other reasons. So trust that flag only if there is no phase.
+    let is_keystore_at_fault = status.keystore_unavailable && status.phase.is_empty();
+    if status.keystore_unreachable || is_keystore_at_fault {
         text.push_str(&row("Keystore", "unreachable"));
     } else if let Some(keystore) = &status.keystore {
         text.push_str(&row("Keystore", &keystore.state));
@@ -346,11 +349,14 @@ fn migration_rows(migration: &KeystoreMigration) -> Vec<(&'static str, String)> 
         rows.push(("· Error", migration.problem.clone()));
     }
     if !migration.skipped.is_empty() {
+        // The precision limits how many entries are named.
         rows.push(("· Skipped", format!("{:.20}", migration.skipped)));
     }
     rows
 }
 
+/// Describes the key cache. `offline_since` is empty while the keystore is online, and
+/// `offline_until` is empty unless cached keys are kept beyond their normal expiry.
 fn cache_text(cache: &CacheStatus) -> String {
     let keys = cache.keys;
     match (cache.offline_since.as_str(), cache.offline_until.as_str()) {

@@ -112,6 +112,8 @@ impl Table {
             .iter()
             .map(|cells| line(cells.each_ref().map(String::as_str)) + "\n")
             .collect::<Vec<_>>();
+        // If the terminal is too narrow for the table, show each server as a list of labeled
+        // values.
         let has_columns =
             output.fits(&header) && lines.iter().all(|line| output.fits(&format!("● {line}")));
 
@@ -141,6 +143,7 @@ impl Row {
                 ok: matches!(phase(&status), "ready"),
                 state: "up",
                 error: String::new(),
+                // Round to the nearest millisecond.
                 latency_ms: u64::try_from((latency.as_micros() + 500) / 1000).ok(),
                 lag: None,
                 status: Some(status),
@@ -148,6 +151,7 @@ impl Row {
             Err(error) => Self {
                 endpoint,
                 ok: false,
+                // An error with an HTTP status comes from the server, which is therefore running.
                 state: if error.status().is_some() {
                     "up"
                 } else {
@@ -161,6 +165,8 @@ impl Row {
         }
     }
 
+    /// Returns the index of the last Raft log entry that the server has applied, or `None` if it
+    /// has not responded or is not a cluster node.
     fn applied(&self) -> Option<u64> {
         Some(self.status.as_ref()?.cluster.as_ref()?.applied)
     }
@@ -199,6 +205,8 @@ pub(crate) fn all_phases(status: &StatusResponse) -> String {
         .collect::<Vec<_>>();
     let text = escape_for_display(&phases.join(", ")).into_owned();
 
+    // A node whose data directory was deleted or moved can't write, and reports that with the phase
+    // of a full disk. Show the real cause.
     match &status.cluster {
         Some(node) if node.is_directory_lost() => {
             text.replace(Phase::DiskFull.as_str(), "directory lost")

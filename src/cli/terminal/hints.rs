@@ -31,7 +31,9 @@ pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
     hint.map(str::to_owned)
 }
 
-/// Returns a hint that names the identity which was denied, or `None` if that is unknown.
+/// Returns the hint for a request that was denied. It points to the current API key of a
+/// development server (`kes server --dev`), or else names the identity that was used. Returns
+/// `None` if that identity is unknown.
 fn denial_hint() -> Option<String> {
     if has_used_development_server() && !dev_trust::has_used_development_key() {
         return Some(format!(
@@ -71,6 +73,8 @@ fn hint_for_request(error: &ClientError) -> Option<&'static str> {
             "check the key and the context. A disabled or removed version also causes this error; \
              'kes key info' shows the versions"
         }
+        // If the server has rejected a name as invalid, its message has the kind of name, and the
+        // name.
         ClientError::Api { message, .. } => match parse_invalid_name(message)? {
             ("identity", _) => {
                 "'kes identity of FILE' prints the identity of an API key or a certificate"

@@ -2,6 +2,9 @@
 //!
 //! Layout and colors are chosen independently. The *layout* is human-readable in terminal mode and
 //! machine-readable otherwise. *Colors* depend on what standard output supports.
+//!
+//! The JSON is escaped as by Go's encoder, because scripts were written for the output of MinIO
+//! KES, the Go program that this one replaces. "For compatibility" also refers to that program.
 
 use std::io::{self, IsTerminal};
 
@@ -60,6 +63,7 @@ impl ColorSupport {
     fn of_terminal(env: EnvLookup<'_>) -> Self {
         let term = env("TERM").unwrap_or_default();
         match env("COLORTERM").unwrap_or_default().to_lowercase().as_str() {
+            // GNU Screen inherits `COLORTERM` from the outer terminal, but may lack 24-bit color.
             "truecolor" | "24bit" if term.starts_with("screen") => return Self::Ansi256,
             "truecolor" | "24bit" => return Self::True,
             "yes" | "true" => return Self::Ansi256,
@@ -160,6 +164,7 @@ fn color_code(palette: ColorSupport, rgb: [u8; 3]) -> String {
             } else {
                 30
             };
+            // The normal colors have the codes from 30, and the bright ones from 90.
             (base + bit(r, 1) + bit(g, 2) + bit(b, 4)).to_string()
         }
         ColorSupport::Ansi256 => {
@@ -171,6 +176,7 @@ fn color_code(palette: ColorSupport, rgb: [u8; 3]) -> String {
                     .map_or(0, |(index, _)| index)
             };
             let [r, g, b] = rgb.map(nearest);
+            // The color cube starts after the 16 basic colors.
             format!("38;5;{}", 16 + 36 * r + 6 * g + b)
         }
         ColorSupport::True => format!("38;2;{};{};{}", rgb[0], rgb[1], rgb[2]),
@@ -237,8 +243,8 @@ impl Output {
         self.print("\n")
     }
 
-    /// Formats `rows` in aligned columns below `header`. An empty cell is shown as `-`. A terminal
-    /// that is too narrow gets records.
+    /// Formats `rows` in aligned columns below `header`. An empty cell is shown as `-`. If the
+    /// terminal is too narrow, each row becomes a list of labeled values instead.
     pub(crate) fn table<const N: usize>(
         &self,
         header: [&str; N],
@@ -294,7 +300,8 @@ impl Output {
         write_stdout(io::stdout(), text.as_bytes()).map_err(Failure::Output)
     }
 
-    /// Writes `bytes` unchanged, like [`Self::print`]. Fails where a shell may change them.
+    /// Writes `bytes` unchanged, like [`Self::print`]. On Windows, fails if standard output is a
+    /// pipe, because PowerShell may convert its content to text.
     pub(crate) fn print_bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
         system::binary_output()
             .and_then(|stdout| write_stdout(stdout, bytes))
@@ -368,8 +375,8 @@ pub(crate) fn print_confirmation(line: &str) {
     }
 }
 
-/// Reports a successful change: as one line with `result` if `json` is set, and otherwise like
-/// [`print_confirmation`].
+/// Reports a successful change. With `json`, prints `result` on standard output. Otherwise passes
+/// `line` to [`print_confirmation`].
 ///
 /// # Errors
 ///

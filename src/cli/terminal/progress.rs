@@ -108,10 +108,11 @@ pub(crate) fn with_blocking_progress<T>(activity: &str, work: impl FnOnce() -> T
     let began = Instant::now();
     let line = ProgressLine::new();
     std::thread::scope(|scope| {
-        // The thread ends when the sender is dropped.
-        let (_is_working, end) = mpsc::channel::<()>();
+        // Nothing is ever sent. The sender is dropped when `work` returns or panics, which
+        // disconnects the channel and so ends the thread.
+        let (_sender, receiver) = mpsc::channel::<()>();
         let update = move || {
-            while end.recv_timeout(UPDATE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            while receiver.recv_timeout(UPDATE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 line.show(&progress_text(activity, began));
             }
         };
@@ -122,8 +123,9 @@ pub(crate) fn with_blocking_progress<T>(activity: &str, work: impl FnOnce() -> T
     })
 }
 
-/// Returns a function that says which server the command waits for. Concurrent requests to one
-/// server cause only one notice.
+/// Returns a callback that prints the address of a server that the command is waiting for. It
+/// prints each server at most once per [`NOTICE_INTERVAL`], so that concurrent requests cause only
+/// one notice.
 pub(crate) fn slow_server_notices() -> impl Fn(&str) + Send + Sync {
     let noticed_at = Mutex::new(HashMap::<String, Instant>::new());
     move |server| {

@@ -1,4 +1,8 @@
 //! Keeps the progress line and the other output of a command apart at a terminal.
+//!
+//! The progress line is the last line of the terminal, and is redrawn in place. Other output is
+//! written through this module, which erases the line first. An *activity* is a step of a command
+//! that shows progress. Activities can be nested, and share the one line.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -105,6 +109,8 @@ impl Drop for ProgressLine {
 /// Erases the progress line, and writes `bytes` to `stdout`, which is a handle of standard output.
 pub(super) fn write_stdout(stdout: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
     let mut screen = Screen::lock();
+    // Redirected output goes to a file or a pipe, and only a pipe ends the progress display.
+    // `binary_output` provides standard output as a `File`, whose metadata tells the two apart.
     if screen.activities > 0 && !bytes.is_empty() && !stdout.is_terminal() {
         let is_file = system::binary_output()
             .and_then(|file| file.metadata())

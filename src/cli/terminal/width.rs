@@ -1,4 +1,7 @@
 //! Fits help texts and tables into the width of a terminal. No word is ever cut.
+//!
+//! A table that is too wide is printed as *records*: each row becomes its first cell, followed by
+//! indented `name: value` fields.
 
 use keswick_base::os::system;
 use keswick_base::text::printable::escape_for_display;
@@ -45,7 +48,8 @@ impl Output {
             .is_none_or(|width| text.lines().all(|line| columns(line) <= width))
     }
 
-    /// Returns `start`, `text` and a line break. What doesn't fit continues below `text`.
+    /// Returns `start`, `text` and a line break. Words that don't fit continue on further lines,
+    /// which are indented by the width of `start`.
     pub(crate) fn wrap(&self, start: &str, text: &str) -> String {
         let line = format!("{start}{text}\n");
         let Some(width) = self.width else {
@@ -82,6 +86,7 @@ impl Output {
     /// with their names from `header`.
     pub(crate) fn record<const N: usize>(&self, header: [&str; N], row: &[String; N]) -> String {
         let width = self.width.unwrap_or(usize::MAX);
+        // Each field ends with a space. `fill` adds another, so two spaces separate the fields.
         let fields = header
             .iter()
             .zip(row)

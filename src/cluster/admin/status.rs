@@ -54,14 +54,15 @@ pub struct ClusterStatusView {
     pub view: Arc<ClusterView>,
     /// Number of stored keys, policies and other records.
     pub counts: RecordCounts,
-    /// Number of KV secrets among the keys.
+    /// Number of key-value (KV) secrets. They are stored like keys, so `counts` includes them.
     pub secrets: usize,
     /// Where the keys are stored: in the cluster, in an external keystore, or in both during a
     /// migration.
     pub place: KeyLocation,
     /// Key copying progress, if this node is copying keys for a migration.
     pub copying: Option<CopyState>,
-    /// Epoch and ID of the current root key, and whether an older root key is still in use.
+    /// Epoch and ID of the current root key, and whether an older root key is still in use. The
+    /// epoch increases with each rotation. `None` if the cluster has no root key yet.
     pub root: Option<(Epoch, RootKeyId, bool)>,
     /// Error message if a root key has been lost, which would prevent this node from restarting.
     pub root_problem: Option<String>,
@@ -90,15 +91,16 @@ pub struct ClusterStatusView {
     pub phase: Option<Phase>,
     /// The cluster's feature level, which determines the data formats it may write.
     pub level: FeatureLevelStatus,
-    /// Error message if key creation is blocked until an operator intervenes (see
-    /// [`ClusterAdmin::problem`]), or if the settings of the members differ.
+    /// The most important error or warning, if there is one. Examples are blocked key creation (see
+    /// [`ClusterAdmin::problem`]), different settings among the members, and a shortage of memory.
     pub problem: Option<String>,
     /// Whether this node's data directory was deleted or moved.
     pub is_directory_lost: bool,
-    /// Names of the keys that are marked for use without a quorum, each with whether that mark has
-    /// been ended.
+    /// Names of the keys that are marked for use without a quorum. The flag is true if the mark has
+    /// been ended, so that nodes may no longer rely on it.
     pub essential_keys: Vec<(String, bool)>,
-    /// The sites of the members, and the takeover if there is one.
+    /// The sites (data centers) of the members, and the takeover if one site has replaced the lost
+    /// voters of another.
     pub sites: Sites,
     /// How far each other site is behind this node.
     pub site_lags: BTreeMap<String, SiteLag>,
@@ -110,8 +112,9 @@ impl ClusterAdmin {
     /// Returns the status of the cluster as this node sees it. Contacts the other members to check
     /// for a quorum.
     pub async fn overview(&self) -> ClusterStatusView {
-        // Read the index directly after the barrier, because an unresponsive member delays the
-        // other two results.
+        // The read barrier waits until this node has applied everything that the leader has
+        // committed. Read the index directly after it, and not after the join: an unresponsive
+        // member delays the other two futures, and the index would then include later changes.
         let catch_up = async {
             self.raft
                 .reads()
@@ -132,11 +135,15 @@ impl ClusterAdmin {
         let is_any_unreachable = reachable.len() + 1 < view.members.len();
 
         let phase = self.raft.phase();
+        // Members report their phase (readiness state) as text, which is empty if it is unknown.
+        // Give this node's phase the same form.
         let own_phase = phase.map_or("", Phase::as_str);
         let mut phases = reachable.iter().map(|member| member.phase.as_str());
         let is_any_not_serving = !can_serve(own_phase) || !phases.all(can_serve);
 
         let disks = MemberDisks::new(&view, &reachable, own_phase, is_disk_full);
+        // A message that names the members that serve no keys for lack of disk space, if there are
+        // any.
         let stopped_reads = disks.stopped_reads();
 
         let state = self.raft.local().state();
@@ -217,8 +224,9 @@ impl ClusterAdmin {
             sites: state.sites().clone(),
             site_lags: self.raft.members().site_lags(),
             complete_as_of: self.complete_as_of(),
-            // Report the first problem that applies. Only `problem` makes the cluster degraded.
-            // Different settings, for example, also occur during a rolling restart.
+            // Report the first message that applies. Of these, only the local variable `problem`
+            // has made the health `Degraded` above. The others need not be faults: different
+            // settings, for example, also occur during a rolling restart.
             problem: problem
                 .or(stopped_reads)
                 .or_else(|| self.raft.bootstrapper().bootstrap_wait_reason())
@@ -232,10 +240,12 @@ impl ClusterAdmin {
 }
 
 /// Returns the names of members whose disks may still hold purged keys, or data encrypted with a
-/// root key older than `epoch`.
+/// root key older than the current one. `epoch` is that of the current root key, and `purges` is
+/// the number of purges so far.
 ///
-/// Each member reports the root key epoch up to which it has wiped its disk. `own_clean_epoch` is
-/// this node's value. Members that are unreachable or report no epoch are included in the result.
+/// Each member reports a *clean epoch*: the current epoch if its disk has neither kind of data, and
+/// 0 otherwise. `own_clean_epoch` is this node's value. Members that are unreachable or report no
+/// epoch are included in the result.
 pub(crate) fn members_with_old_records(
     view: &ClusterView,
     reachable: &[ReportedMemberStatus],
@@ -272,6 +282,7 @@ fn can_serve(phase: &str) -> bool {
 /// Returns whether this node is the leader and a member is far behind. Followers don't know the
 /// progress of other members.
 fn is_any_member_lagging(view: &ClusterView) -> bool {
+    // `matched` is the highest log index that the leader knows the member to have.
     let is_behind = |matched: Option<u64>| {
         matched.is_some_and(|matched| matched.saturating_add(LAG_ENTRIES_MAX) < view.last_log_index)
     };

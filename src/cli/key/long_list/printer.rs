@@ -25,18 +25,19 @@ pub(super) struct Printer {
 }
 
 enum Format {
-    /// One JSON array.
+    /// One JSON array. `is_empty` is true until the first key is added.
     Json { is_empty: bool },
     /// One name on each line.
     Names,
-    /// The two columns that scripts read.
+    /// The two columns that scripts read: the name and the last use.
     Columns { name_width: usize },
     /// A table whose widths depend on all of its rows, so it is printed at the end.
     Table(Vec<[String; 4]>),
 }
 
 impl Printer {
-    /// Prepares a list of some or all of the keys `names`.
+    /// Prepares a list of some or all of the keys `names`. The names are needed in advance for the
+    /// width of the first column.
     pub(super) fn new(names: &[String], args: &KeyListArgs) -> Self {
         let output = Output::detect();
         let (format, start) = if args.list.json {
@@ -59,6 +60,7 @@ impl Printer {
         }
     }
 
+    /// Adds `key` to the list, and writes the collected text if [`FLUSH_INTERVAL`] has passed.
     pub(super) fn add(&mut self, key: KeyDescription) -> Result<(), Failure> {
         match &mut self.format {
             Format::Json { is_empty } => {
@@ -81,6 +83,7 @@ impl Printer {
 
     /// Prints the rest of the list.
     pub(super) fn finish(self) -> Result<(), Failure> {
+        // A table has no pending text, because it collects rows instead.
         let rest = match self.format {
             Format::Json { .. } => self.pending + "]\n",
             Format::Names | Format::Columns { .. } => self.pending,

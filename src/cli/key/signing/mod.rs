@@ -91,12 +91,14 @@ pub(super) async fn verify(
     let client = connect::connect(&args.keys.connection)?.client;
     let (key_type, public_keys) = describe(&client, name, &context).await?;
 
+    // With `auto`, the server accepts both salt lengths that an RSA-PSS signature can have.
     let mut request = SignatureRequest {
         signature: signature.bytes,
         salt_length: Some("auto".to_owned()),
         ..build_request(args, key_type, input, signature.default_hash)?
     };
 
+    // If neither the user nor the file names a version, try all enabled ones, newest first.
     let (versions, versions_text) = match args.key_version.or(signature.version) {
         Some(version) => (vec![version], format!("version {version}")),
         None => (
@@ -124,6 +126,8 @@ pub(super) async fn verify(
         output.print_json(&json!({ "valid": false }), false)?;
     }
 
+    // No version has matched. Name the options that were used, because a valid signature is also
+    // rejected if they differ from those of the signer.
     let mut options = request
         .hash_algorithm
         .map(|hash| format!(", with --hash {hash}"))
@@ -146,6 +150,7 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.keys.connection)?.client;
     let (key_type, public_keys) = describe(&client, name, &context).await?;
 
+    // Without a requested version, take the last one, which is the newest.
     let key = public_keys
         .iter()
         .rfind(|key| args.key_version.is_none_or(|wanted| wanted == key.version))
@@ -189,7 +194,8 @@ pub(super) async fn note_rotations(client: &Client, names: &[String]) {
                 quote(name)
             )),
             Err(error) if !error.is_refusal() => return Err(error),
-            // A rotation needs no right to describe the key.
+            // A key without public keys is not a signing key. Ignore a refusal, because a user may
+            // have the right to rotate a key without the right to describe it.
             Ok(_) | Err(_) => {}
         }
         Ok(())
@@ -211,7 +217,8 @@ async fn describe(
         .await
         .or_failure(context)?;
     match SigningKeyType::parse(&key.algorithm) {
-        // Every signing key has an enabled version, but an older edge server drops the public keys.
+        // Every signing key has an enabled version, and so a public key. The list is only empty if
+        // the response has passed through an older edge server (a caching proxy), which drops it.
         Some(_) if key.public_keys.is_empty() => Err(Failure::Refused(format!(
             "{context}the server is too old for signing keys"
         ))),
@@ -222,7 +229,8 @@ async fn describe(
     }
 }
 
-/// Returns the key name, and the file of `--in` or else the last argument.
+/// Returns the key name and the message to sign or verify. The message is the content of the file
+/// of `--in`, or else the argument after the key name.
 fn open_input<'a>(
     command: &str,
     args: &'a SignatureArgs,
@@ -231,7 +239,8 @@ fn open_input<'a>(
     let name = arguments.required("key name")?;
 
     let Some(path) = &args.input.file else {
-        // A signature of a file's name would seem to verify the file, whatever its content is.
+        // Refuse a message that is the name of a file, because the user has probably forgotten
+        // `--in`. A signature of the name would seem to verify the file, whatever its content is.
         if args
             .keys
             .rest
@@ -254,8 +263,9 @@ fn open_input<'a>(
     ))
 }
 
-/// Builds a request with the digest of `input`, or with all of it if the key needs that.
-/// `default_hash` overrides the key's.
+/// Builds a request with the digest of `input`, or with all of `input` if the key type signs whole
+/// messages. The hash function is that of `--hash`, or else `default_hash`, or else the default of
+/// the key type.
 fn build_request(
     args: &SignatureArgs,
     key_type: SigningKeyType,
@@ -310,6 +320,7 @@ fn build_request(
 /// A signature, and what its file says about it.
 struct SignatureFile {
     bytes: Vec<u8>,
+    /// Key version that has made the signature, or `None` if the file does not name it.
     version: Option<u32>,
     /// The default hash function of the API that has made the signature, if it is not that of the
     /// key.
@@ -317,7 +328,8 @@ struct SignatureFile {
 }
 
 impl SignatureFile {
-    /// Accepts the JSON of `kes key sign`, a signature of the transit API, base64, or raw bytes.
+    /// Accepts the JSON of `kes key sign`, a signature in the format of Vault's transit API,
+    /// base64, or raw bytes.
     fn parse(content: &[u8]) -> Self {
         let text = decoding::utf8(content);
         let text = text.trim_ascii();
