@@ -9,6 +9,7 @@ use keswick_keystore::versions::unsupported;
 use keswick_raft::{ClusterError, ProposeError};
 use keswick_state_machine::Rejection;
 
+/// Converts an error of the cluster itself, such as a lost quorum or a full disk.
 pub(crate) fn unavailable(error: ClusterError) -> StoreError {
     match error {
         ClusterError::Overloaded => StoreError::Overloaded {
@@ -26,6 +27,8 @@ pub(crate) fn unavailable(error: ClusterError) -> StoreError {
     }
 }
 
+/// Converts the error of a proposed change: either the cluster has failed, or the state machine has
+/// rejected the change.
 pub(crate) fn propose_error(error: ProposeError) -> StoreError {
     match error {
         ProposeError::Cluster(error) => unavailable(error),
@@ -35,7 +38,9 @@ pub(crate) fn propose_error(error: ProposeError) -> StoreError {
             unavailable(ClusterError::Restoring)
         }
         ProposeError::Rejected(Rejection::AwaitsMerge) => awaits_merge(),
+        // A cluster that is not initialized yet has no members, so this node is still starting.
         ProposeError::Rejected(Rejection::NotBootstrapped) => unavailable(ClusterError::NotMember),
+        // The keys are no longer where they were when this node built the proposal.
         ProposeError::Rejected(Rejection::OtherPlace) => {
             cluster_unavailable(KeyLocationMismatch::Moved)
         }
@@ -57,12 +62,13 @@ pub(crate) fn propose_error(error: ProposeError) -> StoreError {
     }
 }
 
-/// Returns the retryable error for a key that may be missing only because a takeover has left it
-/// behind.
+/// Returns the retryable error for a key that is missing after a second site has taken over the
+/// cluster. The former site may have the key, until an operator merges its keys into this cluster.
 pub(crate) fn awaits_merge() -> StoreError {
     cluster_unavailable(Unconfirmed(Rejection::AwaitsMerge.to_string()))
 }
 
+/// Wraps an error that has no `StoreError` variant of its own.
 pub(crate) fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {
     StoreError::Failed {
         store: CLUSTER_STORE,

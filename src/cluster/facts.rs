@@ -22,10 +22,12 @@ impl ClusterAdmin {
     pub fn facts(&self, kv_mounts: &[String]) -> MemberFacts {
         let availability = self.root_key_availability();
         let state = self.raft().local().state();
+        // An essential key can encrypt even without a quorum. Leave out the keys for which an
+        // operator has begun to revoke that status.
         let essential = state
             .essential_keys()
             .filter(|(_, mark)| mark.ended_by.is_none());
-        let covered = self.backups().coverage.covered_keys();
+        let backed_up = self.backups().coverage.covered_keys();
         let site = self.raft().local().settings().site.clone();
 
         MemberFacts {
@@ -42,8 +44,9 @@ impl ClusterAdmin {
             kv_limit: secret_limit_diagnosis(&state, kv_mounts),
             snapshots: self.scheduled_snapshots(),
             snapshot_downloaded: self.backups().last_download(),
-            keys_with_backup: Some(covered.verified),
-            keys_only_downloaded: Some(covered.only_downloaded),
+            keys_with_backup: Some(backed_up.verified),
+            keys_only_downloaded: Some(backed_up.only_downloaded),
+            // The setting has no effect on keys in an external keystore, which need no quorum.
             decrypts_without_quorum: self.raft().local().settings().decrypts_without_quorum
                 && !state.keys_elsewhere(),
             essential_keys: essential.map(|(name, _)| name.to_owned()).collect(),
@@ -56,7 +59,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Returns the facts about this node's secrets, or `None` if the cluster has no root key yet.
+    /// Returns the facts about this node's root keys and join secrets, or `None` if the cluster has
+    /// no root key yet.
     fn secret_facts(&self, state: &State) -> Option<SecretFacts> {
         let root = state.current_root()?;
         let raft = self.raft();
@@ -71,6 +75,8 @@ impl ClusterAdmin {
             active_root_key: active.to_string(),
             rotation_is_unfinished: state.roots().len() > 1,
             runs_rotation: self.runs_rotation(),
+            // `clean_epoch` is the current root key's epoch (sequence number) only if this node's
+            // disk holds no purged keys and nothing that a former root key has encrypted.
             has_old_records: raft.old_records().clean_epoch() != root.epoch,
             erasure_in_hours: state.hours_until_erasure(),
             root_keys: LoadedSecrets {
@@ -137,7 +143,7 @@ impl ClusterAdmin {
         self.raft().local().is_disk_hung()
     }
 
-    /// Returns whether this node's state has a current key `name`.
+    /// Returns whether this node's state has a key `name`. Removed keys don't count.
     pub fn has_key(&self, name: &str) -> bool {
         self.raft()
             .local()
@@ -160,12 +166,13 @@ impl ClusterAdmin {
             .raft()
             .local()
             .with_state(|state| removed_keys_newest_first(state, name));
+        // Skip keys without `hours`. They have become part of the current key, and don't expire.
         removed
             .iter()
             .find_map(|key| Some((key.deleted_at, key.hours?)))
     }
 
-    /// Returns whether the key `name` has the version `number`, and that version is not disabled.
+    /// Returns whether the key `name` has the version `number`, and that version can decrypt.
     pub fn has_usable_version(&self, name: &str, number: u32) -> bool {
         match self.version_stage(name, number) {
             Some(stage) => matches!(stage, VersionStage::Added | VersionStage::Used),

@@ -62,8 +62,14 @@ impl InMemoryKeyStore {
     pub fn new(rules: KeyLifecycleSettings) -> Result<Self, InMemoryError> {
         let seals = RecordSealer::new(Keyring::new(vec![RootKey::generate()?])?);
         let replica = SingleReplica::default();
+        // Initialize the cluster, and enable all features of this release, because there are no
+        // older members to consider.
         let level = supported();
-        for op in [seals.bootstrap_op(false)?, Op::RaiseLevel { level }] {
+        let keys_elsewhere = false;
+        for op in [
+            seals.bootstrap_op(keys_elsewhere)?,
+            Op::RaiseLevel { level },
+        ] {
             replica.apply(request_id()?, op)?;
         }
 
@@ -120,6 +126,7 @@ impl Replica for SingleReplica {
     }
 
     fn applied_index(&self) -> u64 {
+        // There is no log, so the index never advances, and a wait for an entry always fails.
         0
     }
 
@@ -205,6 +212,7 @@ impl VersionedStore for InMemoryKeyStore {
     }
 
     fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        // There is no other node that could have deleted the key.
         Box::pin(async { Ok(false) })
     }
 

@@ -54,14 +54,15 @@ impl HeldClaim {
         }
 
         let result = tokio::time::timeout_at(self.until, call).await;
-        // A keystore that asks for pauses between retries can outlast the lease, so a migration
-        // waits and tries again.
+        // A keystore that throttles its clients can delay the call beyond the lease. Mark the
+        // timeout as `RetryLater`, so that a migration waits and copies the key again.
         result.unwrap_or_else(|_elapsed| Err(cluster_unavailable(RetryLater(TIMED_OUT.to_owned()))))
     }
 }
 
 const TIMED_OUT: &str = "key change timed out; another node may have completed it";
 
+/// Returns the error for a key change that ran out of time, and whose outcome is unknown.
 pub(crate) fn timeout_error() -> StoreError {
     cluster_unavailable(TIMED_OUT)
 }
@@ -119,8 +120,10 @@ impl<R: Replica> Claims<R> {
             };
 
             match self.replica.propose(claim.holder, op).await {
+                // `own` is `false` if the name was already locked by another request.
                 Ok(Outcome::Claimed { own }) => return Ok(own.then_some(claim)),
                 Ok(other) => return Err(ProposeError::unexpected(&other)),
+                // A migration that is starting or ending grants no new locks.
                 Err(ProposeError::Rejected(Rejection::Paused)) => {
                     self.wait_until_not_paused(index).await?;
                 }
@@ -139,6 +142,7 @@ impl<R: Replica> Claims<R> {
 
         while self.replica.with_state(is_paused) {
             index = self.replica.applied_index().max(index);
+            // The wait fails only if this node will never apply another entry.
             if !self.replica.wait_for_applied(index.saturating_add(1)).await {
                 return Err(ClusterError::NotMember.into());
             }
@@ -207,8 +211,8 @@ impl<R: Replica> Claims<R> {
         since + CLAIM_TAKEOVER_AFTER
     }
 
-    /// Returns the key name locks that are old enough to be taken over. Also stops tracking
-    /// released locks.
+    /// Returns the name and the holder of each lock that is old enough to be taken over. Also
+    /// starts the takeover timer for new locks, and stops tracking released ones.
     pub(crate) fn overdue(&self) -> Vec<(String, RequestId)> {
         let state = self.replica.with_state(State::clone);
         self.sightings()
@@ -222,7 +226,8 @@ impl<R: Replica> Claims<R> {
             .collect()
     }
 
-    /// Waits until this node applies a log entry after `index`, or until the deadline passes.
+    /// Waits until this node applies a log entry after `index`, or until the time `until`. Both
+    /// count as success. Fails only if the node is shutting down.
     pub(crate) async fn wait_for_change(
         &self,
         index: u64,

@@ -12,6 +12,9 @@
 //! * An interrupted deletion is not finished by other nodes. They release its claim when the
 //!   keystore responds.
 //! * All nodes drop a key from their caches when a claim on its name is released.
+//!
+//! A *migration* moves the keys between the external keystore and the cluster's own storage. Both
+//! are in use until the *cut-over*, which switches to the new one.
 
 mod copies;
 mod create;
@@ -75,14 +78,20 @@ pub(crate) const CLAIM_KIND: &str = "claim";
 
 /// An external keystore whose changes are serialized by the cluster.
 pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
+    /// The external keystore or, if key migration is configured, the selector that forwards reads
+    /// to the keystore that has the keys.
     store: Arc<dyn KeyStore>,
     /// The `store` field as its concrete type. `None` if key migration is not configured.
     selector: Option<Arc<KeyStoreSelector<R>>>,
+    /// Verifies before a cut-over that all nodes use the same external keystore. `None` if key
+    /// migration is not configured.
     shared: Option<Arc<SharedKeyStore>>,
-    /// The removed keys that the cluster has kept from the time when it stored the keys itself.
+    /// Access to the removed keys, which are deleted but can still be restored. The cluster keeps
+    /// them from the time when it stored the keys itself.
     removed: RaftKeyStore<R>,
     claims: Arc<Claims<R>>,
     deletions: Arc<Deletions>,
+    /// Encrypts the key value in the claim of a creation with the root key.
     seals: Arc<RecordSealer>,
     /// Limits how many keys are copied on read at the same time during a migration.
     copies: Semaphore,
@@ -91,7 +100,7 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
 
 impl<R: Replica + Clone> CoordinatedKeyStore<R> {
     /// Opens the keystore like [`Self::open`], with support for migrating keys between `store` and
-    /// the cluster.
+    /// `records`, the cluster's own keystore.
     ///
     /// During a migration, a background task copies the keys and reports to `progress`. Before a
     /// cut-over, `shared` verifies that all nodes use the same `store`.
@@ -188,6 +197,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             Some(KeyLocation::InCluster) => {
                 Err(cluster_unavailable(KeyLocationMismatch::InCluster))
             }
+            // The state has no cluster ID, so this node has not joined a cluster yet.
             None => Err(unavailable(ClusterError::NotMember)),
         }
     }
@@ -204,7 +214,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// Returns the keystores to use while holding a key name lock.
     ///
     /// Fails with a timeout if the keys have moved since the lock was taken. In that case, other
-    /// nodes have already finished the change and released the lock.
+    /// nodes have already finished the change and released the lock. The unused `_holder` only
+    /// proves that the caller has taken a lock.
     fn active_keystores_for_holder(
         &self,
         _holder: &HeldClaim,
@@ -259,6 +270,8 @@ async fn with_deadline<T>(
         .unwrap_or_else(|_elapsed| Err(timeout_error()))
 }
 
+/// Builds the record to propose for a new claim (key name lock). Both IDs are placeholders, which
+/// the state machine replaces with the request ID of the proposal.
 fn claim_record(change: PendingKeyChange) -> ClaimRecord {
     ClaimRecord {
         request_id: 0,
@@ -283,6 +296,7 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
 
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
+            // Claims make creations atomic, even if those of the external keystore are not.
             has_atomic_create: true,
             ..self.store.properties()
         }
@@ -300,6 +314,8 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
     }
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        // Removed keys are in the cluster, so restoring and purging them needs its own code. Of all
+        // other changes, an external keystore supports only creation and deletion.
         match &command.change {
             Change::Restore(Deleted::Key(id), mode) => {
                 return Box::pin(self.restore(command.name(), *id, mode));
@@ -352,8 +368,8 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only requests read from this keystore, and `get` reads the newest value where they need
-        // it.
+        // `get` is enough, because only client requests read from this keystore, and `get` itself
+        // reads the newest value of a key that may have been deleted recently.
         self.get(name)
     }
 }
@@ -366,8 +382,9 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
     fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
         Box::pin(async move {
             let replica = self.claims.replica();
-            // A node claims a name before it deletes the key, so the state then has the claim or
-            // its release.
+            // Catch up with the leader. A node claims a name before it deletes the key, so this
+            // node then sees either that claim or its release. A release drops the key from the
+            // cache, so it is unseen only while the cache lags behind the state.
             replica.read_barrier().await.map_err(unavailable)?;
 
             let is_claimed = |state: &State| {
@@ -406,6 +423,7 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
         _alias: &'a str,
         _freshness: Freshness,
     ) -> StoreFuture<'a, Option<AliasTarget>> {
+        // An external keystore has no aliases.
         Box::pin(async { Ok(None) })
     }
 

@@ -4,7 +4,7 @@
 //! would then have its own keys under the same names, and all would look healthy. To detect this, a
 //! node writes a temporary entry to the keystore or, if that is rejected, proves that it knows some
 //! keys. The other nodes check this evidence against their own keystore
-//! ([`SharedKeystoreChallenge`]).
+//! ([`SharedKeystoreChallenge`]). One such exchange is called a *probe*.
 //!
 //! Until a majority confirms the keystore, the node refuses to change keys or report them as
 //! missing, and the module `reads` decides which keys it serves. If other nodes see a different
@@ -41,8 +41,8 @@ const QUORUM_CONTACT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Sends keystore probes to the other members of the cluster.
 pub trait MemberProber: Send + Sync + 'static {
-    /// Sends `probe` to the other members and returns their names and responses. See
-    /// [`keswick_raft::Members::probe_members`].
+    /// Sends `probe` to the other members and returns their names and responses, or `None` if this
+    /// node is not a member. See [`keswick_raft::Members::probe_members`].
     fn probe(
         &self,
         probe: &SharedKeystoreChallenge,
@@ -97,7 +97,8 @@ struct State {
     /// When other nodes last failed to find a temporary entry that this node had created. `None` if
     /// that never happened, or if they have found a later entry.
     entry_missed_at: Option<Instant>,
-    /// Whether a keystore with the same settings was verified before a reload.
+    /// Whether the keystore object that this one has replaced in a configuration reload was
+    /// verified, and had the same settings. Keys are then served without asking the other nodes.
     was_proven_before_reload: bool,
 }
 
@@ -184,6 +185,8 @@ impl<M: MemberProber> KeyStore for SharedKeyStore<M> {
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async {
             let latency = self.store.status().await?;
+            // An unproven keystore counts as available, because the node can still read existing
+            // keys from it.
             match self.ensure_shared().await {
                 Err(problem @ NotShared::Apart { .. }) => Err(cluster_unavailable(problem)),
                 Ok(()) | Err(NotShared::Unproven) => Ok(latency),

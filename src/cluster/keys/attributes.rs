@@ -1,4 +1,8 @@
 //! Changes the descriptions, tags, aliases and deletion protection of the keys in the cluster.
+//!
+//! Each change first catches up with the leader, and checks that the cluster's feature level
+//! supports attributes. A change that makes the state larger also checks that the members have
+//! enough memory.
 
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::StoreError;
@@ -26,8 +30,8 @@ impl<R: Replica> RaftKeyStore<R> {
         self.create_sealed(name, value, create, Some(edit)).await
     }
 
-    /// Checks the limits for the attributes of a new key in advance, because a rejected edit
-    /// doesn't undo the creation.
+    /// Checks the limits for the attributes of a new key in advance. The creation and the edit are
+    /// separate operations, so the key would exist even if the state machine rejected the edit.
     pub(crate) fn check_new_attributes(
         &self,
         name: &str,
@@ -40,6 +44,7 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(|rejection| propose_error(ProposeError::Rejected(rejection)))
     }
 
+    /// Applies `edit` to the attributes of the existing key `name`.
     pub(crate) async fn edit(&self, name: &str, edit: &KeyEdit) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
         if self
@@ -63,6 +68,8 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
 
+        // `from` is the key that the alias must refer to now, and `to` is the name and ID of the
+        // key that it refers to afterwards. `None` means that the alias doesn't exist.
         let op = match change {
             AliasChange::Create => {
                 let key = self.current_key_id(name).await?;

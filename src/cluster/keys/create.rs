@@ -32,6 +32,7 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(propose_error)?;
 
         let request_id = request_id().map_err(propose_error)?;
+        // The interval is in hours, and 0 means that the key is not rotated automatically.
         let rotate_every = if self.rules.rotate_every > 0 && is_rotated_by_default(name, value) {
             self.rules.rotate_every
         } else {
@@ -53,6 +54,7 @@ impl<R: Replica> RaftKeyStore<R> {
                     sealed: Sealed::from(sealed.map_err(failed)?),
                 }],
                 created_at: Timestamp::now(),
+                // `create` changes the kind for a signing key or an imported key.
                 kind: KeyKind::Encryption,
             };
 
@@ -61,6 +63,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 .create_with_settings(request_id, op, rotate_every, edit)
                 .await
             {
+                // Which of the two outcomes reports success depends on the operation.
                 Ok(Outcome::Created | Outcome::Done) => return Ok(()),
                 // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
@@ -86,10 +89,12 @@ impl<R: Replica> RaftKeyStore<R> {
         if !has_schedule && edit.is_none() {
             return self.raft.propose(request_id, op).await;
         }
+        // An operation that creates no new key, such as the copy of a migration, gets no settings.
         let Some(name) = op.key_created_by(request_id) else {
             return self.raft.propose(request_id, op).await;
         };
 
+        // The ID of a key is the ID of the request that creates it.
         let schedule = has_schedule.then(|| Op::ChangeSetting {
             name: name.to_owned(),
             key: request_id,
@@ -104,7 +109,8 @@ impl<R: Replica> RaftKeyStore<R> {
         proposals.extend(new_proposals(schedule.into_iter().chain(edit))?);
 
         let outcomes = self.raft.propose_batch_with_ids(proposals).await?;
-        // Another request has used up the space for attributes since the caller checked it.
+        // Another request has used up the space for attributes since the caller checked it. Report
+        // that, although the key itself may have been created.
         if outcomes.contains(&Outcome::Rejected(Rejection::TooManyAttributes)) {
             return Err(ProposeError::Rejected(Rejection::TooManyAttributes));
         }
@@ -128,8 +134,8 @@ fn is_rotated_by_default(name: &str, value: &SecretBytes) -> bool {
     !is_aws_secret_record(name, value) && SigningKeyVersion::decode(value.expose()).is_err()
 }
 
-/// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts
-/// nothing.
+/// Returns whether the key is really a record that notes a change to the secret access keys of AWS
+/// KMS clients. Such a record is stored like a key, but encrypts nothing.
 pub(super) fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
     parse_name(name).is_some()
         && KeyVersion::decode(value.expose())

@@ -22,6 +22,9 @@ use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Decrypts the key `name` from the state of a node that has no quorum.
+    ///
+    /// The node's log may end with entries that it has not applied. A key that they remove or
+    /// restrict counts as withdrawn, because the cluster may have committed them.
     pub(crate) fn open_unconfirmed(
         &self,
         state: &UnconfirmedState,
@@ -36,8 +39,9 @@ impl<R: Replica> RaftKeyStore<R> {
         let key = self.open_all_versions(state.applied(), name).ok().flatten();
         Ok(UnconfirmedKey {
             key: key.ok_or_else(|| no_quorum_for("it cannot read the key"))?,
-            // Require a member record, through which the cluster remembers this node after its
-            // removal. Otherwise the cluster could destroy the key while this node still encrypts.
+            // Encrypt only if the replicated state has a record of this node. Through that record,
+            // the cluster waits for this node's confirmation even after the node has been removed.
+            // Otherwise the cluster could destroy the key while this node still encrypts with it.
             is_essential: state.is_essential(name) && self.raft.has_member_record(),
         })
     }
@@ -81,6 +85,7 @@ impl<R: Replica> RaftKeyStore<R> {
         name: &str,
         check: PurgePrecondition,
     ) -> Result<(), StoreError> {
+        // Only the checks of `key_to_mark` are needed here, not the ID that it returns.
         self.key_to_mark(name).await?;
         self.change_essential(name, EssentialChange::End).await?;
 
@@ -91,6 +96,7 @@ impl<R: Replica> RaftKeyStore<R> {
             // The key is already an ordinary key.
             return Ok(());
         };
+        // The mark was ended above, so only a concurrent request can have made it valid again.
         let ended_by = mark.ended_by.ok_or_else(marked_again_error)?;
 
         if check == PurgePrecondition::Required {
@@ -106,6 +112,8 @@ impl<R: Replica> RaftKeyStore<R> {
         // Catch up with the leader first, because this node may not know of a member that has just
         // joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
+        // A member objects if the cluster's history is in doubt, for example because the member has
+        // log entries that the leader lacks. A member that has caught up knows of the end.
         let (objection, mut unconfirmed) =
             tokio::join!(self.raft.check_objections(), self.raft.members_behind());
         objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;

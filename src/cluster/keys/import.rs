@@ -64,6 +64,8 @@ impl<R: Replica> RaftKeyStore<R> {
         self.catch_up_to_level(level).await?;
         self.check_new_attributes(name, edit)?;
 
+        // `create_sealed` encrypts the first version, and passes the key's record to this closure.
+        // The import reuses `MergeKeys`, because that operation stores a key with all its versions.
         let create = |name: String, record: KeyRecord| {
             let record = match signing_type {
                 Some(key_type) => record.marked_as_signing(key_type),
@@ -71,10 +73,10 @@ impl<R: Replica> RaftKeyStore<R> {
             };
 
             // An enabled first version has no version record.
-            let with_record = versions.iter().filter(|version| {
+            let versions_with_record = versions.iter().filter(|version| {
                 (version.number, version.state) != (FIRST_VERSION, VersionState::Enabled)
             });
-            let records = with_record
+            let records = versions_with_record
                 .map(|version| Ok((version.number, self.version_record(&name, version)?)));
 
             let key = MergedKey {
@@ -95,7 +97,8 @@ impl<R: Replica> RaftKeyStore<R> {
         name: &str,
         version: &StoredVersion,
     ) -> Result<VersionRecord, StoreError> {
-        // The value of the first version is in the key's own record.
+        // The sealed value stays empty for an erased version, which has no value, and for the first
+        // version, whose value is in the key's own record.
         let sealed = match &version.value {
             Some(value) if version.number != FIRST_VERSION => self
                 .raft

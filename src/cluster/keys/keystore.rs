@@ -6,6 +6,13 @@
 //!
 //! The layers below `cluster::keys` never see a plaintext key: not in the log, in Raft snapshots,
 //! on disk or between nodes.
+//!
+//! A *removed* key or version is deleted, but can be restored until it is *purged*. A removed key
+//! can also be *added* to the current key of the same name, which then decrypts its ciphertexts
+//! too.
+//!
+//! The *feature level* is a number in the replicated state that says which operations the cluster
+//! may use. It is raised only when all members run a release that can read those operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +61,7 @@ pub struct RaftKeyStore<R: Replica = RaftHandle> {
     role: Role,
     pub(crate) rules: KeyLifecycleSettings,
     /// Locks by name that serialize this node's rotations of a key, and its competing writes of a
-    /// secret.
+    /// KV secret, which is stored like a key.
     pub(crate) rotations: Arc<NameLocks>,
 }
 
@@ -140,6 +147,8 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Executes a key command by proposing the corresponding Raft log entries.
     async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
+        // A new cluster sets its feature level just after its start. Wait for that, so that the
+        // command isn't rejected for a level that is about to be raised.
         self.raft.until_first_level().await.map_err(unavailable)?;
         check_memory_for_new_key(&self.raft, self, command).await?;
 
@@ -191,6 +200,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 change_version(number, VersionChange::Remove(self.configured_retention())).await?;
             }
             Change::Restore(Deleted::Version(number), _) => {
+                // The version may belong to a removed key that was added to the current key.
                 match self.added_key_with(name, number).await? {
                     Some(id) => self.restore_added_version(name, id, number).await?,
                     None => change_version(number, VersionChange::Restore).await?,
@@ -254,7 +264,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Returns for how many hours a key that is removed during a migration out of the cluster can
-    /// be restored. Returns 0 if no such migration is in progress.
+    /// be restored. Returns 0 if no such migration is in progress, or if the feature level is too
+    /// low.
     pub(crate) fn retention_hours_during_migration(&self) -> u32 {
         let keeps_keys = |state: &State| {
             matches!(
@@ -292,6 +303,8 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::NotMember))
     }
 
+    /// Proposes `op`, which deletes or removes a key, after checking that the keys are in the
+    /// cluster.
     pub(crate) async fn remove(&self, op: Op) -> Result<(), StoreError> {
         self.until_bootstrapped().await?;
         self.raft
@@ -304,6 +317,7 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
+    /// Converts the error of a proposal that creates or deletes a key.
     pub(super) fn change_error(&self, error: ProposeError) -> StoreError {
         match (self.role, error) {
             // Another node has taken over the key name lock and released it.
@@ -380,7 +394,8 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         true
     }
 
-    /// Always returns `true`, because a cluster loses no key without a deletion.
+    /// Always returns `true`. The cache calls this function when a cached key is missing from the
+    /// keystore, to tell a deletion from a loss. The cluster loses no keys, so it was a deletion.
     fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
         Box::pin(async { Ok(true) })
     }
@@ -391,9 +406,10 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         Box::pin(async move {
             let key = self.load(open, has_version).await?;
 
-            // After a takeover by another site, a missing version may just not be merged yet. That
-            // doesn't apply to a number outside the valid range, which callers pass only to make
-            // `load` catch up with the leader.
+            // After a second site has taken over the cluster, a missing version may still exist at
+            // the former site, so `check_complete` fails with a retryable error. Skip that check
+            // for a number outside the valid range, which callers pass only to make `load` catch up
+            // with the leader.
             let is_missing = !has_version(&key) && (1..=KEY_VERSIONS_MAX).contains(&wanted);
             if is_missing {
                 self.check_complete()?;
@@ -437,6 +453,8 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         alias: &'a str,
         freshness: Freshness,
     ) -> StoreFuture<'a, Option<AliasTarget>> {
+        // A node that decrypts without a quorum can't catch up with a leader, so it resolves the
+        // alias in the state that it has.
         if freshness == Freshness::Local
             && let Some(state) = self.raft.state_without_quorum()
         {

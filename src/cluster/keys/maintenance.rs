@@ -4,6 +4,9 @@
 //! The cluster clock counts the hours that the cluster has been running. Each node times the
 //! current hour with its monotonic clock, starting when it saw that hour begin. An incorrect system
 //! time or a leader change can therefore never shorten an hour.
+//!
+//! A *removed* key or version is deleted, but can be restored until it expires and is *purged*. The
+//! times of last use are not on the cluster clock: they are hours since the Unix epoch.
 
 use std::sync::Arc;
 #[cfg(debug_assertions)]
@@ -121,7 +124,8 @@ impl DueTasks {
             }
         }
 
-        // A removed key that was added to another key can have expired versions too.
+        // A removed key can be made part of the current key of its name, so that its ciphertexts
+        // decrypt again. The versions of such an added key can be removed and expire too.
         if state.level() >= REMOVED_KEY_RULES_LEVEL {
             for (name, key, number, version) in state.removed_versions_from("") {
                 if is_expired(version.stage) && state.added_version(name, key, number).is_some() {
@@ -185,10 +189,12 @@ async fn run_clock<R: Replica>(
     let now = || store.raft.with_state(State::hours);
     let mut current_hour = now();
     let mut hour_began_at = Instant::now();
+    // The last hour whose due tasks have all run. They run once per hour, or until they succeed.
     let mut last_completed_hour = None;
 
     loop {
-        // Wake up every minute, and exactly at the end of the hour, because delays would add up.
+        // Wake up every minute, and also exactly at the end of the hour. Otherwise every hour would
+        // be up to a minute too long, and these delays would add up.
         let minute = hour_length / 60;
         let remaining = hour_length.saturating_sub(hour_began_at.elapsed());
         let delay = if remaining.is_zero() {
@@ -232,7 +238,8 @@ async fn run_clock<R: Replica>(
     }
 }
 
-/// Returns whether the cluster clock has to run, because a rotation, purge or erasure is due later.
+/// Returns whether the cluster clock has to run, because a rotation, a purge, or the erasure of
+/// deleted data from the disks may be due later. The clock pauses during a snapshot restore.
 fn needs_clock(state: &State) -> bool {
     state.level() >= KEY_VERSIONS_LEVEL
         && state.restore_in_progress().is_none()
@@ -267,15 +274,19 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// On the leader, stores the current hour as the start of use recording, for each key that has
-    /// no such start yet. All later uses are recorded, so the start shows for how long a key
-    /// without a recorded use has been idle.
+    /// On the leader, notes for each key since when its uses are recorded, unless the key has such
+    /// a start already.
+    ///
+    /// A key without a recorded use may have been used before the cluster began to record uses. The
+    /// start shows for how long such a key has certainly been idle.
     async fn start_use_recording(&self) {
+        // `next` is the name at which the next batch of keys begins. The empty name precedes all
+        // keys.
         let mut next = Some(String::new());
         while let Some(from) = next.take()
             && self.raft.is_leader()
         {
-            let last = LastUse {
+            let start = LastUse {
                 hour: u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default(),
                 operations: 0,
             };
@@ -291,24 +302,26 @@ impl<R: Replica> RaftKeyStore<R> {
                     .map(|name| KeyUse {
                         name: name.to_owned(),
                         number: RECORDING_START,
-                        last,
+                        last: start,
                     })
                     .collect()
             });
 
-            // Drop what can't be committed: the next call uses a later hour.
+            // Pass a throwaway queue, so that starts that can't be committed are dropped. The next
+            // call stores them with a later hour.
             self.commit_uses(starts, &UnreportedKeyUses::default())
                 .await;
             tokio::task::yield_now().await;
         }
     }
 
-    /// Commits `uses`, and puts those back into `unreported` that can't be committed.
+    /// Commits `uses`, and puts those back into `unreported` that can't be committed. Drops all of
+    /// them if the cluster stores no uses: at a low feature level, or with an external keystore.
     async fn commit_uses(&self, mut uses: Vec<KeyUse>, unreported: &UnreportedKeyUses) {
-        let is_stored = |state: &State| {
+        let stores_uses = |state: &State| {
             state.level() >= KEY_VERSIONS_LEVEL && state.key_location() != KeyLocation::Elsewhere
         };
-        if uses.is_empty() || !self.raft.with_state(is_stored) {
+        if uses.is_empty() || !self.raft.with_state(stores_uses) {
             return;
         }
 
@@ -335,6 +348,10 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
+    /// Purges the expired keys and versions, and rotates the keys that are due.
+    ///
+    /// Unlike a purge that an operator requests, an expiry doesn't make the nodes wipe leftover
+    /// data from their disks (`wipes`).
     pub(crate) async fn run_due_tasks(
         &self,
         recorder: &OwnChangeRecorder,
@@ -355,7 +372,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
 
         for (name, key, number) in due.versions {
-            let erase = match self.version_purge_op(&name, key, number, false) {
+            let wipes = false;
+            let erase = match self.version_purge_op(&name, key, number, wipes) {
                 // The key was removed in the meantime.
                 Err(StoreError::NotFound) => continue,
                 erase => erase?,
@@ -417,6 +435,7 @@ impl<R: Replica> RaftKeyStore<R> {
             return Ok(());
         }
 
+        // The creator is empty, because no client has requested this version.
         let value = KeyVersion::generate_encoded("").map_err(failed)?;
         match self.add_and_activate_version(name, &value).await {
             Ok(version) => {

@@ -1,5 +1,8 @@
 //! Reads and lists keys in this node's state, and decides when the node must catch up with the
 //! leader first.
+//!
+//! Catching up is a *read barrier*: it waits until this node has applied everything that the leader
+//! has committed. A node is *stale* if it has been out of contact with a quorum for too long.
 
 use keswick_base::name::is_metadata_entry;
 use keswick_base::secret::SecretBytes;
@@ -35,6 +38,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
         self.raft.read_barrier().await.map_err(unavailable)?;
         match (self.read_local(open)?, self.raft.duplicate_cluster_error()) {
+            // A second site has taken over the cluster, and the former site may have the key.
             (None, _) if self.raft.with_state(State::awaits_merge) => Err(awaits_merge()),
             (Some(found), _) => Ok(found),
             // A second cluster with the same ID exists, and it may have the key.
@@ -74,6 +78,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
+    /// Calls `open` on this node's state. Fails if the keys are not in the cluster, or if a
+    /// snapshot is being restored, because the state may then lack keys.
     fn read_local<T>(
         &self,
         open: impl FnOnce(&State) -> Result<T, SealError>,
@@ -87,11 +93,14 @@ impl<R: Replica> RaftKeyStore<R> {
         })
     }
 
+    /// Decrypts the first version of the key `name`. Returns `None` if there is no such key.
     pub(crate) fn open_first_version(
         &self,
         state: &State,
         name: &str,
     ) -> Result<Option<SecretBytes>, SealError> {
+        // `latest` returns the first version, because the key's record holds only that one. Later
+        // versions have records of their own.
         let Some(version) = state.key(name).and_then(KeyRecord::latest) else {
             return Ok(None);
         };
@@ -99,6 +108,8 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(Some(opened))
     }
 
+    /// Lists up to `limit` key names that begin with `prefix`, from `start` on. Omits the entries
+    /// that the server stores for its own purposes.
     pub(super) async fn page(
         &self,
         prefix: &str,

@@ -1,7 +1,14 @@
 //! Deletes keys, and lists, restores and purges removed keys.
 //!
-//! A removed key has been deleted, but can be restored until it is purged. It can also be *added*
-//! to the current key with the same name, which then decrypts its ciphertexts.
+//! A removed key has been deleted, but can be restored until it is purged. Its name is free again,
+//! so one name can have a *current* key and several removed keys, each with its own ID.
+//!
+//! A removed key can't be restored under its name while a current key has that name. It can be
+//! *added* to the current key instead. It then is a part of that key, which decrypts the
+//! ciphertexts of both.
+//!
+//! The *feature level* is a number in the replicated state that says which operations the cluster
+//! may use. It is raised only when all members run a release that can read those operations.
 
 use std::cmp::Reverse;
 
@@ -36,6 +43,7 @@ impl<R: Replica> RaftKeyStore<R> {
     /// `super::maintenance`.
     pub(crate) async fn delete_key(&self, name: &str) -> Result<(), StoreError> {
         let hours = self.retention_hours();
+        // Below this level, the cluster lacks `CompleteDeletion`, so delete the key in one step.
         if hours == 0 && self.raft.with_state(State::level) < MEMBER_RECORDS_LEVEL {
             return self
                 .remove(Op::DeleteKey {
@@ -52,7 +60,8 @@ impl<R: Replica> RaftKeyStore<R> {
         .await?;
 
         let expiring = self.raft.with_state(|state| state.expiring_keys_of(name));
-        if hours == 0 && self.raft.until_applied_by_all().await {
+        let may_purge_now = hours == 0 && self.raft.until_applied_by_all().await;
+        if may_purge_now {
             for key in expiring {
                 // Ignore the error: the key is deleted, and expires with the current hour.
                 let _ = self
@@ -71,6 +80,7 @@ impl<R: Replica> RaftKeyStore<R> {
     /// period in hours.
     pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
+        // `load` fails with `NotFound` if the closure returns `None`, because there is no such key.
         let check_space = |state: &State| Ok(state.key(name).map(|_| state.can_keep_removed(name)));
         let has_space = self.load(check_space, |_| true).await?;
 
@@ -126,6 +136,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
+    /// Lists the removed keys whose names begin with `prefix`, and returns the name at which the
+    /// next page starts. The keys of one name stay on one page, which can therefore exceed `limit`.
     pub(crate) async fn deleted_page(
         &self,
         prefix: &str,
@@ -165,6 +177,8 @@ impl<R: Replica> RaftKeyStore<R> {
         .await
     }
 
+    /// Restores the removed key `id`. Depending on `mode`, it gets its former name or a new one, or
+    /// becomes a part of the current key `name`.
     pub(crate) async fn restore_removed_key(
         &self,
         name: &str,
@@ -181,6 +195,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 self.propose_change(Op::RestoreKeyDisabled { name, key: id })
                     .await?;
             }
+            // At a lower level, the cluster has no operation that restores a key as disabled.
             RestoreMode::OriginalName | RestoreMode::Disabled => {
                 self.propose_change(Op::RestoreKey { name, key: id })
                     .await?;
@@ -231,6 +246,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
             let key = &found.ok_or(StoreError::NotFound)?.key;
 
+            // `latest` returns the first version, which is the only one in the key's own record.
             match key.record.latest() {
                 Some(first) if key.fits_one_value(&removed_keys) => {
                     open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed)
@@ -246,6 +262,9 @@ impl<R: Replica> RaftKeyStore<R> {
         })
     }
 
+    /// Destroys the removed key `id`, after checking that no member can still encrypt with it,
+    /// unless `check` skips that. Returns the names of the nodes whose disks may still hold the
+    /// key.
     pub(crate) async fn purge_key(
         &self,
         name: &str,
@@ -272,8 +291,8 @@ impl<R: Replica> RaftKeyStore<R> {
         self.load(find_record, |()| true).await
     }
 
-    /// Restores a removed key under a new name. The key is re-encrypted, because its ciphertexts
-    /// are bound to the old name.
+    /// Restores a removed key under the name `to`. The key is re-encrypted with the root key,
+    /// because the encryption of its stored versions is bound to the old name.
     async fn restore_under_name(
         &self,
         name: &str,
@@ -310,8 +329,9 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Checks that the key `removed` can become part of the key `current`. A signing key cannot: it
-/// would never sign again, although verifiers may trust only its public key.
+/// Checks that the key `removed` can become part of the key `current`, which requires that neither
+/// is a signing key. A part only decrypts, so a signing key would never sign again, although
+/// verifiers may trust only its public key.
 fn check_both_encrypt(
     state: &State,
     name: &str,
@@ -392,6 +412,7 @@ fn move_op(
 
     let name = name.to_owned();
     let to = to.to_owned();
+    // `RestoreKeyGroupAs` also moves the added keys, but lower feature levels lack it.
     if sealed_keys.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
         return Ok(Op::RestoreKeyAs {
             name,

@@ -4,6 +4,15 @@
 //! A rotation has two steps. The new version is first added for decryption only. Once all reachable
 //! members have it, it is used for encryption. Only a node that was unreachable can therefore
 //! receive a ciphertext with an unknown version, and that node catches up before decrypting.
+//!
+//! The first version of a key is stored in the key's own record, and each later version has a
+//! record of its own. `KeyRecord::latest` therefore returns the *first* version.
+//!
+//! A *removed* key is deleted, but can be restored until it is *purged*. It can also be *added* to
+//! the current key of the same name, which then decrypts its ciphertexts too.
+//!
+//! The *feature level* is a number in the replicated state that says which operations the cluster
+//! may use. It is raised only when all members run a release that can read those operations.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -104,6 +113,8 @@ fn last_use(last: LastUse) -> stored::LastUse {
     }
 }
 
+/// Converts a stored stage to the state that clients see. The expiry of a removed version becomes
+/// the number of hours that are left.
 fn version_state(state: &State, stage: VersionStage) -> VersionState {
     match stage {
         VersionStage::Added => VersionState::Added,
@@ -117,6 +128,8 @@ fn version_state(state: &State, stage: VersionStage) -> VersionState {
 }
 
 impl<R: Replica> RaftKeyStore<R> {
+    /// Decrypts the key `name` with all its versions, and the removed keys that were added to it.
+    /// Returns `None` if there is no such key.
     pub(crate) fn open_all_versions(
         &self,
         state: &State,
@@ -138,7 +151,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
 
         let mut opened = self.open_key(state, name, key)?;
-        // Recording began at some time during the stored hour, so report the end of that hour.
+        // The hour since which the key's uses are recorded is stored like a use of the reserved
+        // version `RECORDING_START`. Recording began during that hour, so report the hour's end.
         opened.uses_recorded_since = state
             .last_use(name, RECORDING_START)
             .map(|start| Timestamp::from_seconds((i64::from(start.hour) + 1) * 3600));
@@ -177,6 +191,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
         for (number, version) in versions {
             let stage = version_state(state, version.stage);
+            // A version record of the first version holds only its stage. Its value was read above.
             if number == FIRST_VERSION {
                 opened.first = stage;
                 continue;
@@ -206,6 +221,7 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(opened)
     }
 
+    /// Rotates the key `name` to the new version `value`, and returns the number of that version.
     pub(crate) async fn add_and_activate_version(
         &self,
         name: &str,
@@ -251,7 +267,8 @@ impl<R: Replica> RaftKeyStore<R> {
         let mut new_value = value.clone();
         let mut value_type = None;
         for attempt in 0..ROTATION_ATTEMPTS_MAX {
-            // Make the first few attempts even if the wait for the lock has used up the time.
+            // Make the first few attempts even if the wait for the lock has used up the time. A
+            // rotation of the root key alone can make that many necessary.
             if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
                 break;
             }
@@ -328,8 +345,8 @@ fn next_version(state: &State, name: &str) -> Option<NextVersion> {
     })
 }
 
-/// Waits for the first level of a new cluster, catches up with the leader, and checks that the
-/// level is at least `level`.
+/// Catches up with the leader, and checks that the cluster's feature level is at least `level`. If
+/// the cluster has just been created, first waits until it has set its level.
 pub(crate) async fn catch_up_to_level(
     replica: &impl Replica,
     level: Level,
@@ -359,8 +376,8 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Catches up with the leader, and checks that the cluster has at least the feature level
     /// `level`.
     ///
-    /// A change that is built from an older state would be rejected, and the client would take that
-    /// as final.
+    /// Call this before building a change from the state. The state machine could reject a change
+    /// that is built from an outdated state, and the client would take that rejection as final.
     pub(crate) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
         catch_up_to_level(&self.raft, level).await
     }
@@ -416,6 +433,8 @@ impl<R: Replica> RaftKeyStore<R> {
         // Catch up with the leader first, because this node may not know of a member that has just
         // joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
+        // A member objects if the cluster's history is in doubt, for example because the member has
+        // log entries that the leader lacks.
         let (objection, unconfirmed) = tokio::join!(
             self.raft.check_objections(),
             self.raft.members_that_may_use(name)
@@ -451,13 +470,15 @@ impl<R: Replica> RaftKeyStore<R> {
         };
         self.check_members(name, check).await?;
 
-        self.propose_change(self.version_purge_op(name, key, number, true)?)
+        let wipes = true;
+        self.propose_change(self.version_purge_op(name, key, number, wipes)?)
             .await?;
         Ok(self.raft.until_wiped().await)
     }
 
-    /// Builds the operation that erases a version of `key`, which is the current key named `name`
-    /// or a part of a key.
+    /// Builds the operation that erases a version of `key`, which is the ID of the current key
+    /// `name` or of a removed key that was added to it. With `wipes`, the nodes also wipe leftover
+    /// data of the version from their disks.
     pub(crate) fn version_purge_op(
         &self,
         name: &str,
@@ -498,8 +519,9 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Builds the encrypted placeholder for the erased first version of `record`. The placeholder
-/// doesn't contain the original secret key.
+/// Builds the encrypted placeholder for the erased first version of `record`. The placeholder lacks
+/// the original secret key, but keeps the HMAC key, the creation time and the owner, which always
+/// come from the first version.
 pub(crate) fn erased_first_version(
     seals: &RecordSealer,
     state: &State,
@@ -509,6 +531,7 @@ pub(crate) fn erased_first_version(
     let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
     let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
 
+    // A KV secret is stored like a key, but has its own encoding.
     if let Some(secret) = SecretValue::decode(value.expose()) {
         return seal_version(seals, state, name, FIRST_VERSION, &secret.erased().encode());
     }

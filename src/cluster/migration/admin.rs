@@ -1,4 +1,9 @@
 //! Operator commands that start, cut over and roll back a key migration.
+//!
+//! A migration moves the keys between the cluster and an external keystore. It copies them, and is
+//! *complete* once both have the same keys. The *cut-over* then switches to the new keystore,
+//! whereas a *roll-back* returns to the old one. Either takes effect only when all pending key
+//! changes have released their *claims*, which are locks on key names.
 
 use std::time::Duration;
 
@@ -51,6 +56,8 @@ pub enum MigrationError {
         "essential keys cannot be migrated; first run 'kes cluster essential-key rm' for {}",
         join_truncated(.0)
     )]
+    /// These keys are essential, which means that a node may encrypt with them without a quorum.
+    /// Such a node would keep using them after the migration.
     Essential(Vec<String>),
     /// The cluster can't keep its keys as removed keys after a cut-over to the external keystore.
     #[error(
@@ -163,6 +170,8 @@ impl ClusterAdmin {
             return Err(MigrationError::Essential(essential));
         }
 
+        // All nodes must confirm that they see the same external keystore. If this node can't even
+        // ask them, report its own name.
         if !into_cluster && let Some(external) = self.external() {
             let nodes = external
                 .unconfirmed_members()
@@ -206,6 +215,7 @@ impl ClusterAdmin {
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
         match migration.step {
             MigrationStep::Complete => {}
+            // An earlier request has already committed the cut-over, so only wait for it.
             MigrationStep::CuttingOver => {
                 until_ended_or_timeout(raft, migration).await?;
                 return Ok(MigrationReport::default());
@@ -213,6 +223,7 @@ impl ClusterAdmin {
             _ => return Err(MigrationError::Incomplete),
         }
 
+        // Unlike the start of a migration, the cut-over doesn't need a response from every member.
         let counts_unreachable = false;
         let nodes = raft
             .members()
@@ -273,6 +284,9 @@ impl ClusterAdmin {
             .map_err(ProposeError::from)?;
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
 
+        // The roll-back of a migration into the cluster deletes the cluster's copies, so it must
+        // compare the keys first, unless an earlier request has already committed it. A roll-back
+        // in the other direction deletes nothing.
         let needs_write_back =
             migration.into_cluster && migration.step != MigrationStep::RollingBack;
         let report = if needs_write_back {
@@ -290,6 +304,8 @@ impl ClusterAdmin {
         };
 
         match until_ended_or_timeout(raft, migration).await {
+            // Pass the report on with the error, so that the operator still learns which keys were
+            // written back or may be lost.
             Err(MigrationError::Waiting(claims)) if !report.is_empty() => {
                 Err(MigrationError::WaitingToRollBack(claims, Box::new(report)))
             }
@@ -358,6 +374,7 @@ async fn until_ended(raft: &RaftHandle, migration: Migration) -> Result<(), Migr
             return Ok(());
         }
 
+        // The wait fails only if this node will never apply another entry.
         if !raft.local().wait_for_applied(index.saturating_add(1)).await {
             return Err(ProposeError::from(ClusterError::NotMember).into());
         }

@@ -2,6 +2,11 @@
 //!
 //! Keys that were already copied are only compared, so a new leader continues where the previous
 //! one stopped.
+//!
+//! A migration moves the keys between the cluster and an external keystore. It copies them, and is
+//! *complete* once both have the same keys. The *cut-over* then switches to the new keystore,
+//! whereas a *roll-back* returns to the old one. The task also runs on the other nodes, where it
+//! only carries out the cut-overs that are requested there.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -45,6 +50,7 @@ pub(crate) async fn copy_keys<R: Replica>(
         if Box::pin(cut_over_if_requested(&store, &progress)).await {
             continue;
         }
+        // If there is nothing to copy, reset the progress report, the backoff and the start time.
         let Some(migration) = migration_to_copy(&*store) else {
             progress.end_copying(store.claims().replica().with_state(State::key_location));
             attempts.record_success();
@@ -109,6 +115,7 @@ impl<R: Replica> KeyCopier for ClusterKeyCopier<'_, R> {
     }
 
     async fn copy_one(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
+        // Compare first, so that a key that was already copied needs no lock on its name.
         match self.store.migration_pair()? {
             Some(pair) if pair.has_same_key(name).await? => Ok(ReconcileOutcome::Same),
             _ => self.store.copy(name).await,
@@ -119,6 +126,8 @@ impl<R: Replica> KeyCopier for ClusterKeyCopier<'_, R> {
         let replica = self.store.claims().replica();
         let is_current =
             replica.with_state(State::key_location) == KeyLocation::Migrating(self.migration);
+        // Only the leader copies keys. In the step `Complete`, this is the comparison before a
+        // cut-over, which any node may run.
         let is_responsible = replica.is_leader() || self.migration.step == MigrationStep::Complete;
         if !is_current || !is_responsible || self.store.is_closed() {
             return Err(cluster_unavailable(
@@ -144,6 +153,8 @@ async fn copy_all<R: Replica>(
         return Ok(Duration::ZERO);
     };
 
+    // Some keystores list a new key only after a delay. A pass that begins before `all_listed_at`
+    // may therefore miss keys that were created just before the copying began.
     let all_listed_at = began_at + pair.from.store().properties().listing_lag;
     let is_listing_complete = Instant::now() >= all_listed_at;
 
@@ -158,7 +169,7 @@ async fn copy_all<R: Replica>(
         pair,
         migration,
     };
-    let state = compare_all(&copier, progress).await?;
+    let totals = compare_all(&copier, progress).await?;
 
     if !is_listing_complete {
         progress.record_problem(report_listing_lag(copier.source()));
@@ -169,10 +180,10 @@ async fn copy_all<R: Replica>(
     let id = request_id().map_err(propose_error)?;
     let replica = store.claims().replica();
     replica.propose(id, op).await.map_err(propose_error)?;
-    log_skipped(&state.skipped);
+    log_skipped(&totals.skipped);
     tracing::info!(
-        keys = state.seen,
-        copied = state.copied,
+        keys = totals.seen,
+        copied = totals.copied,
         "all keys copied; run 'kes cluster migrate cut-over' to finish or 'roll-back' to abort"
     );
     Ok(Duration::ZERO)

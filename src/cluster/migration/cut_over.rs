@@ -36,7 +36,8 @@ pub(super) const CONFLICT_ADVICE: &str = "the log has the reasons. If a key is d
 #[derive(Default)]
 pub(crate) struct CutOverRequests {
     state: watch::Sender<CutOverState>,
-    /// Entries that the comparison for the last request has left out.
+    /// Entries that the comparison for the last request has left out, because they hold no usable
+    /// key.
     skipped: watch::Sender<SkippedEntries>,
 }
 
@@ -127,6 +128,7 @@ impl CutOverRequests {
                 return reason.clone();
             }
 
+            // This error can't occur, because `self` holds the sender.
             if states.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -196,6 +198,8 @@ async fn propose_cut_over(
 ) -> Result<(), CutOverError> {
     let id = migration.id;
     let cut_over = true;
+    // `CutOver` keeps the keys that leave the cluster restorable for a while. If the feature level
+    // or the space doesn't allow that, use `EndMigration`, which deletes them.
     let op = if replica.with_state(State::can_keep_keys_after_migration) {
         Op::CutOver {
             id,
@@ -269,7 +273,8 @@ async fn compare<R: Replica>(
         .map_err(to_cut_over_error)
 }
 
-/// Fails if the source is the external keystore and it does not respond.
+/// Fails if the source is the external keystore and it does not respond. A failure of the cluster
+/// as the source is ignored here, because `--force` must not override it.
 async fn check_source<R: Replica>(
     pair: &MigrationPair<'_, R>,
     migration: Migration,

@@ -24,6 +24,7 @@ use crate::replica::Replica;
 pub(crate) struct KeyStoreSelector<R: Replica> {
     replica: R,
     external: Arc<dyn KeyStore>,
+    /// The cluster's own keystore.
     records: RaftKeyStore<R>,
 }
 
@@ -69,6 +70,8 @@ impl<R: Replica> KeyStoreSelector<R> {
                     &*self.external,
                 )));
             }
+            // Requests don't go through this selector while the keys are in the cluster, so the
+            // keys must have moved since this request began.
             KeyLocation::InCluster => return Err(cluster_unavailable(KeyLocationMismatch::Moved)),
             KeyLocation::Migrating(migration) => migration,
         };
@@ -126,12 +129,13 @@ impl<R: Replica> KeyStoreSelector<R> {
             Err(error) => error,
         };
 
-        // Fall back to the target. Once copying is complete it has the same key, unless a change to
-        // that key is in progress.
+        // The source has failed, so fall back to the target. Once copying is complete, the target
+        // has the same key, unless the name is claimed (locked) for a change.
         let is_claimed = |state: &State| state.claim_record(name.as_str()).is_some();
         if !is_complete || self.replica.with_state(is_claimed) {
             return Err(error);
         }
+        // If the target fails too, report the error of the source, which is authoritative.
         get(pair.to.store()).await.map_err(|_| error)
     }
 }
@@ -143,6 +147,8 @@ impl<R: Replica> KeyStore for KeyStoreSelector<R> {
     }
 
     fn properties(&self) -> KeystoreGuarantees {
+        // Listings come from the authoritative keystore, so its lag applies. The other properties
+        // are those of the external keystore, because the cluster's own gives every guarantee.
         let store = self.authoritative_keystore();
         KeystoreGuarantees {
             listing_lag: store.map_or(Duration::ZERO, |store| store.properties().listing_lag),

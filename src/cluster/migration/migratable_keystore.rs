@@ -2,7 +2,7 @@
 //! key migration.
 //!
 //! Before reporting a key as missing, the node catches up with the leader to confirm that the keys
-//! didn't move during the lookup.
+//! didn't move during the lookup. Catching up is called a *read barrier*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,9 @@ const LOCATION_ATTEMPTS_MAX: usize = 8;
 /// Keystore whose keys are in the cluster, in an external keystore, or migrating between the two.
 pub struct MigratableKeyStore<R: Replica = RaftHandle> {
     replica: R,
+    /// The cluster's own keystore, which is used while the keys are in the cluster.
     records: RaftKeyStore<R>,
+    /// The keystore that is used while the keys are external or are being migrated.
     coordinated: Arc<CoordinatedKeyStore<R>>,
 }
 
@@ -110,6 +112,8 @@ impl<R: Replica> MigratableKeyStore<R> {
         is_absence: impl Fn(&T) -> bool,
     ) -> Result<T, StoreError> {
         for _ in 0..LOCATION_ATTEMPTS_MAX {
+            // A node that has been out of contact with a quorum for too long may have missed a
+            // migration.
             if self.replica.is_stale() {
                 self.replica.read_barrier().await.map_err(unavailable)?;
             }
@@ -144,6 +148,7 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
 
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
+            // The cluster serializes creations, wherever the keys are.
             has_atomic_create: true,
             // Use the external keystore's case sensitivity even while the keys are in the cluster:
             // a request that is validated now may run after they have moved.
@@ -162,6 +167,8 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         Box::pin(async move {
+            // Commands that create a key or affect a whole key go to wherever the keys are. All
+            // others need features that only the cluster's own keystore has.
             match command.change {
                 Change::Create(..)
                 | Change::Delete
@@ -275,12 +282,14 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
         alias: &'a str,
         freshness: Freshness,
     ) -> StoreFuture<'a, Option<AliasTarget>> {
+        // A node that decrypts without a quorum bypasses `read`, whose read barrier would fail.
         if self.replica.state_without_quorum().is_some() {
             return self.store(self.location()).find_alias(alias, freshness);
         }
 
         Box::pin(self.read(
             move |store| store.find_alias(alias, freshness),
+            // If the caller wants a confirmed result, check any result like a missing key.
             move |_| freshness == Freshness::Confirmed,
         ))
     }
@@ -305,6 +314,7 @@ impl<R: Replica> MigratableKeyStore<R> {
                 self.replica.read_barrier().await.map_err(unavailable)?;
                 match self.location() {
                     KeyLocation::Elsewhere => Err(versions_unsupported(CLUSTER_STORE)),
+                    // The location has changed. This error is temporary, so the client retries.
                     KeyLocation::InCluster | KeyLocation::Migrating(_) => {
                         Err(cluster_unavailable(KeyLocationMismatch::Moved))
                     }

@@ -55,7 +55,8 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
         claim.run_within_lease(self.store().get_newest(name)).await
     }
 
-    /// Like [`Self::get`], but fails for a value of another program.
+    /// Like [`Self::get`], but fails if the value doesn't resemble a key, because another program
+    /// that shares the keystore has written it.
     async fn get_key(
         &self,
         claim: &HeldClaim,
@@ -139,6 +140,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<(), StoreError> {
+        // The outcome of the write is not needed, because the read below checks the value again.
         self.write(claim, name, value).await?;
         if is_written_value(self.get(claim, name).await, value)? {
             Ok(())
@@ -176,6 +178,9 @@ fn ignore_not_found(result: Result<ChangeOutcome, StoreError>) -> Result<(), Sto
 
 impl<R: Replica> MigrationPair<'_, R> {
     /// Stores `value` in both keystores, unless the source has a different value.
+    ///
+    /// A failure to remove the value from the target again is reported as a temporary error. The
+    /// caller then keeps the lock, and the node that takes it over cleans up.
     pub(crate) async fn create(
         &self,
         claim: &HeldClaim,
@@ -183,8 +188,10 @@ impl<R: Replica> MigrationPair<'_, R> {
         value: &SecretBytes,
     ) -> Result<KeyCreationOutcome, StoreError> {
         match self.from.get(claim, name).await {
+            // An earlier attempt of this creation has written the source. Continue, to finish it.
             Ok(stored) if stored == *value => {}
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
+            // The source has another value under this name, or one that fails its integrity check.
             Ok(_) | Err(StoreError::NotAuthentic { .. }) => {
                 // An earlier attempt may have left the value in the target.
                 self.remove_copy(claim, name, Some(value))
@@ -245,6 +252,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     ) -> Result<ChangeOutcome, StoreError> {
         let value = match self.from.get(claim, name).await {
             Ok(value) => Some(value),
+            // A key that fails its integrity check can be deleted, but has no value to compare.
             Err(StoreError::NotAuthentic { .. }) => None,
             Err(error) => return Err(error),
         };

@@ -6,6 +6,9 @@
 //!
 //! This can outlast the request timeout, so it runs in the background on the node that received the
 //! request. The request waits for the result as long as it can.
+//!
+//! In this file, "the keystore" is the external keystore, which is the source of the migration. A
+//! *forced* roll-back gives up the keys that can't be written back.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -163,7 +166,9 @@ pub(crate) async fn roll_back_on_request<R: Replica>(
         let result = Box::pin(roll_back.run()).await;
 
         if let Err(reason) = &result {
-            // After a reload, the new keystore object takes over the request.
+            // Don't record the failure if the request was withdrawn, or if a configuration reload
+            // has closed this keystore object. After a reload, the new object takes over the
+            // request.
             if store.is_closed() || !progress.roll_back.is_requested(migration.id) {
                 continue;
             }
@@ -197,7 +202,8 @@ struct Obstacles {
 impl<'a, R: Replica> RollBack<'a, R> {
     /// Writes the missing keys back, and then proposes the end of the migration.
     async fn run(mut self) -> Result<MigrationReport, RollBackError> {
-        // Without the names of the cluster's keys, not even a forced roll-back can report them.
+        // Every key starts as unverified. A failure here stops even a forced roll-back, which could
+        // otherwise not report the keys that it may lose.
         self.unverified = self.cluster_names().await.map_err(not_verified)?;
 
         if let Err(reason) = self.ensure_keystore_has_all_keys().await {
@@ -207,6 +213,7 @@ impl<'a, R: Replica> RollBack<'a, R> {
             tracing::warn!(%reason, "rolling back in spite of a problem, as requested");
         }
 
+        // Keys remain unverified at this point only if the roll-back is forced.
         let names = self.unverified.iter().map(String::as_str);
         for line in names.collect::<Vec<_>>().chunks(NAMES_PER_LINE_MAX) {
             tracing::warn!(keys = line.join(", "), "the forced roll-back may lose keys");
@@ -226,6 +233,7 @@ impl<'a, R: Replica> RollBack<'a, R> {
             return Ok(());
         }
 
+        // Fail early if the keystore doesn't respond.
         let keystore = self.pair().map_err(not_verified)?.from.store();
         timeout(STORE_CALL_TIMEOUT, keystore.status())
             .await
@@ -292,8 +300,9 @@ impl<'a, R: Replica> RollBack<'a, R> {
         Ok(obstacles)
     }
 
-    /// Proposes the end of the migration, unless the request was withdrawn or a reload has replaced
-    /// the keystore that was compared.
+    /// Proposes the end of the migration. Fails if the request was withdrawn, if it was repeated
+    /// without `--force` while keys are unverified, or if a reload has replaced the keystore that
+    /// was compared.
     async fn end(&self) -> Result<(), StoreError> {
         let is_allowed = match self.progress.roll_back.force_flag(self.migration) {
             Some(is_forced) => is_forced || self.unverified.is_empty(),
@@ -324,6 +333,7 @@ impl<'a, R: Replica> RollBack<'a, R> {
         self.progress.roll_back.force_flag(self.migration) == Some(true)
     }
 
+    /// Returns the names of all keys that the cluster stores.
     async fn cluster_names(&self) -> Result<BTreeSet<String>, StoreError> {
         // A migration that is still starting has no pair of keystores, and has copied no key.
         let Some(pair) = self.store.migration_pair()? else {
@@ -359,6 +369,7 @@ impl Obstacles {
 }
 
 /// Returns whether only the cluster had the key `name`, and writes it back if `mode` says so.
+/// `waiter` repeats the attempt if the keystore throttles it.
 async fn write_back<R: Replica>(
     store: &CoordinatedKeyStore<R>,
     waiter: &QuotaWaiter,

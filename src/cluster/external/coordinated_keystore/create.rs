@@ -22,8 +22,9 @@ use crate::migration::pair::KeyCreationOutcome;
 use crate::replica::Replica;
 
 /// How long a creation waits for the keystore to finish deleting an earlier key of the same name,
-/// if this node has not seen the cluster request that deletion. Such a deletion may take weeks, and
-/// an edge server waits only 5 s for the response.
+/// if this node has not seen the cluster request that deletion. The wait is short, because such a
+/// deletion may take weeks, and an edge server (a server that forwards its clients' requests to
+/// this one) waits only 5 s for the response.
 const FOREIGN_DELETION_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum number of attempts to lock a name for a new key. An attempt fails if the root key is
@@ -52,7 +53,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         loop {
             // Read first, to avoid locking the name if the key exists or the keystore is
             // unreachable.
-            match self.read(name, true).await {
+            let must_be_definitive = true;
+            match self.read(name, must_be_definitive).await {
                 Err(StoreError::NotFound) => {}
                 Ok(_) => return Err(StoreError::Exists),
                 // The keystore is still deleting an earlier key with this name. Wait before locking
@@ -66,6 +68,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 Err(error) => return Err(error),
             }
 
+            // In a case-insensitive keystore, `Key` and `key` are the same key, but have separate
+            // locks. So check for locks on other spellings before and after locking this one.
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
             let claim = with_deadline(deadline, self.claim_creation(name, &value)).await?;
@@ -84,6 +88,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
+    /// Writes the key, and releases the lock. If the outcome of the write is unknown, the lock
+    /// stays, so that a node takes it over later and finishes the creation.
     async fn create_as_holder(
         &self,
         claim: &HeldClaim,

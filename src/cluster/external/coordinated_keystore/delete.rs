@@ -14,6 +14,8 @@ use crate::migration::keystore_selector::ActiveKeyStores;
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
+    /// Locks `name`, deletes the key, and releases the lock. Starts again if another request holds
+    /// the lock.
     pub(super) async fn delete_claimed(
         &self,
         name: KeyName<'_>,
@@ -23,6 +25,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.check_reachable(name).await?;
 
         loop {
+            // In a case-insensitive keystore, `Key` and `key` are the same key, but have separate
+            // locks. So check for locks on other spellings before and after locking this one.
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
             // Don't track the claim as a possible effect of the request. The claim alone deletes
@@ -35,6 +39,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             {
                 let result = self.delete_as_holder(&claim, name, deadline).await;
                 if result.is_ok() {
+                    // A migration may have copied the key under several spellings.
                     self.delete_other_copies(name).await;
                 }
                 return result;
@@ -47,6 +52,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
+    /// Deletes the key, from both keystores during a migration, and releases the lock unless the
+    /// outcome is unknown.
     async fn delete_as_holder(
         &self,
         claim: &HeldClaim,
@@ -77,9 +84,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         result
     }
 
-    /// Checks that the keystore responds before a deletion of `name` begins or is given up. In both
-    /// cases all nodes drop the key from their caches, and during an outage the caches have the
-    /// only usable copies.
+    /// Checks that the keystore responds, before a deletion of `name` begins or an abandoned one is
+    /// given up.
+    ///
+    /// Both end with the release of a lock, upon which all nodes drop the key from their caches.
+    /// That must not happen during an outage, when the caches have the only usable copies.
     pub(super) async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         // Read the source of a migration directly, because other reads fall back to the target.
         let pair = self.migration_pair()?;
@@ -89,6 +98,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             Err(error @ (StoreError::Unreachable { .. } | StoreError::Unavailable { .. })) => {
                 Err(error)
             }
+            // Any other result, including `NotFound`, doesn't indicate an outage.
             _ => Ok(()),
         }
     }

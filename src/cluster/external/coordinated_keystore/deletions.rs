@@ -4,6 +4,8 @@
 //! the claims (replicated locks) that nodes hold while deleting a key: when such a claim
 //! disappears, its key counts as deleted. If a claim comes and goes between two looks at the state,
 //! only the count shows the deletion, and any key may have been the deleted one.
+//!
+//! Reads need this knowledge, because a replica of the keystore may still return a deleted key.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -48,7 +50,8 @@ impl Deletions {
     /// Records the keys that were deleted between the last check and `state`.
     fn record_up_to(&self, state: &State) {
         let mut seen = self.seen();
-        // Another thread may already have recorded a later state.
+        // `delete_epoch` is the state's count of deletions. It is below `seen.count` if another
+        // thread has already recorded a later state.
         let Some(new_deletions) = state.delete_epoch().checked_sub(seen.count) else {
             return;
         };
@@ -70,7 +73,8 @@ impl Deletions {
         *seen = current;
     }
 
-    /// Returns whether the key `name` was deleted recently, as of `state`.
+    /// Returns whether the key `name` was deleted recently. First records the deletions in `state`
+    /// that the background task has not seen yet.
     pub(super) fn was_deleted(&self, state: &State, name: &str) -> WasDeleted {
         let count = self.seen().count;
         if state.delete_epoch() != count {

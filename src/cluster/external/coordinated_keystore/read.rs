@@ -16,9 +16,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     pub(super) async fn load(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         self.check_key_location()?;
 
-        let result = match self.read(name, false).await {
+        let must_be_definitive = false;
+        let result = match self.read(name, must_be_definitive).await {
             // `NotFound` would be correct, because the creation is not acknowledged yet. But the
-            // key is about to exist, so wait for it.
+            // key is about to exist, so wait for it. The same holds if the keystore is still
+            // deleting an earlier key, and frees the name by itself.
             Err(
                 StoreError::NotFound
                 | StoreError::Deleted {
@@ -27,7 +29,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             ) if self.is_being_created(name) => {
                 self.wait_until_unclaimed(name, Instant::now() + CLAIM_WAIT_MAX)
                     .await?;
-                self.read(name, false).await
+                self.read(name, must_be_definitive).await
             }
             result => result,
         };
@@ -77,6 +79,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
+    /// Returns whether `name` is locked for a creation. Only such a lock holds an encrypted value.
     fn is_being_created(&self, name: KeyName<'_>) -> bool {
         self.claims
             .find(name.as_str())
@@ -93,7 +96,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         };
 
         // A case-insensitive source lists only one spelling of each name, but clients may use
-        // others.
+        // others. A case-sensitive target needs a copy under each spelling that is in use.
         let has_spellings = pair.from.store().properties().ignores_case
             && !pair.to.store().properties().ignores_case;
         let lists_late = !pair.from.store().properties().listing_lag.is_zero();

@@ -24,6 +24,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         deadline: Instant,
     ) -> Result<(), StoreError> {
         while let Some(other) = self.other_claimed_spelling(name) {
+            // Only valid key names are ever locked, so the parsing doesn't fail.
             let Some(other) = KeyName::parse(&other) else {
                 return Ok(());
             };
@@ -50,6 +51,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         let Some(other) = self.other_claimed_spelling(name) else {
             return Ok(Some(claim));
         };
+        // The other spelling comes first, so this request gives way. Otherwise it keeps its lock
+        // and waits. If both waited, they would block each other.
         if other.as_str() < name.as_str() {
             self.release_best_effort(&claim).await;
             return Ok(None);
@@ -84,8 +87,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.claims.replica().with_state(find)
     }
 
-    /// Removes copies of a deleted key that a migration made under other capitalizations. If this
-    /// fails, the next copy pass reports them.
+    /// Removes copies of a deleted key that a migration made under other capitalizations. Errors
+    /// are ignored, because the migration's next comparison of all keys reports a leftover copy.
     pub(super) async fn delete_other_copies(&self, name: KeyName<'_>) {
         let Ok(Some(pair)) = self.migration_pair() else {
             return;

@@ -56,12 +56,13 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         // A node that can't take part in a migration would write to only one of the two keystores.
         self.check_key_location()?;
 
-        // Usually `None`. Otherwise the external keystore is lost, and must not be called.
+        // `cluster_alone` is usually `None`. It is the cluster's own keystore if a migration into
+        // the cluster is ending and the external keystore is lost, which must then not be called.
         let cluster_alone = self.cluster_if_cutting_over_alone().await;
         let uses_external_keystore = cluster_alone.is_none();
 
-        // Releasing the lock of a deletion drops the key from all caches. During an outage of the
-        // keystore, the caches have the only usable copies.
+        // Releasing the lock of a deletion drops the key from all caches. So keep the lock during
+        // an outage of the keystore, when the caches have the only usable copies.
         let abandoned = self.claims.find(name.as_str());
         let is_deletion = abandoned.is_some_and(|claim| claim.change == PendingKeyChange::Delete);
         if is_deletion && uses_external_keystore {
@@ -72,7 +73,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Ok(());
         };
 
-        // Re-read the lock, because the key value stored with it may have been re-encrypted since.
+        // Re-read the lock, because a rotation of the root key may have re-encrypted the key value
+        // in it. If the lock is gone, yet another node has taken it over, and finishes the change.
         let Some(record) = self.claims.held_record(&claim) else {
             return Ok(());
         };
@@ -139,6 +141,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Ok(());
         };
 
+        // After a timeout or an outage, the write may still take effect, so the lock must stay.
         let has_responded = is_refusal(&error) || matches!(error, StoreError::Failed { .. });
         if has_responded && self.try_abandon_creation(claim, name, value).await? {
             tracing::warn!(key = %name, %error, "key creation abandoned: rejected by the keystore");

@@ -4,6 +4,9 @@
 //! Such a keystore may be a copy that still has keys which the cluster has deleted. The node
 //! therefore serves a key only if a majority has it too. Without a quorum the node can't find that
 //! out, and serves the key, because the use of keys must survive the failure of the other nodes.
+//!
+//! The keystore is *verified* (`Proven`) once a majority has confirmed that it sees the same one.
+//! `Apart` means that other nodes see a different one. A *probe* is the request that asks them.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -47,8 +50,11 @@ impl<M: MemberProber> SharedKeyStore<M> {
         Ok(value)
     }
 
-    /// Reads a key that may have been deleted recently. A confirmation by the other nodes doesn't
-    /// count here, because they may read from a replica of their keystore that still has the key.
+    /// Reads a key that may have been deleted recently.
+    ///
+    /// Unlike `read`, it doesn't ask the other nodes to confirm the single key, because they may
+    /// read from a replica of their keystore that still has it. A node with a quorum requires the
+    /// verification of the whole keystore instead.
     pub(super) async fn read_newest(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let value = self
             .trust_if_verified(self.store.get_newest(name).await)
@@ -76,6 +82,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
         let Ok(nonce) = random::array::<16>() else {
             return false;
         };
+        // Ask about this one key only. The empty `mark` means that there is no marker file to look
+        // for.
         let probe = SharedKeystoreChallenge {
             mark: String::new(),
             nonce: nonce.to_vec(),
@@ -94,7 +102,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
             Err(_) => None,
         };
 
-        match responses.map(|responses| evaluate_responses(&responses, false)) {
+        let was_proven = false;
+        match responses.map(|responses| evaluate_responses(&responses, was_proven)) {
             Some(VerificationStatus::Proven) => true,
             Some(VerificationStatus::Apart(_)) => false,
             Some(VerificationStatus::Unproven) | None => !self.members.has_quorum(),

@@ -6,6 +6,9 @@
 //! * the name of a marker file that the sender has just written, if its keystore is a directory;
 //! * a temporary entry that the sender has just created, which comes first in the list of keys;
 //! * the names of existing keys, each with a proof that the sender knows its value.
+//!
+//! The response is `Same` or `Other` if the evidence shows that the keystore is the same or another
+//! one, `Unknown` if there is nothing to compare, and `Away` if this node can't read its keystore.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -75,7 +78,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
     /// Checks the evidence in `probe`: its marker file, then its temporary entry, then its keys.
     async fn compare_probe(&self, probe: &SharedKeystoreChallenge) -> KeystoreProbeResult {
-        // A missing marker file settles the question. If it is found, the keys are still compared.
+        // An empty `mark` means that the sender has written no marker file. Otherwise a missing
+        // file proves that the keystores differ. If the file is found, the keys are still compared.
         let mut has_mark = false;
         if !probe.mark.is_empty() {
             let Some(files) = self.store.files() else {
@@ -130,7 +134,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
         // The other node's keystore is empty, so check whether this one is too.
         match sample_names(&*self.store).await {
-            // The other node's key listing may not show these keys yet.
+            // This keystore has keys. But its listings lag, so the other node may use it too, and
+            // just not see the keys yet.
             LookupResult::There(_) if !self.store.properties().listing_lag.is_zero() => {
                 KeystoreProbeResult::Unknown
             }

@@ -38,7 +38,7 @@ pub(super) enum SharedKeystoreEvidence {
 
 impl<M: MemberProber> SharedKeyStore<M> {
     /// Asks the other members whether they see this node's keystore, and returns their responses.
-    /// Returns `None` if the probe can't be built.
+    /// Returns `None` if the probe can't be built, or if this node is not a member.
     pub(super) async fn send_probe(
         &self,
         evidence: SharedKeystoreEvidence,
@@ -82,6 +82,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             .take(KEYS_COMPARED_MAX)
             .map(|(name, value)| (name.clone(), proof(&nonce, name, value)));
         let probe = SharedKeystoreChallenge {
+            // An empty name means that there is no marker file.
             mark: mark.clone().unwrap_or_default(),
             nonce: nonce.to_vec(),
             keys: keys.collect(),
@@ -107,10 +108,11 @@ impl<M: MemberProber> SharedKeyStore<M> {
     }
 
     /// Returns a sample of the keys in the keystore, and whether the keystore is known to be empty.
+    /// If it has to list the keystore, it remembers the names for the next probe.
     async fn sample_keys(&self) -> (Vec<(String, SecretBytes)>, bool) {
         // Try the names that are already known, and list the keystore only if none can be read.
-        let expected = self.state().names.clone();
-        let keys = self.read_existing_keys(expected).await;
+        let known_names = self.state().names.clone();
+        let keys = self.read_existing_keys(known_names).await;
         if !keys.is_empty() {
             return (keys, false);
         }

@@ -4,6 +4,9 @@
 //! verification has up to two steps. It first compares some existing keys, which a copy of the
 //! keystore would have too. To rule out a copy, it then creates a temporary entry, which the other
 //! members must find.
+//!
+//! A member responds `Same` or `Other` if it sees the same or another keystore, `Unknown` if it
+//! can't tell, and `Away` if it or its keystore is unavailable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +59,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             let same = responses
                 .iter()
                 .filter(|(_, response)| *response == KeystoreProbeResult::Same);
+            // Add 1, because this node counts towards the majority too.
             let is_proven = same.count() + 1 >= majority(responses.len());
             match response {
                 KeystoreProbeResult::Same => false,
@@ -95,6 +99,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         names
     }
 
+    /// Returns the result of the last verification, without probing.
     pub(super) fn verification_result(&self) -> Result<(), NotShared> {
         match &self.state().status {
             VerificationStatus::Proven => Ok(()),
@@ -115,8 +120,11 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
     }
 
-    /// Probes the other nodes again, unless the last result is very recent. If too few nodes
-    /// responded last time, waits and retries, because they may have been starting up.
+    /// Probes the other nodes again, and records the result.
+    ///
+    /// A verdict that is younger than `KEYSTORE_VERIFY_INTERVAL` is reused. If too few nodes
+    /// responded last time, there is no verdict: the call then waits for the rest of that interval
+    /// and probes again, because the nodes may have been starting up.
     pub(super) async fn reverify(&self) {
         let called_at = Instant::now();
         let guard = Arc::clone(&self.verification_lock).lock_owned().await;
@@ -176,6 +184,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// `None` if the last result still applies.
     async fn probe_keys_and_entry(&self) -> Option<VerificationStatus> {
         let (status, other_count) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
+        // Go on to the temporary entry only if the keys match and there are nodes to look for it.
         if status != VerificationStatus::Proven || other_count == 0 {
             return Some(status);
         }
@@ -200,8 +209,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
                 self.state().entry_missed_at = Some(Instant::now());
                 Some(status)
             }
-            // A keystore that has been found to be a copy stays rejected until the other nodes see
-            // an entry.
+            // Too few nodes have responded. A keystore that has been found to be a copy stays
+            // rejected until the other nodes see an entry, so keep the last result.
             VerificationStatus::Unproven if missed_at.is_some() => {
                 self.state().entry_missed_at = Some(Instant::now());
                 None
@@ -213,9 +222,10 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
     }
 
-    /// Probes the other nodes, and repeats that if they seem to have another keystore, because keys
-    /// that are created or deleted during a probe have the same effect. Also returns the number of
-    /// nodes that were probed, which is 0 if no probe could be sent.
+    /// Probes the other nodes, and repeats that once if they seem to have another keystore. A key
+    /// that is created or deleted during a probe can make the same keystore look different.
+    ///
+    /// Also returns the number of nodes that were probed, which is 0 if no probe could be sent.
     async fn probe_twice(&self, evidence: SharedKeystoreEvidence) -> (VerificationStatus, usize) {
         let was_proven = self.state().status == VerificationStatus::Proven;
         let probe = async || match self.send_probe(evidence).await {
@@ -259,8 +269,8 @@ pub(super) fn evaluate_responses(
     let majority_size = majority(responses.len());
     // This node counts towards the majority too.
     let same = count(KeystoreProbeResult::Same) + 1;
-    // Nodes of older releases can't evaluate a probe. Count them as agreeing, so that upgrades
-    // work.
+    // A node responds `Unknown` if it runs an older release, or has nothing to compare. Count it as
+    // agreeing, so that upgrades work, but only if no node dissents.
     let not_dissenting = same + count(KeystoreProbeResult::Unknown);
 
     let is_confirmed =
