@@ -20,8 +20,9 @@ impl ClusterAdmin {
             return None;
         }
 
-        // A node that has fallen behind with a full disk can't catch up, so a barrier would only
-        // time out.
+        // The read barrier below confirms the quorum by waiting until this node has applied all
+        // committed entries. A node that has fallen behind with a full disk can't catch up, so the
+        // barrier would only time out.
         if self.local_phase() == Some(Phase::DiskFull) {
             return Some(Phase::DiskFull);
         }
@@ -35,6 +36,9 @@ impl ClusterAdmin {
     /// Returns this node's phase (whether it can serve keys) without contacting other nodes.
     /// Assumes a quorum if the node heard from one within the election timeout, and can connect to
     /// the leader.
+    ///
+    /// Like [`Self::phase`], returns `None` if the keys are in an external keystore or are being
+    /// migrated.
     pub fn local_phase(&self) -> Option<Phase> {
         let raft = self.raft();
         if let Some(phase) = self.phase_without_quorum_check() {
@@ -95,6 +99,7 @@ impl ClusterAdmin {
         } else if !has_root_keys {
             Some(Phase::Sealed)
         } else if raft.recovery().refuses_leader() {
+            // The node accepts no entries from the leader, so its keys may be outdated.
             Some(Phase::Stale)
         } else if raft.without_quorum().state().is_some() {
             Some(Phase::DecryptOnly)
@@ -107,6 +112,7 @@ impl ClusterAdmin {
 /// Returns the phase of a node that can't confirm a quorum, which names the most likely cause.
 fn no_quorum_phase(raft: &RaftHandle) -> Phase {
     match raft.local().contact_age() {
+        // The node has had no contact with a quorum since it started.
         None => Phase::Starting,
         Some(_) if raft.reads().is_stale() => Phase::Stale,
         Some(_) if raft.local().is_disk_hung() => Phase::DiskHung,

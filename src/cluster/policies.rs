@@ -1,6 +1,10 @@
 //! Changes the cluster's replicated policies and assignments, and activates them on this node.
 //!
 //! Policies from the configuration file are not replicated and cannot be changed here.
+//!
+//! An *assignment* gives a policy to an identity. The *configured admin* is the admin in the
+//! configuration file, and *named admins* are further admins that the cluster stores. A `client`
+//! parameter is the identity that requests the change.
 
 mod assignees;
 mod enforced_revision;
@@ -35,7 +39,7 @@ pub struct PolicyAdmin {
 
 impl PolicyAdmin {
     /// Creates a policy admin handle. `authorizer` holds the policies that this node currently
-    /// enforces.
+    /// enforces. `enforced_revision` tracks which replicated changes have reached `authorizer`.
     pub fn new(authorizer: Authorizer, enforced_revision: EnforcedRevisionTracker) -> Self {
         Self {
             raft: enforced_revision.raft.clone(),
@@ -72,8 +76,9 @@ impl PolicyAdmin {
                 return Err(PolicyChangeError::GrantSecrets);
             }
 
-            // Activate the rules for secrets only if all members know them. An older member would
-            // let clients that are not admins assign the policy.
+            // Only admins may assign a policy that grants KV secrets. A member with an older
+            // release doesn't enforce that, so the rules for secrets are activated only if the
+            // feature level shows that all members do. Otherwise the rules are stored inactive.
             if level >= SECRETS_LEVEL {
                 policy = policy.granting_secrets();
             } else {
@@ -110,7 +115,8 @@ impl PolicyAdmin {
             .local()
             .with_state(|state| AssignedIdentities::of(name, state));
 
-        // Login roles that refer to the policy count as assignees too.
+        // Login roles that refer to the policy count as assignees too. Each is listed as
+        // `login:MOUNT:ROLE:*`, where `*` stands for all clients that log in with the role.
         let policies = self.authorizer.policies();
         let roles = policies
             .login_roles()
@@ -185,6 +191,7 @@ impl PolicyAdmin {
         identity: &Identity,
         client: &Identity,
     ) -> Result<(), PolicyChangeError> {
+        // `client` is the configured admin, so it can't also become a named admin.
         if identity == client {
             return Err(PolicyChangeError::AdminConflict);
         }
@@ -227,6 +234,8 @@ impl PolicyAdmin {
         }
     }
 
+    /// Removes the assignment or the named admin that is stored with exactly this spelling of
+    /// `identity`.
     async fn delete_exactly(
         &self,
         identity: &Identity,
@@ -289,6 +298,7 @@ impl PolicyAdmin {
         // Catch up first, because an admin may just have written the policy at another node.
         self.catch_up().await?;
         let state = self.raft.local().state();
+        // During a restore, the policy may only be missing because it has not been loaded yet.
         if state.restore_in_progress().is_some() {
             return Err(PolicyChangeError::Propose(ClusterError::Restoring.into()));
         }
@@ -300,7 +310,8 @@ impl PolicyAdmin {
         }
     }
 
-    /// Rejects a policy that is defined in the configuration file.
+    /// Rejects a policy that is defined in the configuration file. The error also says whether the
+    /// cluster stores a policy of the same name, which the file overrides.
     fn check_policy_not_configured(&self, name: &str) -> Result<(), PolicyChangeError> {
         match self.authorizer.policies().policy(name) {
             Some(PolicyDefinition { origin, .. }) if !origin.is_replicated => {

@@ -24,6 +24,8 @@ const WIPE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory
 /// substitutes.
+///
+/// The default methods suit a substitute that is the only member, and so never waits for others.
 pub trait Replica: Send + Sync + 'static {
     /// Proposes `op` under `request_id` and returns its outcome. See
     /// [`keswick_raft::Writes::propose_with_id`].
@@ -36,7 +38,8 @@ pub trait Replica: Send + Sync + 'static {
     /// Calls `read` with this node's current state. See [`keswick_raft::LocalNode::with_state`].
     fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T;
 
-    /// Runs `work`, whose cost grows with the state, outside the threads of Raft.
+    /// Runs `work`, whose cost grows with the size of the state, outside the threads of Raft. The
+    /// default runs it on the calling thread.
     fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -69,8 +72,9 @@ pub trait Replica: Send + Sync + 'static {
     /// [`keswick_raft::Reads::is_stale`].
     fn is_stale(&self) -> bool;
 
-    /// Returns the state to decrypt with, or `None` unless this node is in the phase
-    /// `decrypt only`. See [`keswick_raft::ReadsWithoutQuorum::state`].
+    /// Returns the state with which a node that has long been without a quorum still decrypts.
+    /// Returns `None` unless this node is in that phase, `decrypt only`. See
+    /// [`keswick_raft::ReadsWithoutQuorum::state`].
     fn state_without_quorum(&self) -> Option<Arc<UnconfirmedState>> {
         None
     }
@@ -176,13 +180,15 @@ pub trait Replica: Send + Sync + 'static {
     }
 }
 
-/// Checks that the feature level allows a key called `name`. Call this before proposing to store
-/// the name, because an older member can't read the log entry.
+/// Checks that the cluster's feature level allows a key called `name`. Some names, such as those
+/// with dots, need a higher level. Call this before proposing to store the name, because a member
+/// with an older release can't read a log entry with such a name.
 pub(crate) async fn check_name_level(
     replica: &impl Replica,
     name: &str,
 ) -> Result<(), ProposeError> {
     let is_allowed = || replica.with_state(State::level) >= level_of_name(name);
+    // This node may not have applied the latest level yet, so catch up before rejecting the name.
     if !is_allowed() {
         replica.until_first_level().await?;
         replica.read_barrier().await?;
@@ -290,19 +296,22 @@ impl Replica for RaftHandle {
     }
 
     async fn until_wiped(&self) -> Vec<String> {
+        // The caller has just purged something, so the purge is at or before this log index.
         let purged_at = self.local().applied_index();
         self.members().until_applied_by_all().await;
 
         let deadline = Instant::now() + WIPE_TIMEOUT;
         loop {
             let mut reachable = self.members().reachable_members().await;
-            // Ignore members that haven't applied the purge yet. They don't know that they have
-            // keys to wipe.
+            // Drop the reports of members that haven't applied the purge yet, because they don't
+            // know that they have keys to wipe. A member without a report counts as not wiped.
             reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));
 
+            // A member reports a wiped disk by reporting the epoch (sequence number) of the current
+            // root key as its *clean epoch*.
             let (epoch, purges) = self.local().with_state(|state| {
-                let root = state.current_root().map_or(0, |root| root.epoch);
-                (root, state.purge_count())
+                let epoch = state.current_root().map_or(0, |root| root.epoch);
+                (epoch, state.purge_count())
             });
             let view = self.local().view();
             let own_clean_epoch = self.old_records().clean_epoch();

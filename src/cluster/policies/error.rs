@@ -96,11 +96,14 @@ impl From<ProposeError> for PolicyChangeError {
         match error {
             ProposeError::Rejected(Rejection::PolicyNotFound) => Self::PolicyNotFound,
             ProposeError::Rejected(Rejection::TooLarge) => Self::TooLarge,
+            // Of all changes to policies and identities, only adding an admin is rejected with
+            // `Exists`.
             ProposeError::Rejected(Rejection::Exists) => Self::AdminConflict,
             ProposeError::Rejected(Rejection::TooMany) => Self::TooMany,
             ProposeError::Rejected(Rejection::RestoreInProgress) => {
                 Self::Propose(ClusterError::Restoring.into())
             }
+            // No cluster exists yet, so this node is not a member of one.
             ProposeError::Rejected(Rejection::NotBootstrapped) => {
                 Self::Propose(ClusterError::NotMember.into())
             }

@@ -16,7 +16,9 @@ use keswick_state_machine::{
 use keswick_wire::audit_search::policy_of_admin;
 
 /// Returns the policy changes applied since revision `known_revision`, along with the new revision.
-/// Returns all policies if `known_revision` is `None`.
+///
+/// Returns the complete set instead if `known_revision` is `None`, if it is older than the recorded
+/// changes, or during a restore.
 pub fn replicated_update(
     raft: &RaftHandle,
     known_revision: Option<u64>,
@@ -44,7 +46,7 @@ pub(super) fn update_since(
     }
 }
 
-/// Returns all policies and assignments in `state`.
+/// Returns all policies, assignments and named admins in `state`, or none during a restore.
 pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
     // Return no policies during a restore, because a partial set may grant access that the full set
     // denies.
@@ -64,8 +66,8 @@ pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
     policies.chain(identities).chain(admins).collect()
 }
 
-/// Converts a stored policy or assignment into an update for the authorizer. Returns `None` for
-/// other record types.
+/// Converts a stored policy, assignment or named admin into an update for the authorizer. If
+/// `state` no longer has the record, the update deletes it. Returns `None` for other record types.
 fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
     let name = id.name.as_str();
     match id.kind {
@@ -96,6 +98,8 @@ fn policy_change(name: &str, record: Option<&PolicyRecord>) -> ReplicatedChange 
     ReplicatedChange::Policy(name.into(), definition)
 }
 
+/// Returns the rules of a stored policy. Its allow rules for KV secrets grant nothing unless they
+/// were activated when the policy was written.
 pub(super) fn rules_of(record: &PolicyRecord) -> Policy {
     let rules = Policy::new(
         record.allow.iter().map(String::as_str),
@@ -119,6 +123,7 @@ fn identity_change(identity: &str, record: Option<&AssignmentRecord>) -> Replica
 
 fn admin_change(identity: &str, record: Option<&AdminRecord>) -> ReplicatedChange {
     let admin = record.map(|record| Assignment {
+        // A named admin has no policy, so this field carries the admin's name, as `(admin:NAME)`.
         policy: policy_of_admin(&record.name).into(),
         origin: origin(record.created_at, &record.created_by),
     });

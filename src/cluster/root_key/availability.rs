@@ -2,6 +2,10 @@
 //!
 //! A running node has its root keys in memory, so the loss of their file would otherwise go
 //! unnoticed until the next restart, when it is too late.
+//!
+//! Root keys encrypt the cluster's data, and join secrets authenticate the nodes to each other. A
+//! root key may be stored wrapped (encrypted), so that an *auto-unseal service* must unwrap it at
+//! each start. Other tasks run the checks, and record their results here.
 
 use std::time::Duration;
 
@@ -16,12 +20,14 @@ const ROOT_KEY_REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// Tracks whether the root keys could be loaded again after a restart.
 pub struct RootKeyAvailability {
+    /// The newest root key in use that the last check didn't find in storage, if any.
     problem: Published<Option<Problem>>,
     /// Whether the auto-unseal services can still unwrap the root keys.
     services: Published<UnwrapStatus>,
     /// Errors of the auto-unseal services at their last test.
     service_errors: Published<Vec<String>>,
-    /// IDs of the root keys that the unseal services need in order to start.
+    /// IDs of the root keys that the auto-unseal services themselves need in order to start, apart
+    /// from this node's own root keys.
     required_by_services: Published<Vec<RootKeyId>>,
     /// Why the join secrets couldn't be read at a restart.
     join_secret_problem: Published<Option<String>>,
@@ -62,8 +68,9 @@ impl Default for RootKeyAvailability {
 }
 
 impl RootKeyAvailability {
-    /// Records the result of reading the stored root keys. `place` describes their location for log
-    /// messages.
+    /// Checks that all root keys that `state` uses are among `stored_ids`, and records the result.
+    /// If `stored_ids` is an error, all keys count as missing. `place` describes where the keys are
+    /// stored, for log messages.
     ///
     /// A missing key is logged only after two consecutive checks, because its file may be in the
     /// middle of being rewritten. The error is then repeated periodically.
@@ -227,6 +234,7 @@ impl RootKeyAvailability {
     }
 
     /// Returns an error message if the root key `key_id` is known to be missing from storage.
+    /// Only the newest missing key is tracked, so an older one yields `None`.
     pub(crate) fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
         let problem = self.problem.load();
         let is_missing = (**problem)

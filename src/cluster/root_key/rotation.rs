@@ -1,6 +1,6 @@
 //! Rotates the root key while the cluster keeps serving. Every encrypted record is re-encrypted
-//! with the new key, including pending key values stored with locks. The old key is then no longer
-//! needed.
+//! (*resealed*) with the new key. The old key is then no longer needed. Each record names its root
+//! key by the key's *epoch*, a sequence number.
 //!
 //! A rotation can be interrupted at any point. Both root keys stay in use as long as any record is
 //! encrypted with the old one, and the next attempt continues where this one stopped.
@@ -154,8 +154,9 @@ pub(crate) async fn rotate(
 ) -> Result<RootRotationResult, RotationError> {
     let key_id = seals.keyring().preferred().id();
 
-    // First add the active root key to the list of used keys. A cluster that is only seconds old
-    // may not have done so yet.
+    // The members keep a list of the root keys that the cluster has used, to detect a return to a
+    // former key. Add the active key first, because a cluster that is only seconds old may not have
+    // recorded it yet.
     raft.root_keys().record_root_keys().await;
 
     let (objection, members) = tokio::join!(
@@ -181,10 +182,12 @@ pub(crate) async fn rotate(
 
     let mut resealed = 0;
     for _ in 0..RESEAL_ROUNDS_MAX {
-        for batch in RESEAL_BATCH_FNS {
-            resealed += reseal_all(raft, seals, batch).await?;
+        for next_batch in RESEAL_BATCH_FNS {
+            resealed += reseal_all(raft, seals, next_batch).await?;
         }
 
+        // Try to end the rotation. The state machine rejects that while any record still uses an
+        // older root key.
         let (epoch, key_id) = raft
             .local()
             .with_state(|state| match state.current_root() {
@@ -247,8 +250,9 @@ fn check_members(
             .as_ref()
             .is_none_or(|keys| !keys.contains(&key_id))
     });
-    // Don't advise adding a former root key to the other members. The mistake is on the member that
-    // lists it first.
+    // `NotEverywhere` advises adding the key to the members that lack it. That is wrong for a key
+    // that an earlier rotation has replaced: the mistake is then on the member that lists it first,
+    // which `DifferentFirst` shows.
     let is_former = active != Some(key_id) && is_used(members, key_id);
     if !nodes.is_empty() && !is_former {
         return Err(RotationError::NotEverywhere { key_id, nodes });
@@ -290,10 +294,12 @@ fn start_rotation_op(
     Ok(Some(seals.next_root_key_op(state, key_id)?))
 }
 
-/// A batch of re-encryption operations, and the name at which the next batch starts.
+/// A batch of re-encryption operations, and the name or record ID at which the next batch starts.
+/// That position is `None` after the last batch.
 pub(crate) type Batch = (Vec<Op>, Option<String>);
 
-/// Builds the next batch that re-encrypts records of one kind, starting at the given name.
+/// Builds the next batch that re-encrypts records of one kind, starting at the given position. The
+/// empty string starts at the first record.
 type ResealBatchFn = fn(&State, &RecordSealer, &str) -> Result<Batch, SealError>;
 
 /// One batch function for each kind of encrypted record.
@@ -339,7 +345,11 @@ fn is_full(ops: &[Op]) -> bool {
     ops.len() >= RESEAL_BATCH || ops.iter().map(Op::size_hint).sum::<usize>() >= BATCH_BYTES_MAX
 }
 
-/// Builds a batch that re-encrypts the keys that use an older root key.
+/// Builds a batch that re-encrypts the keys that use an older root key. This covers the first
+/// version of each key, which the key's own record holds.
+///
+/// Each operation carries the digest of the old ciphertext (`expected`), so that it is rejected if
+/// the record has changed in the meantime.
 fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
     let current = state
         .current_root()
@@ -401,7 +411,8 @@ fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Ba
     Ok((ops, None))
 }
 
-/// Builds a batch that re-encrypts the removed keys that use an older root key.
+/// Builds a batch that re-encrypts the removed keys that use an older root key. A removed key has
+/// been deleted, but can still be restored. Several can share a name, so `key` is the ID of one.
 fn removed_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
     let current = state
         .current_root()
@@ -467,8 +478,10 @@ fn removed_versions_batch(
     Ok((ops, None))
 }
 
-/// Builds a batch that re-encrypts pending key values that use an older root key. These values are
-/// stored with key name locks.
+/// Builds a batch that re-encrypts the key values in claims that use an older root key.
+///
+/// A *claim* is an exclusive lock on a key name in an external keystore. It can hold the value of a
+/// key that is still to be written to that keystore.
 pub(crate) fn claims_batch(
     state: &State,
     seals: &RecordSealer,

@@ -1,5 +1,9 @@
 //! Encrypts records with the cluster's current root key, and decrypts them with any root key that
 //! this node has.
+//!
+//! To *seal* a record is to encrypt it, and to *open* it is to decrypt it. The cluster numbers its
+//! root keys in the order of their use. That number is the key's *epoch*, and each ciphertext names
+//! the epoch of its key.
 
 use std::sync::Arc;
 
@@ -42,6 +46,7 @@ pub enum SealError {
         epoch: Epoch,
     },
     /// The record refers to a root key epoch (sequence number) that the cluster doesn't know.
+    /// `None` means that no epoch could be read from the record.
     #[error(
         "a record is encrypted with epoch {0:?} of the root key, which is unknown to the cluster"
     )]
@@ -127,7 +132,8 @@ impl RecordSealer {
         })
     }
 
-    /// Replaces this sealer's root keys with the ones from `next`.
+    /// Replaces this sealer's root keys with the ones from `next`. A reload of the configuration
+    /// calls this.
     pub fn replace(&self, next: &Self) {
         self.keyring.publish(Keyring::clone(&next.keyring.load()));
         self.sealers.publish(Vec::clone(&next.sealers.load()));
@@ -201,6 +207,7 @@ impl RecordSealer {
         self.sealer(state, root)
     }
 
+    /// Returns the `Sealer` for `root` from the cache, or derives it.
     fn sealer(&self, state: &State, root: &RootKeyInfo) -> Result<Arc<Sealer>, SealError> {
         let cluster_id = state.cluster_id().ok_or(SealError::NotBootstrapped)?;
         let cache = self.sealers.load();
@@ -216,6 +223,8 @@ impl RecordSealer {
         self.derive(cluster_id, root)
     }
 
+    /// Derives the `Sealer` for `root` from this node's copy of the key, and adds it to the cache.
+    /// Fails if the key is missing, or doesn't match the check value that the cluster stores.
     fn derive(&self, cluster_id: ClusterId, root: &RootKeyInfo) -> Result<Arc<Sealer>, SealError> {
         let key_id = RootKeyId(root.key_id);
         let name = key_id.to_string();

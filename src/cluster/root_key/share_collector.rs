@@ -1,4 +1,11 @@
 //! Collects the key shares that their holders enter, and reconstructs root keys from them.
+//!
+//! A root key can be split into a *set* of shares, of which a minimum number (the *threshold*)
+//! reconstructs it. A starting node is *sealed* until it has its root keys: its startup is blocked,
+//! and clients get [`NodeSealed`].
+//!
+//! Startup can also be blocked on disk space, or on a service that unwraps the root key. The
+//! collector records those reasons too, so that the same error reports them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -8,7 +15,7 @@ use tokio::sync::watch;
 use super::unseal_progress::{NodeSealed, UnsealProgress};
 use super::unusable_share::{MissingRootKeys, UnusableShare};
 
-/// Value of `waits_for` while the node is sealed.
+/// Value of `waits_for` while node startup waits for key shares.
 const KEY_SHARES: &str = "key shares";
 
 /// The key shares that this node has received, and the root keys reconstructed from them. Clones
@@ -27,6 +34,8 @@ struct CollectorState {
 /// A configured root key that is split into shares.
 struct SplitKey {
     id: RootKeyId,
+    /// Configured description of the shares: their number, the threshold, and how to recognize
+    /// them.
     set: ShareSetMetadata,
     /// Distinct, valid shares entered so far. An unsealed node keeps them for other nodes that are
     /// still sealed.
@@ -91,8 +100,8 @@ impl KeyShareCollector {
         keys.iter().find(|key| key.id == id)?.root_key.clone()
     }
 
-    /// Waits until the root key `id` is available. Also wakes the callers of
-    /// `until_startup_is_blocked`.
+    /// Waits until the root key `id` is available. First records that node startup is blocked on
+    /// key shares, which wakes the callers of `until_startup_is_blocked`.
     pub async fn wait_for_key(&self, id: RootKeyId) -> RootKey {
         let mut availability_changes = self.0.availability_changes.subscribe();
         if let Some(key) = self.keys().iter_mut().find(|key| key.id == id) {
@@ -109,14 +118,15 @@ impl KeyShareCollector {
         }
     }
 
-    /// Records that node startup is blocked until `obstacle` is available. Clients get `obstacle`
-    /// as the reason.
+    /// Records that node startup is waiting for `obstacle`, such as "disk space". Clients get this
+    /// text as the reason.
     pub fn record_wait_for(&self, obstacle: &'static str) {
         self.0.waits_for.send_replace(Some(obstacle));
     }
 
     /// Waits until node startup is blocked, on key shares or on something else.
     pub async fn until_startup_is_blocked(&self) {
+        // Ignore the error: the channel can't close, because `self` holds the sender.
         let _ = self.0.waits_for.subscribe().wait_for(Option::is_some).await;
     }
 
@@ -132,6 +142,7 @@ impl KeyShareCollector {
 
         let mut keys = self.keys();
         let Some(split) = keys.iter_mut().find(|key| key.id == root_key) else {
+            // Release the lock, because `missing` takes it again.
             drop(keys);
             let missing_keys = MissingRootKeys(self.missing());
             return Err(UnusableShare::OtherKey(root_key, missing_keys));
@@ -169,7 +180,8 @@ impl KeyShareCollector {
         key.map_or_else(Vec::new, |key| key.shares.clone())
     }
 
-    /// Returns whether this node still holds shares for a root key that it already has.
+    /// Returns whether this node still holds shares for a root key that it already has. Such
+    /// *spent* shares are kept only for other nodes that are still sealed.
     pub fn has_spent_shares(&self) -> bool {
         let is_spent = |key: &SplitKey| key.root_key.is_some() && !key.shares.is_empty();
         self.keys().iter().any(is_spent)
@@ -221,6 +233,8 @@ impl SplitKey {
         UnsealProgress {
             root_key: self.id,
             shares: match &self.root_key {
+                // An available key counts as complete, even if its shares were dropped or never
+                // entered.
                 Some(_) => required,
                 None => self.shares.len(),
             },

@@ -51,9 +51,11 @@ impl<R: Replica> SecretStore<R> {
         continue_at: &str,
     ) -> Result<SecretList, SecretError> {
         let prefix = &*StoredName::Secret(prefix).encode();
-        // Current secrets are sorted by name. Removed secrets and versions are sorted by record ID.
-        let first_id = first_secret_id(prefix);
-        let first_id = continue_at.max(&first_id);
+        // Current secrets are sorted by name, so their listing starts at `prefix`. Removed secrets
+        // and versions are sorted by record ID, so their listings start at the first ID with that
+        // prefix. On later pages, `continue_at` is the greater value and applies instead.
+        let first_id_of_prefix = first_secret_id(prefix);
+        let first_id = continue_at.max(&first_id_of_prefix);
 
         self.with_current_state(|state| {
             Ok(match kind {
@@ -82,6 +84,7 @@ impl<R: Replica> SecretStore<R> {
                 ListingKind::Destroyed => {
                     let records = state.versions_from(first_id).map(|(name, number, _)| {
                         let entry = listed_version(state, name, number);
+                        // Only a destroyed version that can still be restored has a purge time.
                         let entry = entry.filter(|entry| entry.purge_in_hours.is_some());
                         ExaminedRecord {
                             name,
@@ -98,8 +101,9 @@ impl<R: Replica> SecretStore<R> {
 
     /// Restores a removed secret, or turns a destroyed version into a deleted one.
     ///
-    /// Unlike other changes, this also works while a takeover by another site has not been ended.
-    /// The admin can thus restore a secret before clients would get 404 for it.
+    /// After a second site has taken over the cluster, clients get a retryable error for a missing
+    /// secret, and 404 only once the takeover has been ended. Unlike other changes, a restore works
+    /// during that time, so the admin can bring a secret back before any client gets 404.
     ///
     /// # Errors
     ///
@@ -142,13 +146,15 @@ impl<R: Replica> SecretStore<R> {
         let restorable = self.find_restorable(name, target).await?;
         self.with_state(|state| self.check_complete(state))?;
 
-        // Unlike with keys, an unreachable member is no obstacle, because it serves no secrets.
+        // A purge can't be undone, so any member may object. Unlike the purge of a key, this one
+        // doesn't need all members to respond, because a member that is cut off serves no secrets.
         let objection = self.0.raft.check_objections().await;
         objection.map_err(|objection| SecretError::Conflict(objection.to_string()))?;
 
         let op = match restorable {
             Restorable::Version { key, number } => {
-                self.0.version_purge_op(name, key, number, true)?
+                let wipes = true;
+                self.0.version_purge_op(name, key, number, wipes)?
             }
             Restorable::Secret { key } => Op::PurgeKey {
                 name: name.to_owned(),
@@ -160,7 +166,7 @@ impl<R: Replica> SecretStore<R> {
         Ok(self.0.raft.until_wiped().await)
     }
 
-    /// Checks that `target` can still be restored.
+    /// Looks up `target` under the stored name `name`, and fails unless it can still be restored.
     async fn find_restorable(
         &self,
         name: &str,
@@ -172,6 +178,7 @@ impl<R: Replica> SecretStore<R> {
                     return Ok(Restorable::Secret { key: id });
                 }
                 Deleted::Version(number) => number,
+                // No removed secret has this ID, or the target is a kind that only keys have.
                 Deleted::Key(_) | Deleted::AddedVersion(..) => {
                     return Err(self.absence_error(state));
                 }
@@ -198,7 +205,8 @@ impl<R: Replica> SecretStore<R> {
     }
 }
 
-/// Builds a page from the first `records` whose names start with `prefix`.
+/// Builds a page from the first `records` whose names start with `prefix`. The page's `continue_at`
+/// is empty if it is the last one.
 fn page<'a>(prefix: &str, records: impl Iterator<Item = ExaminedRecord<'a>>) -> SecretList {
     let mut records = records
         .take_while(|record| record.name.starts_with(prefix))
@@ -215,6 +223,7 @@ fn page<'a>(prefix: &str, records: impl Iterator<Item = ExaminedRecord<'a>>) -> 
             .next()
             .map(|record| record.position)
             .unwrap_or_default(),
+        // The API handler fills in the configured mounts.
         mounts: Vec::new(),
     }
 }
@@ -237,11 +246,13 @@ fn listed_version(state: &State, name: &str, number: u32) -> Option<ListedSecret
 
 /// Describes a removed secret. Returns `None` if `name` belongs to a key.
 fn listed_removal(state: &State, name: &str, record: &RemovedKeyRecord) -> Option<ListedSecret> {
+    // The other stages are for keys that have become part of another key.
     let RemovedStage::Kept { until } = record.stage else {
         return None;
     };
 
     let id = record.key.request_id;
+    // Show the highest version. The time of the first version is in the secret's own record.
     let (version, written_at) = match state.removed_versions_of(name, id).next_back() {
         Some((number, version)) if number > FIRST_VERSION => (number, version.created_at),
         _ => (FIRST_VERSION, record.key.created_at),

@@ -1,4 +1,5 @@
-//! Stores a secret from Vault with all its versions in one log entry, or compares it with its copy.
+//! Imports a secret from Vault with all its versions in one log entry. If the cluster already has
+//! the secret, compares the two instead.
 //!
 //! An [`ImportedVersion`] is a creation time and a JSON value. A destroyed version has no value.
 
@@ -116,7 +117,9 @@ impl<R: Replica> SecretStore<R> {
             .first()
             .copied()
             .ok_or_else(|| SecretError::Limit("a secret needs a version".into()))?;
+        // A destroyed first version is stored with an empty value, because the record needs one.
         let record = secret_record(id, seal(FIRST_VERSION, (created_at, json))?, created_at);
+        // `MergeKeys`, which a snapshot merge also uses, stores a record and its versions at once.
         let op = Op::MergeKeys {
             name: name.to_owned(),
             keys: vec![MergedKey {
@@ -173,8 +176,9 @@ impl<R: Replica> SecretStore<R> {
     }
 }
 
-/// Derives the identity of an imported version from its creation time. A merge then recognizes two
-/// imports of one secret as equal.
+/// Derives the *origin* of an imported version from its creation time. The origin identifies the
+/// write that created a version, and is otherwise a request ID. Two imports of one secret thus get
+/// the same origins, and a snapshot merge recognizes them as equal.
 fn origin_of(time: Timestamp) -> [u8; 16] {
     ((i128::from(time.seconds) << 32) | i128::from(time.nanos)).to_be_bytes()
 }

@@ -4,6 +4,9 @@
 //! creates a new key, and it also writes back what it has read. An outdated response could thus
 //! destroy its key. Every call therefore waits for a read barrier, until this node has applied
 //! everything that the leader has committed. Nothing is cached.
+//!
+//! A secret is stored like a key with versions, under a *stored name* that no key can have. Its
+//! path starts with a *mount*, the prefix under which the KV API serves it.
 
 mod admin;
 mod import;
@@ -68,9 +71,9 @@ impl SecretError {
 impl From<StoreError> for SecretError {
     fn from(error: StoreError) -> Self {
         match error {
-            // The code that secrets share with keys also returns these errors if a concurrent
-            // change came first. Report a timeout, so that the client retries and assumes no
-            // absence.
+            // Secrets share code with keys, and that code returns these errors if a concurrent
+            // change came first. They don't prove that the secret is absent, so report a timeout,
+            // after which the client retries.
             StoreError::NotFound | StoreError::Exists => ClusterError::TimedOut.into(),
             error => Self::Store(error),
         }
@@ -103,7 +106,8 @@ impl From<ProposeError> for SecretError {
     }
 }
 
-/// Reads and changes secrets. It has no way to name a key. Clones share their state.
+/// Reads and changes secrets. It wraps the cluster's keystore, but its methods take only the paths
+/// of secrets, so they can't reach a key. Clones share their state.
 #[derive(Clone)]
 pub struct SecretStore<R: Replica = RaftHandle>(pub(crate) RaftKeyStore<R>);
 
@@ -140,6 +144,9 @@ impl<R: Replica> SecretStore<R> {
     }
 
     /// Checks that no other site or cluster can have changes that `state` lacks.
+    ///
+    /// Such changes can exist if a second site has taken over the cluster and the data of the first
+    /// site still awaits a merge, or if a second cluster with the same ID is running.
     fn check_complete(&self, state: &State) -> Result<(), SecretError> {
         if state.awaits_merge() {
             return Err(awaits_merge().into());
@@ -180,20 +187,21 @@ fn check_limits(number: u32, json: &str) -> Result<(), SecretError> {
 /// mount. A secret outside the configured `mounts` counts for the first segment of its path.
 pub(crate) fn secret_limit_diagnosis(state: &State, mounts: &[String]) -> Option<String> {
     let warning = secret_limit_warning(state)?;
+    // Below this size, the warning is about the versions of one secret, so no mount is named.
     if state.secret_usage().bytes < WARNING_BYTES {
         return Some(warning);
     }
 
     let mut sizes = BTreeMap::<&str, usize>::new();
     for (path, bytes) in state.secret_sizes() {
-        let has_path = |mount: &&str| {
+        let contains_secret = |mount: &&str| {
             path.strip_prefix(mount)
                 .is_some_and(|rest| rest.starts_with('/'))
         };
         let mount = mounts
             .iter()
             .map(String::as_str)
-            .find(has_path)
+            .find(contains_secret)
             .or_else(|| path.split('/').next())?;
         *sizes.entry(mount).or_default() += bytes;
     }
@@ -216,6 +224,7 @@ pub(crate) fn secret_limit_warning(state: &State) -> Option<String> {
         ));
     }
 
+    // `with_many_versions` lists only the secrets that are close to the limit of versions.
     let version_counts = usage.with_many_versions.iter().filter_map(|name| {
         state
             .latest_version(name)

@@ -65,7 +65,8 @@ impl<R: Replica> SecretStore<R> {
             let version = metadata_of(state, name, number)?;
             match version.status {
                 VersionStatus::Readable => Ok((version, Some(self.open(state, name, number)?))),
-                // Like an absence, report a deletion only if this cluster has all changes.
+                // The client treats a deleted version like an absent one. So report the deletion
+                // only if no other site or cluster can have newer changes.
                 _ => self.check_complete(state).map(|()| (version, None)),
             }
         })
@@ -116,6 +117,8 @@ impl<R: Replica> SecretStore<R> {
         number: u32,
     ) -> Result<SecretString, SecretError> {
         let invalid = || failed("the stored version of a secret is not valid");
+        // The secret's own record holds only the first version, so that is what `latest` returns.
+        // Each later version has a record of its own.
         let sealed = match number {
             FIRST_VERSION => state.key(name).and_then(|key| Some(&key.latest()?.sealed)),
             _ => state.version(name, number).map(|version| &version.sealed),
@@ -168,7 +171,8 @@ pub(super) fn stage_of(
         .ok_or_else(|| unmerged_version(number))
 }
 
-/// Returns the retryable error for a gap in the versions of a secret. Only a merge leaves gaps.
+/// Returns the retryable error for a gap in the versions of a secret. Only an unfinished snapshot
+/// merge leaves gaps, because it adds the highest version first.
 fn unmerged_version(number: u32) -> SecretError {
     let reason = format!(
         "version {number} of the secret awaits a merge; if 'kes cluster snapshot merge' was \

@@ -54,8 +54,10 @@ impl<R: Replica> SecretStore<R> {
             return Ok(version);
         }
 
-        // Serialize the writers after a lost race, because n writers would otherwise need n²
-        // proposals.
+        // Another write came first. Let this node's writers of the secret take turns. Only one of
+        // them can win each round, so n writers would otherwise need n² proposals. If waiting for
+        // the lock times out, the deadline has passed and the loop doesn't run. The locks are
+        // called `rotations` because key rotations use them too.
         let deadline = Instant::now() + CONTENTION_TIMEOUT;
         let _guard = timeout_at(deadline, self.0.rotations.lock_text(name)).await;
         while Instant::now() < deadline {
@@ -74,11 +76,14 @@ impl<R: Replica> SecretStore<R> {
         name: &str,
         write: &SecretWrite<'_>,
     ) -> Result<Option<VersionMetadata>, SecretError> {
-        // Each attempt needs its own ID, because the state remembers rejections.
+        // Each attempt needs its own request ID, because the state machine remembers a rejected ID
+        // and would reject it again.
         let id = request_id()?;
         let (op, version) = self.with_state(|state| self.write_op(state, id, name, write))?;
         check_local_memory(&self.0.raft)?;
 
+        // Remember which secret gets the version, for the check below. `None` if the write creates
+        // the secret.
         let secret_id = match op {
             Op::AddVersion { key, .. } => Some(key),
             _ => None,
@@ -86,6 +91,7 @@ impl<R: Replica> SecretStore<R> {
 
         match self.0.raft.propose(id, op).await {
             Ok(_) => return Ok(Some(version)),
+            // Another change of the secret came first, or the root key was rotated.
             Err(ProposeError::Rejected(
                 Rejection::Exists
                 | Rejection::Changed
@@ -95,9 +101,11 @@ impl<R: Replica> SecretStore<R> {
             Err(error) => return Err(error.into()),
         }
 
-        // A proposal is sent again if its response is lost, so an earlier copy may have succeeded.
-        // The secret's versions would show that. If the secret has been purged since, the outcome
-        // is unknown, and another attempt could bring the secret back.
+        // A proposal is sent again if its response is lost, so the rejection may be for a
+        // repetition of a proposal that has succeeded. While the secret exists, the state machine
+        // recognizes a repetition by the request ID in the version. If the secret has been purged
+        // since, the outcome is unknown. Report a timeout then, because another attempt could bring
+        // the secret back.
         self.with_state(|state| match secret_id {
             Some(key) if !state.has_key(name, key) => Err(ClusterError::TimedOut.into()),
             _ => Ok(None),
@@ -114,6 +122,7 @@ impl<R: Replica> SecretStore<R> {
     ) -> Result<(Op, VersionMetadata), SecretError> {
         self.check_complete(state)?;
         let highest = state.latest_version(name).unwrap_or(0);
+        // `cas` (check-and-set) is the highest version that the client expects, or 0 for no secret.
         if write.cas.is_some_and(|cas| cas != i64::from(highest)) {
             return Err(SecretError::CasMismatch);
         }
@@ -190,7 +199,8 @@ impl<R: Replica> SecretStore<R> {
         }))?;
         for outcome in self.0.raft.propose_batch_with_ids(proposals).await? {
             match outcome {
-                // The secret was removed in the meantime, so the versions were absent then.
+                // The secret was removed in the meantime. Its versions are thus absent, which is no
+                // error.
                 Outcome::Rejected(Rejection::NotFound | Rejection::Changed) => {
                     return Ok(Vec::new());
                 }

@@ -16,8 +16,8 @@ use keswick_keystore::bucket::{Bucket, ListedObject, ObjectEncryption, ObjectRea
 use keswick_wire::diagnosis::SnapshotState;
 use tokio::runtime::Handle;
 
-/// The states that a marker can record. If a snapshot has several markers, the first of them
-/// applies.
+/// The states that a marker can record. If a snapshot has several markers, the one that comes first
+/// in this list applies.
 const MARKED_STATES: [SnapshotState; 3] = [
     SnapshotState::LostKeys,
     SnapshotState::Unverified,
@@ -30,6 +30,7 @@ pub fn snapshot_marker(name: &str, state: SnapshotState) -> String {
 }
 
 /// Lists the objects whose names start with `prefix`, each with the state that its markers record.
+/// The markers themselves are not listed, and an object without one is `NotReadBack`.
 ///
 /// # Errors
 ///
@@ -58,8 +59,9 @@ pub async fn list_snapshots(
     Ok(with_state.collect())
 }
 
-/// Passes the content of the object `name` to `consume`. Returns its result, and how the store has
-/// encrypted the object. Blocks, while other threads run `runtime`.
+/// Passes the content of the object `name` to `consume`. Returns the result of `consume`, and how
+/// the object store has encrypted the object. Blocks the calling thread, so other threads must
+/// drive `runtime`.
 ///
 /// # Errors
 ///
@@ -88,11 +90,14 @@ pub fn read_object<T>(
     }
 }
 
+/// Adapts an [`ObjectReader`] to [`Read`].
 struct BlockingReader<'a> {
     reader: ObjectReader<'a>,
     runtime: &'a Handle,
+    /// The part of the object that was downloaded last. It is empty at the end of the object.
     part: Cursor<Vec<u8>>,
-    /// Error of the last request that has failed.
+    /// Error of the last request that has failed. It is kept here, because `consume` could mistake
+    /// it for a corrupted snapshot.
     failure: Option<RemoteError>,
 }
 

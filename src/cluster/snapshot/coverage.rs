@@ -1,5 +1,9 @@
-//! Counts the cluster's keys that are in this node's latest scheduled or downloaded snapshot file,
-//! and notices changes of access that the scheduled file lacks.
+//! Tracks which of the cluster's keys have a backup.
+//!
+//! A node knows two snapshot files: the latest that its schedule has written, and the latest that a
+//! client has downloaded. It keeps a *fingerprint* (a hash) of each key in those files, and counts
+//! the cluster's keys that match one. It also notices if the policies and identities (the *access
+//! rights*) differ from those in the scheduled file.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -42,7 +46,8 @@ impl SavedKeys {
         }
     }
 
-    /// Combines the keys of all `parts` of a file. Each part has all policies and identities.
+    /// Combines the `parts` of a file that was read in several passes. Each part has some of the
+    /// keys, but all policies and identities, so any part's `access` will do.
     pub(crate) fn union(parts: impl Iterator<Item = Self>) -> Self {
         let mut merged = Self::default();
         for part in parts {
@@ -60,6 +65,8 @@ impl SavedKeys {
     }
 
     fn has_keys_of(&self, state: &State) -> bool {
+        // Skip the keys that no snapshot would contain: during a migration into the cluster, its
+        // keys are only a copy of the external keystore.
         fingerprints(&state.for_snapshot()).all(|key| self.contains(key))
     }
 
@@ -68,6 +75,7 @@ impl SavedKeys {
     }
 
     /// Returns whether the file has every key of `state`, and exactly its policies and identities.
+    /// Returns `false` if the comparison task fails.
     pub(crate) async fn covers(self: Arc<Self>, state: State) -> bool {
         let compare = move || self.has_access_of(&state) && self.has_keys_of(&state);
         task::spawn_blocking(compare).await.unwrap_or(false)
@@ -162,7 +170,8 @@ impl BackupCoverage {
             return false;
         }
 
-        // Read the keys, because the last count may be older than the file.
+        // A lower count proves nothing, because it may be older than the file. So compare the keys
+        // themselves. If that task fails, assume that a key is unsaved.
         let saved = self.scheduled.load_full();
         let state = state.clone();
         let search = move || !saved.has_keys_of(&state);
@@ -212,6 +221,7 @@ impl BackupCoverage {
             return count;
         }
 
+        // A key that is in both files counts only as verified.
         for key in fingerprints(state) {
             if scheduled.contains(key) {
                 count.verified += 1;

@@ -1,4 +1,8 @@
 //! Decrypts a snapshot file and validates it completely, before a restore changes anything.
+//!
+//! The decrypted content is an *image*: the serialized state of a cluster. A restore turns that
+//! state into a sequence of operations, which this module also builds. The validation applies the
+//! same operations to a scratch state.
 
 use std::io::{self, Read};
 use std::iter::Peekable;
@@ -95,7 +99,8 @@ fn sealer_of(header: &SnapshotHeader, seals: &RecordSealer) -> Result<Sealer, Op
     Ok(Sealer::new(key, header.cluster_id, header.epoch))
 }
 
-/// Restore ID for the dry run that validates a snapshot.
+/// Restore ID for the dry run that validates a snapshot. Any value will do, because no other
+/// restore uses the scratch state.
 const DRY_RUN_RESTORE_ID: RestoreId = 0;
 
 /// A decrypted snapshot file that has passed all checks and can be restored.
@@ -198,11 +203,14 @@ fn dry_run_restore(snapshot: &State) -> Result<(), Rejection> {
         dry_run.apply(batch)?;
     }
 
+    // After each name, check its restored keys and drop them from the scratch state, so that the
+    // dry run never holds a second copy of all keys.
     for ops_of_name in key_operations(snapshot, DRY_RUN_RESTORE_ID) {
         batches_of(ops_of_name.into_iter()).try_for_each(|batch| dry_run.apply(batch))?;
         dry_run.release_keys()?;
     }
 
+    // The scratch state no longer has the keys, so the expected digest omits them too.
     let digest = dry_run.finish_keys()?;
     dry_run.apply(last_operations(snapshot, DRY_RUN_RESTORE_ID, digest))
 }
@@ -248,6 +256,9 @@ fn key_operations(snapshot: &State, restore_id: RestoreId) -> impl Iterator<Item
 
 /// Returns the operations that set the cluster clock, and end the restore if its result has the
 /// content digest `digest`.
+///
+/// The cluster clock counts the hours that the cluster has been running. It is restored only if the
+/// snapshot has key versions, key settings or removed keys, whose deadlines refer to it.
 fn last_operations(snapshot: &State, restore_id: RestoreId, digest: Digest32) -> Vec<Op> {
     let hours = snapshot.needs_versions().then(|| Op::LoadHours {
         restore_id,
@@ -356,9 +367,11 @@ fn image_error(error: ImageError) -> OpenSnapshotError {
         return OpenSnapshotError::Image(error);
     };
 
-    let is_seal = |inner: &(dyn std::error::Error + 'static)| inner.is::<SnapshotFormatError>();
+    // The decrypting reader implements `Read`, so it reports its own errors inside an `io::Error`.
+    let is_decryption_error =
+        |inner: &(dyn std::error::Error + 'static)| inner.is::<SnapshotFormatError>();
     match error.get_ref() {
-        Some(inner) if is_seal(inner) => {
+        Some(inner) if is_decryption_error(inner) => {
             OpenSnapshotError::Sealed(SnapshotFormatError::NotAuthentic)
         }
         _ => OpenSnapshotError::Io(error),

@@ -3,6 +3,11 @@
 //!
 //! While the data is being written, the cluster responds with 503. An interrupted restore must be
 //! started over, which discards the partial data.
+//!
+//! A cluster also counts as empty if it has only an unused *clients key*. A new cluster creates
+//! that key by itself, to derive the credentials of AWS KMS clients. The restore replaces it.
+//!
+//! A *merge* uses the same upload, but adds missing keys to a cluster that is in use.
 
 mod aws_secret_records;
 pub(crate) mod differences;
@@ -139,6 +144,7 @@ pub struct RestoreCoordinator {
     seals: Arc<RecordSealer>,
     runtime: Handle,
     upload: Arc<UploadSlot>,
+    /// A single permit, held while a restore, a merge or a comparison is running.
     permit: Arc<Semaphore>,
 }
 
@@ -164,6 +170,8 @@ impl RestoreCoordinator {
         self.begin_upload().await
     }
 
+    /// Creates the temporary file for an upload, and starts the task that discards the upload when
+    /// it is idle. Replaces any upload in progress.
     async fn begin_upload(&self) -> Result<RestoreId, RestoreError> {
         if self.permit.available_permits() == 0 {
             return Err(RestoreError::Busy);
@@ -175,13 +183,13 @@ impl RestoreCoordinator {
             .run_blocking(move || Ok(raft.local().scratch_file()?))
             .await?;
 
-        if self
+        let has_replaced_upload = self
             .upload
             .lock()
             .await
             .replace(Upload::new(id, file, self.raft.local().disk_budget()))
-            .is_some()
-        {
+            .is_some();
+        if has_replaced_upload {
             tracing::info!("snapshot upload superseded by a newer one");
         }
 
@@ -228,6 +236,8 @@ impl RestoreCoordinator {
         let upload = self.take_upload(id).await?;
         let backup = self.open(upload).await?;
 
+        // Check again, because the cluster may have changed during the upload. An unused clients
+        // key is allowed only if the snapshot has a key of the same name to replace it.
         let clients_key = self.check_empty().await?;
         if clients_key
             .as_ref()
@@ -255,14 +265,15 @@ impl RestoreCoordinator {
         if let Some(key) = clients_key
             && let Some(begin) = backup.operations(id).next()
         {
-            // Ignore the outcomes: the first batch repeats `begin`, and fails if the cluster is not
-            // empty.
+            // Ignore the outcomes: the first batch below starts with the same operation `begin`,
+            // and reports the rejection if the cluster is not empty.
             self.propose_with_retries(key.replacement(begin)?).await?;
         }
 
         for batch in backup.batches(id) {
             let outcomes = self.propose_with_retries(new_proposals(batch)?).await?;
             Outcome::first_rejection(&outcomes).map_err(|rejection| match rejection {
+                // The state no longer has this restore's ID, so another restore has begun.
                 Rejection::NotRestoring => RestoreError::Replaced,
                 Rejection::NotEmpty => RestoreError::NotEmpty(self.raft.local().state().counts()),
                 other => ProposeError::Rejected(other).into(),
@@ -316,8 +327,8 @@ impl RestoreCoordinator {
         })
     }
 
-    /// Checks that no member reports that it lacks a root key of the snapshot. Older releases
-    /// report no keys.
+    /// Checks that no member reports that it lacks a root key of the snapshot. A member passes if
+    /// it doesn't respond, or if its list of keys is empty, as it is with older releases.
     async fn check_root_keys(&self, backup: &State) -> Result<(), RestoreError> {
         let members = self.raft.root_keys().root_keys_of_members().await;
         for key_id in backup.roots().iter().map(|root| RootKeyId(root.key_id)) {
@@ -393,6 +404,7 @@ impl RestoreCoordinator {
     }
 }
 
+/// Returns whether a proposal that has failed with `error` is worth retrying.
 fn is_transient(error: &ClusterError) -> bool {
     !matches!(
         error,

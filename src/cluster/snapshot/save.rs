@@ -61,9 +61,11 @@ pub struct SnapshotTruncated;
 pub struct SnapshotStream {
     messages: mpsc::Receiver<SnapshotMessage>,
     has_ended: bool,
-    /// Receives the Unix time at which the last chunk was read.
+    /// Shared value that the stream sets to the current Unix time when its last chunk has been
+    /// read.
     completed_at: Published<Option<i64>>,
-    /// Receives the keys of the file when the last chunk is read.
+    /// Tracks which keys have a backup. The stream reports the keys of the file to it when the last
+    /// chunk has been read.
     coverage: BackupCoverage,
 }
 
@@ -142,6 +144,8 @@ impl SnapshotSaver {
     pub async fn begin(&self) -> Result<SnapshotStream, SaveSnapshotError> {
         let permit = self.acquire_permit()?;
         self.raft.reads().read_barrier().await?;
+        // Only a snapshot that a quorum has confirmed counts as a backup, so only this stream is
+        // connected to `last_download` and `coverage`.
         Ok(SnapshotStream {
             completed_at: self.last_download.clone(),
             coverage: self.coverage.clone(),
@@ -191,6 +195,7 @@ impl SnapshotSaver {
             .map_err(|_| SaveSnapshotError::Busy)
     }
 
+    /// Starts a snapshot file of `state`. The writer holds `permit` until the file is written.
     fn begin_from_state(
         &self,
         state: State,
@@ -274,6 +279,7 @@ fn stream(
     SnapshotStream {
         messages,
         has_ended: false,
+        // Nothing reads these two values. `SnapshotSaver::begin` replaces them with shared ones.
         completed_at: Published::new(None),
         coverage: BackupCoverage::default(),
     }

@@ -1,9 +1,10 @@
 //! Decides when this node writes a scheduled snapshot file (`cluster.snapshots`).
 //!
-//! A file is due when no responding member has one that is younger than the interval. It is written
-//! by the member whose own latest file is the oldest, so members with separate directories take
-//! turns. A member that fails steps back for a while. Nothing is replicated: after a restart, the
-//! names of the files are all that a node needs.
+//! A *regular* file is due when no responding member has one that is younger than the interval.
+//! Members *announce* the time of their latest file to each other. The member whose own latest file
+//! is the oldest writes the next one, so members with separate directories take turns. A member
+//! that fails to write leaves its turn to the others for a while. Nothing is replicated: after a
+//! restart, the names of the files are all that a node needs.
 //!
 //! Between two regular files, the member with the newest one saves new keys and changes of access
 //! in an *early* file. Early files count neither for the interval nor for `keep`, and members don't
@@ -91,8 +92,8 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     overview: Published<Option<ScheduledSnapshots>>,
     coverage: BackupCoverage,
     offered: OfferedSnapshots,
-    /// Unix time in the name of this node's last file, and the time of its state on the
-    /// [`BootClock`].
+    /// Unix time in the name of this node's last file, and the time on the [`BootClock`] at which
+    /// the state for that file was requested.
     last_written: Option<(i64, Duration)>,
     /// Path and size of the file whose keys `coverage` has, or `None` if it has none.
     covered_file: Option<(String, u64)>,
@@ -102,10 +103,12 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     root_key: Option<RootKeyId>,
     /// Whether `covered_file` needs another root key than `root_key`.
     is_covered_file_outdated: bool,
-    /// Set if the object store may need this cluster to deliver `covered_file`.
+    /// Set if the object store may encrypt `covered_file` with a key of this very cluster. The file
+    /// would then be unreadable once the cluster is lost.
     bucket_encryption: Option<BucketEncryption>,
     /// Unix time and result of the last listing, or `None` if the files have changed since.
     listing: Option<(i64, Vec<SnapshotFile>)>,
+    /// What this node announces to the other members.
     status: SnapshotStatus,
     /// Whether the node could not get the latest state at its last attempt.
     is_cut_off: bool,
@@ -176,11 +179,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.offered.clone()
     }
 
-    /// Follows `schedule`, which a reload may change. Never returns.
+    /// Writes files according to `schedule`, which a reload may change. Never returns.
     pub async fn run(mut self, schedule: Published<Option<SnapshotSchedule>>) {
         let mut current = schedule.load_full();
         loop {
             let former = std::mem::replace(&mut current, schedule.load_full());
+            // A reload may have changed the destination, so drop what is known about its files.
             if !Arc::ptr_eq(&former, &current) {
                 self.listing = None;
                 self.predecessor = None;
@@ -197,8 +201,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             self.check(current, cluster).await;
             self.search_predecessor(current).await;
 
-            // Add jitter. Two members that begin a file at the same time may both give way to the
-            // other, and without jitter they could do so again and again.
+            // Add jitter. If two members begin a file at the same time, each may see the other's
+            // announcement and skip its own file. Without jitter they could do so again and again.
             let pause = (current.interval / 10)
                 .min(pause::check_interval_max())
                 .mul_f64(0.5 + fastrand::f64() / 2.0);
@@ -206,8 +210,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
     }
 
-    /// Waits until `end`, or until a restore has replaced `cluster`. The restored cluster has other
-    /// files.
+    /// Waits until `end`, or until a restore has changed the cluster's ID from `cluster` to another
+    /// one. The restored cluster has other files, so the cached listing and search result are then
+    /// dropped.
     async fn pause_until(&mut self, end: Instant, cluster: ClusterId) {
         while self.node.cluster_id() == Some(cluster) {
             match end.saturating_duration_since(Instant::now()) {
@@ -269,8 +274,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             .set_destination(snapshots.storage.to_string());
 
         self.free_space(&snapshots).await;
+        // List the files, announce this node's status, and get the status of the other members.
         let others = self.refresh(schedule, &snapshots).await;
-        // After a change of the correction, the ages of the files must be computed again.
+        // The ages of the files were computed with the former clock correction. If it changes,
+        // leave the decision to the next check.
         let has_correction_changed = self.update_clock_correction(&others);
         if has_correction_changed || self.is_backing_off(schedule) {
             return;
@@ -283,6 +290,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             return;
         }
 
+        // Read the clock first, so that the state has every change that was acknowledged before
+        // `as_of`.
         let as_of = BootClock.elapsed();
         let state = self.node.confirmed_state().await;
         self.is_cut_off = state.is_none();
@@ -294,6 +303,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         if self.is_unused {
             return;
         }
+        // Stop if the node is cut off, or if a restore has replaced the cluster in the meantime.
         let Some(state) = state.filter(|state| state.cluster_id() == Some(cluster)) else {
             return;
         };
@@ -313,6 +323,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             return;
         }
 
+        // List the files again, and announce that this node has finished writing.
         self.listing = None;
         self.refresh(schedule, &snapshots).await;
     }
@@ -335,6 +346,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let seals = Arc::clone(&self.seals);
         let state = self.node.local_state();
         let now = self.node.now() + self.clock_correction;
+        // Request space for the database only: 0 is the size of the new file.
         let has_space = self
             .run_file_operation(FILE_OPERATION_TIMEOUT, move || {
                 Ok(snapshots.make_space(0, &mut snapshots.list()?, &state, &seals, now))
@@ -362,6 +374,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 snapshots.add(kind, &state, &seals, now)
             })
             .await;
+        // `Some` means that the file was written. It holds the error, if any, from removing the
+        // oldest files afterwards.
         if let Some(cleanup_failure) = result {
             self.cleanup_failure = cleanup_failure;
             self.write_duration = started_at.elapsed();
@@ -398,8 +412,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.node.announce(Some(self.status));
     }
 
-    /// Runs `work`, which uses the directory or bucket, on its own thread. Returns `None` after a
-    /// recorded failure, which includes that the work takes longer than `limit`.
+    /// Runs `work`, which uses the directory or bucket, on its own thread. If `work` fails or takes
+    /// longer than `limit`, records the failure and returns `None`.
     async fn run_file_operation<T: Send + 'static>(
         &mut self,
         limit: Duration,

@@ -1,8 +1,9 @@
 //! Compares a node's data from before a takeover (the *old data*) with the cluster.
 //!
-//! In a takeover, a second site continues the cluster without the first one. A merge can add the
-//! keys that the cluster then lacks. For all other differences, either side may have the newer
-//! change, so they are only reported, and the operator decides.
+//! In a takeover, a second site continues the cluster without the first one. The old data of a node
+//! of the first site is a snapshot file, the *former snapshot*. Merging that file can add the keys
+//! that the cluster lacks. For all other differences, either side may have the newer change, so
+//! they are only reported, and the operator decides.
 
 mod wording;
 
@@ -79,7 +80,8 @@ enum KeyVersionStatus {
     Erased,
 }
 
-/// Compares the snapshot `file` with the state of the `cluster`. Blocks.
+/// Compares the snapshot `file` with the state of the `cluster`. Blocks. If the file can't be read
+/// or compared, the result has only its path and the error.
 pub fn compare_former_snapshot(
     file: &Path,
     cluster: &State,
@@ -124,6 +126,9 @@ fn compare_file(
             .filter(|name| StoredName::decode(name).is_secret())
             .count();
 
+        // `OtherAwsSecrets` only means that the cluster keeps its own credentials for AWS KMS
+        // clients. That needs no action, so conflicts are reported only if there is another reason
+        // too.
         let has_key_conflicts = report
             .reasons
             .iter()
@@ -224,6 +229,8 @@ fn current_key_differences(name: &str, old: &State, cluster: &State) -> Vec<KeyD
             .collect();
     }
 
+    // The old data has no current key of this name. That is a difference only if it had removed or
+    // purged this very key. Otherwise the key is simply newer than the old data.
     let id = cluster_key.record.request_id;
     let was_removed = old.has_deleted(id)
         || old_keys
@@ -247,7 +254,8 @@ fn common_versions(old: &WholeKey, cluster: &WholeKey) -> Vec<u32> {
         .filter(|number| cluster.version(*number).is_some())
         .chain([FIRST_VERSION])
         .collect();
-    // The report lists the properties of a key in alphabetical order, including its versions.
+    // Sort the numbers as text (10 before 2), because the report lists all properties of a key in
+    // alphabetical order.
     numbers.sort_by_cached_key(u32::to_string);
     numbers.dedup();
     numbers

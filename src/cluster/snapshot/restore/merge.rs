@@ -2,6 +2,10 @@
 //! snapshot may come from a former member, for example.
 //!
 //! [`super::merge_plan`] decides what changes. An interrupted merge can be repeated.
+//!
+//! A merge works in rounds, because some changes depend on earlier ones. Each round plans and
+//! commits the changes that are possible now. KV secrets are merged like keys, and "key" means both
+//! here.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +33,9 @@ const MERGE_ROUNDS: usize = 4;
 /// removed keys can share a name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MergeReport {
-    /// Names of keys that were fully or partly missing from the cluster. A partly missing key
-    /// lacked a version, or an older key that had become part of it.
+    /// Names of keys in use that were fully or partly missing from the cluster. A partly missing
+    /// key lacked a version, or an *added key*: an older key of the same name whose ciphertexts it
+    /// also decrypts.
     pub missing: BTreeSet<String>,
     /// Names of removed keys that were fully or partly missing from the cluster.
     pub removed: BTreeSet<String>,
@@ -45,8 +50,8 @@ pub struct MergeReport {
     /// Whether the snapshot uses keys or versions that the cluster had lost, as opposed to deleted.
     /// False if the cluster has forgotten too many deletions to tell.
     pub has_lost_keys: bool,
-    /// Whether the snapshot may hold the only copy of a key or of its settings. `None` except after
-    /// a dry run.
+    /// Whether the snapshot may hold the only copy of a key or of its settings. Only a dry run
+    /// ([`RestoreCoordinator::compare`]) determines this. It is `None` after a merge.
     pub may_be_needed: Option<bool>,
 }
 
@@ -101,10 +106,10 @@ impl RestoreCoordinator {
 
         let cluster = self.raft.local().state();
         let seals = Arc::clone(&self.seals);
-        let loss =
+        let find_loss =
             move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?);
         Ok(MergeReport {
-            may_be_needed: Some(self.run_blocking(loss).await?.is_some()),
+            may_be_needed: Some(self.run_blocking(find_loss).await?.is_some()),
             ..report
         })
     }
@@ -144,14 +149,14 @@ impl RestoreCoordinator {
             self.raft.members().until_applied_by_all().await;
 
             let mut unfinished = Vec::new();
-            for names in names.chunks(RESEAL_BATCH) {
+            for chunk in names.chunks(RESEAL_BATCH) {
                 // Write one audit record per name, in the round that first changes it. Do so even
                 // if the step fails, because some of its changes may have been committed.
-                let unchanged_so_far = names
+                let unchanged_so_far = chunk
                     .iter()
                     .filter(|name| !report.has_changed(name))
                     .collect::<Vec<_>>();
-                let step_result = self.merge_step(&snapshot, names, &mut report).await;
+                let step_result = self.merge_step(&snapshot, chunk, &mut report).await;
 
                 let first_changes = unchanged_so_far
                     .into_iter()
@@ -202,7 +207,8 @@ impl RestoreCoordinator {
         })
     }
 
-    /// Plans and commits the next changes for `names`. Returns the names that needed changes.
+    /// Plans and commits the next changes for `names`, and adds the results to `report`. Returns
+    /// the names that needed changes, which must be planned again in the next round.
     async fn merge_step(
         &self,
         snapshot: &State,
@@ -213,7 +219,7 @@ impl RestoreCoordinator {
         let cluster = self.raft.local().state();
         let seals = Arc::clone(&self.seals);
         let names_to_plan = names.to_vec();
-        let plans = self.run_blocking(move || {
+        let planning = self.run_blocking(move || {
             let plans: Result<Vec<Plan>, SealError> = names_to_plan
                 .iter()
                 .map(|name| plan(&snapshot, &cluster, &seals, name))
@@ -223,7 +229,7 @@ impl RestoreCoordinator {
 
         let mut steps = Vec::new();
         let mut unfinished = Vec::new();
-        for (name, plan) in names.iter().zip(plans.await?) {
+        for (name, plan) in names.iter().zip(planning.await?) {
             report.add_omissions(name, &plan);
             if !plan.steps.is_empty() {
                 unfinished.push(name.clone());
@@ -309,6 +315,8 @@ pub(super) fn compare(
         report.has_lost_keys |= plan.has_unknown_material;
     }
 
+    // The cluster remembers only recent deletions. If it has forgotten some, a key that it doesn't
+    // know may have been deleted on purpose, and so doesn't count as lost.
     report.has_lost_keys &= cluster.remembers_deletions_since(snapshot);
     Ok(report)
 }

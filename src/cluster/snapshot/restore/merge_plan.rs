@@ -41,8 +41,9 @@ use crate::root_key::seals::{RecordSealer, SealError};
 #[derive(Default, Debug)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
-    /// Whether a source in use, or one of its versions, stays removed or purged. A name
-    /// that the cluster has used again is a conflict instead.
+    /// Whether the cluster has removed or purged a source that the snapshot uses, or one of its
+    /// versions. The merge doesn't undo that. If the cluster has used the name again, that is a
+    /// conflict instead.
     pub(super) is_deleted: bool,
     pub(crate) conflicts: BTreeSet<MergeConflict>,
     /// Whether a key in use has material that the cluster neither has nor remembers to have
@@ -51,8 +52,9 @@ pub(crate) struct Plan {
     /// Whether a key that is removed, in the snapshot or in the cluster, has material that only the
     /// snapshot knows.
     pub(crate) has_unknown_removed_material: bool,
-    /// Whether a key in use has attributes only in the snapshot, or an added key that the cluster
-    /// has but has not added.
+    /// Whether the snapshot has settings for a key in use that the cluster lacks. These are
+    /// attributes, or the link between an added key and its owner if the cluster has that key only
+    /// as a removed one.
     pub(crate) has_unknown_settings: bool,
 }
 
@@ -87,7 +89,7 @@ impl Plan {
         });
     }
 
-    /// Reports that `conflict` keeps material out of the cluster.
+    /// Reports that `conflict` prevents a key or a version from being merged.
     fn leave_out_material(&mut self, conflict: MergeConflict, usage: Usage) {
         self.note_unknown_material(usage);
         self.report(conflict);
@@ -112,6 +114,9 @@ pub(crate) fn plan(
     seals: &RecordSealer,
     name: &str,
 ) -> Result<Plan, SealError> {
+    // Each change to the credentials of AWS KMS clients is stored as a key. Skip such a key if it
+    // doesn't continue the cluster's own changes, because it would invalidate the credentials that
+    // the clients have.
     if is_record_of_other_history(snapshot, cluster, seals, name)? {
         return Ok(Plan {
             conflicts: [MergeConflict::OtherAwsSecrets].into(),
@@ -126,6 +131,7 @@ pub(crate) fn plan(
         StoredName::Secret(_) => secrets::plan(&sides)?,
     };
 
+    // Leave out the steps that need a higher feature level than the cluster has.
     let is_supported = |step: &Step| step.op.level() <= cluster.level();
     if !plan.steps.iter().all(is_supported) {
         plan.steps.retain(is_supported);

@@ -41,12 +41,14 @@ pub(super) struct Upload {
     id: RestoreId,
     file: File,
     budget: DiskBudget,
+    /// Number of bytes received so far, which is also the offset of the next chunk.
     bytes: u64,
     last_chunk_at: Instant,
 }
 
 impl Upload {
-    /// Starts an upload into `file`, which must be empty, on a disk with `budget`.
+    /// Starts an upload into `file`, which must be empty. `budget` decides how much of the disk
+    /// must stay free.
     pub(super) fn new(id: RestoreId, file: File, budget: DiskBudget) -> Self {
         Self {
             id,
@@ -103,6 +105,7 @@ impl Upload {
         Ok(())
     }
 
+    /// Accepts a chunk that the client has sent again, if it equals the data stored at `offset`.
     fn check_repeated_chunk(&self, offset: u64, chunk: &[u8]) -> Result<(), UploadError> {
         let mut stored_chunk = vec![0; chunk.len()];
         self.file.read_exact_at(&mut stored_chunk, offset)?;
@@ -120,6 +123,7 @@ impl Upload {
     /// Fails if the file cannot be rewound.
     pub(super) fn into_reader(mut self) -> io::Result<impl Read> {
         self.file.rewind()?;
+        // A failed write may have left data after the last accepted chunk.
         Ok(self.file.take(self.bytes))
     }
 }

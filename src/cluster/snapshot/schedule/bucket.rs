@@ -1,4 +1,7 @@
-//! Stores scheduled snapshots in a bucket, with the markers of [`crate::snapshot::bucket`].
+//! Stores scheduled snapshots in a bucket.
+//!
+//! An empty *marker* object next to each snapshot records its state, for example that it was read
+//! back and verified. See [`crate::snapshot::bucket`].
 
 use std::fmt;
 use std::io::{self, Write};
@@ -21,7 +24,8 @@ use crate::snapshot::save::write_snapshot;
 /// A bucket with a blocking interface.
 pub(super) struct SnapshotBucket {
     pub(super) bucket: Arc<dyn Bucket>,
-    /// Runtime of the connections. The calling thread signs the requests and encrypts the snapshot.
+    /// Runtime that drives the bucket's connections. Signing the requests and encrypting the
+    /// snapshot happen on the calling thread instead.
     pub(super) runtime: Handle,
 }
 
@@ -35,6 +39,7 @@ impl SnapshotBucket {
         self.run(self.bucket.put(&marker, Vec::new().into()))
     }
 
+    /// Writes a snapshot of `state` to the object `name`, and aborts the upload after an error.
     fn upload(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
         let mut output = BlockingWriter {
             bucket: self,
@@ -71,12 +76,13 @@ impl SnapshotStorage for SnapshotBucket {
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
         self.upload(name, state, seals)?;
 
+        // Read the object back, and mark it as verified only if it matches `state`.
         let content = self
             .open(name, state, Selection::All, seals)
             .map_err(StorageError::from);
         let verified = content.and_then(|(content, _)| check_read_back(content, state));
-        // Ignore the error of the removal: an object without a marker doesn't count, and expires
-        // like other files.
+        // Delete an object that has failed the check. Ignore the error of that deletion: an object
+        // without a marker doesn't count as a backup, and a later cleanup removes it.
         verified.inspect_err(|_| drop(self.run(self.bucket.delete(name))))?;
 
         Ok(self.mark(name, SnapshotState::Verified)?)

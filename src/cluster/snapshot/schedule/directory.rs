@@ -36,6 +36,7 @@ pub(super) struct SnapshotDirectory {
 }
 
 impl SnapshotDirectory {
+    /// Writes a snapshot of `state` to the file `name`, syncs it, and checks it by reading it back.
     fn write_verified(
         &self,
         name: &str,
@@ -51,10 +52,12 @@ impl SnapshotDirectory {
         check_read_back(self.open(name, state, Selection::All, seals)?.0, state)
     }
 
+    /// Creates the file `name`, replacing a leftover one.
     fn create(&self, name: &str) -> io::Result<SpaceCheckingFile> {
         image_volume::check_mounted(&self.path)?;
 
-        // Ignore the error: the file exists only if the node has crashed while it wrote the file.
+        // Ignore the error: usually there is no such file. One is left over only if an earlier
+        // attempt was interrupted, for example by a crash.
         let _ = self.remove(name);
         let file = system::create_new(&self.path.join(name), 0o600)?;
         Ok(SpaceCheckingFile {
@@ -65,7 +68,8 @@ impl SnapshotDirectory {
         })
     }
 
-    /// Returns the budget of the data directory, or `None` if the files are on another disk.
+    /// Returns the disk budget of the data directory, which says how much space must stay free for
+    /// the database. Returns `None` if the snapshot files are on another disk.
     fn budget(&self) -> io::Result<Option<DiskBudget>> {
         let device = |path: &PathBuf| fs::metadata(path).map(|metadata| system::device(&metadata));
         let is_on_data_disk = device(&self.path)? == device(&self.data)?;
@@ -98,6 +102,8 @@ impl SnapshotStorage for SnapshotDirectory {
             if name.starts_with(prefix)
                 && let Ok(metadata) = entry.metadata()
             {
+                // A file gets its final name only after it was read back, so a name without a
+                // suffix means that it is verified.
                 let state = [SnapshotState::LostKeys, SnapshotState::Unverified]
                     .into_iter()
                     .find(|state| name.ends_with(state.name()));
@@ -131,6 +137,7 @@ impl SnapshotStorage for SnapshotDirectory {
         let input = BufReader::new(File::open(self.path.join(name))?);
         Ok((
             read_selection(input, similar, selection, seals),
+            // No object store encrypts a local file, so reading it doesn't depend on this cluster.
             ObjectEncryption::Independent,
         ))
     }

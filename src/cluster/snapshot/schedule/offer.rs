@@ -83,8 +83,8 @@ struct Comparison {
 }
 
 impl NewestFile {
-    /// Describes `file`. If this node has written it, `as_of` is the time of its state on the
-    /// [`BootClock`].
+    /// Describes `file`, whose keys and access rights are `content`. If this node has written the
+    /// file, `as_of` is the time on the [`BootClock`] at which it was complete.
     pub(super) fn new(
         file: SnapshotFile,
         content: Arc<SavedKeys>,
@@ -101,7 +101,9 @@ impl NewestFile {
         }
     }
 
-    /// Returns the time since the file was last complete, or `None` if that is unknown.
+    /// Compares the file with the `confirmed` state, and remembers the result. Returns the time
+    /// since the file was last complete, which is zero if it still is, or `None` if that is
+    /// unknown.
     async fn lag(&self, confirmed: ConfirmedState) -> Option<Duration> {
         let last_comparison = lock(&self.completeness).last_comparison;
         let is_complete = match last_comparison {
@@ -138,11 +140,12 @@ enum Availability {
 #[derive(Clone)]
 pub struct OfferedSnapshots {
     availability: Published<Availability>,
-    /// Set if a job needs a file that is newer than this Unix time, because no member could confirm
-    /// the job's own newest file.
+    /// Unix time after which a backup job needs a new file, if any. A job requests one if no member
+    /// could confirm that the job's own newest file is complete.
     requested_after: Published<Option<i64>>,
     reads: Arc<Semaphore>,
-    /// The file of the last chunk. A slow job can finish it even if the scheduler removes it.
+    /// The file from which the last chunk was read. It stays open, so that a slow job can finish
+    /// copying it even if the scheduler removes it.
     open: Arc<Mutex<Option<OpenFile>>>,
 }
 
@@ -158,7 +161,7 @@ impl Default for OfferedSnapshots {
 }
 
 impl OfferedSnapshots {
-    /// Replaces the offered files.
+    /// Replaces the offered files. Files that were never read back and verified are left out.
     pub(super) fn publish(&self, mut offer: Offer) {
         offer
             .files
@@ -185,6 +188,7 @@ impl OfferedSnapshots {
         });
     }
 
+    /// Publishes `availability`, and also closes the open file if its job has stopped reading it.
     fn set(&self, availability: Availability) {
         self.availability.publish(availability);
         lock(&self.open).take_if(|open| open.used_at.elapsed() > OPEN_FILE_IDLE_MAX);
@@ -195,6 +199,8 @@ impl OfferedSnapshots {
         **self.requested_after.load()
     }
 
+    /// Lists the offered files for a backup job. With a `confirmed` state, the listing also gives
+    /// the lag of the newest file, rounded up to seconds, if that lag is known.
     async fn listing(&self, confirmed: Option<ConfirmedState>) -> MemberSnapshots {
         let mut listing = MemberSnapshots::default();
         let availability = self.availability.load_full();
@@ -226,7 +232,8 @@ impl OfferedSnapshots {
         listing
     }
 
-    /// Reads the chunk at `offset` of the file `name`. Blocks.
+    /// Reads the chunk at `offset` of the file `name`. An empty chunk marks the end of the file.
+    /// Blocks.
     fn read_chunk(&self, name: String, offset: u64) -> io::Result<Bytes> {
         // Continue with the open file, unless the job starts again from the beginning.
         let open_file = lock(&self.open).take_if(|open| offset > 0 && open.name == name);
@@ -246,6 +253,7 @@ impl OfferedSnapshots {
         Ok(chunk)
     }
 
+    /// Opens the file `name` if it is one of the offered files. Any other name is `NotFound`.
     fn open_listed(&self, name: &str) -> io::Result<Source> {
         let Availability::Listed(offer) = &*self.availability.load_full() else {
             return Err(io::ErrorKind::NotFound.into());
@@ -290,6 +298,8 @@ impl SnapshotFileSource for OfferedSnapshots {
 
     fn read(&self, name: String, offset: u64) -> BoxFuture<'_, Result<Bytes, SnapshotReadError>> {
         let snapshots = self.clone();
+        // The thread holds the permit, so a read that hangs still counts towards `READS_MAX` after
+        // its timeout. `None` means that the thread has delivered no result.
         let reading = async move {
             let permit = Arc::clone(&snapshots.reads).acquire_owned().await.ok()?;
             let mut work = DetachedWork::start("snapshots", move || {

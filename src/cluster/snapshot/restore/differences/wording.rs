@@ -1,4 +1,5 @@
-//! Describes the differences between a node's old data and the cluster for the operator.
+//! Describes for the operator how the cluster differs from a node's *old data*: the data that the
+//! node had before another site took over the cluster.
 
 use keswick_base::stored_name::StoredName;
 
@@ -76,7 +77,8 @@ fn describe_sides<T>(sides: &Sides<T>, describe_value: impl Fn(&T) -> String) ->
     format!("{old:.VALUE_CHARS_MAX$} in the old data, {cluster:.VALUE_CHARS_MAX$} in the cluster")
 }
 
-/// Returns the words for a `property` of the key or the secret that `key` names.
+/// Returns the start of the line about `property`. `key` is the description of the key or the
+/// secret, such as `key NAME`.
 fn property_subject(key: &str, property: &KeyProperty) -> String {
     match property {
         KeyProperty::IsDisabled(_) => key.to_owned(),

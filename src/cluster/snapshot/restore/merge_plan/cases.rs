@@ -3,6 +3,9 @@
 //! A *source* is a key or secret in the snapshot, and its *counterpart* is the one in the cluster
 //! that it is compared with. *Material* is the confidential bytes of a version. An *added key* is a
 //! removed key that decrypts as part of another key, its *owner*.
+//!
+//! A name has at most one *current* key, and may also have removed keys. A key is *in use* if it is
+//! current, or added to the current key. An [`Entry`] is any of these keys, on either side.
 
 use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_state_machine::{ADDED_KEYS_MAX, RequestId};
@@ -31,7 +34,7 @@ pub(super) enum Case<'a> {
     RemovedInCluster(&'a Entry),
     /// The source is current, but the cluster has removed it, and has used its name again.
     Replaced(&'a Entry),
-    /// The cluster has other material in the place of the source.
+    /// The cluster's key with the source's ID or name has other material.
     Conflicting,
     /// The cluster has deleted the source for good, and has used its name again.
     PurgedAndReplaced,
@@ -73,6 +76,8 @@ pub(super) fn cases<'a>(
 
     let mut cases = Vec::new();
     for source in sides.snapshot.without_owner() {
+        // A key that the cluster remembers as deleted, and doesn't keep as a removed key, is
+        // purged.
         let is_purged =
             cluster.state.has_deleted(source.id()) && cluster.find(source.id()).is_none();
         let case = match find(sides, source)? {
@@ -109,9 +114,10 @@ pub(super) fn counterpart_of_key<'a>(
         None
     };
 
-    // Usually try the current key first. A key that was migrated out of the cluster and back has a
-    // new ID, and its former ID may belong to a removed copy. An added key is never such a copy, so
-    // if the ID belongs to one, that is the only candidate.
+    // Try the current key before the key with the same ID. A key that was migrated out of the
+    // cluster and back is current under a new ID, while its former ID may belong to a removed copy.
+    // An added key is never such a copy, so if the source's ID belongs to an added key, that key is
+    // the only candidate.
     let is_added_key = by_id.is_some_and(|entry| entry.owner().is_some());
     let candidates = if is_added_key {
         [by_id, None]
@@ -156,6 +162,7 @@ pub(super) fn added_cases<'a>(
             None if cluster.state.has_deleted(source.id()) => AddedCase::Purged,
             None if added_count >= ADDED_KEYS_MAX => AddedCase::NoCapacity,
             None => {
+                // The merge will add one more key to this owner.
                 added_count += 1;
                 AddedCase::Missing
             }

@@ -1,4 +1,8 @@
 //! The reasons why a merge leaves something out, each with its remedy.
+//!
+//! A merge adds the keys of a snapshot file to a running cluster. An *added key* is a removed key
+//! that has been made part of another key of the same name, which then also decrypts its
+//! ciphertexts.
 
 use keswick_state_machine::level::KEY_MERGES_LEVEL;
 
@@ -68,8 +72,8 @@ pub enum MergeConflict {
          key"
     )]
     TooManyAttributes,
-    /// The key records a replacement of AWS secrets that doesn't follow from the replacements of
-    /// the cluster.
+    /// The snapshot's key records a replacement of the credentials of AWS KMS clients, and that
+    /// replacement doesn't continue the cluster's own sequence of replacements.
     #[error(
         "records of 'kes identity aws --replace' were left out, because the cluster has other AWS \
          secrets than the snapshot; the secrets of the cluster stay valid, and no action is needed"

@@ -1,4 +1,6 @@
-//! Copies records of the snapshot for the cluster, which has its own root key and its own clock.
+//! Copies records of the snapshot for a merge into the cluster. Each copy is re-encrypted with the
+//! cluster's root key. Its deadlines are converted to the *cluster clock*, which counts the hours
+//! that a cluster has been running, and so differs from the clock in the snapshot.
 //!
 //! A *source* is a key or secret in the snapshot. An *added key* is a removed key that decrypts as
 //! part of another key, its *owner*.
@@ -16,8 +18,9 @@ use crate::keys::versions::{erased_first_version, open_version, seal_version};
 use crate::root_key::seals::SealError;
 
 impl Sides<'_> {
-    /// Copies `source` with only its first version, and the version that encrypts or the highest
-    /// version of a secret. The next plan adds the other versions and the attributes.
+    /// Copies `source` with at most two versions: the first one and the active one. The active
+    /// version is the one that encrypts, or the highest version of a secret. Once the copy is
+    /// stored, the next round of the merge adds the other versions and the attributes.
     pub(super) fn copy(&self, source: &Entry) -> Result<MergedKey, SealError> {
         let mut key = source.key.clone();
         let needed = [FIRST_VERSION, key.active_version()];
@@ -75,7 +78,9 @@ impl Sides<'_> {
         source: &Entry,
         owner: RequestId,
     ) -> Result<MergedKey, SealError> {
-        // An existing key keeps its HMAC key, because object stores derive credentials from it.
+        // An added key can supply the HMAC key of its owner (`gives_hmac`). Keep that only if the
+        // merge also creates the owner. An owner that the cluster already has must keep its HMAC
+        // key, because object stores derive credentials from it.
         let is_owner_new = self.cluster.find(owner).is_none();
 
         let mut copy = self.copy(source)?;
@@ -92,6 +97,7 @@ impl Sides<'_> {
     ) -> Result<VersionRecord, SealError> {
         let mut copy = version.clone();
         copy.stage = self.to_cluster_stage(version.stage);
+        // An erased version has no ciphertext.
         if !version.sealed.is_empty() {
             copy.sealed = self.reseal(number, &version.sealed)?;
         }
@@ -144,6 +150,7 @@ impl Sides<'_> {
             to: source.id(),
             gives_hmac: false,
         };
+        // An added key is stored as a removed key, so it needs a time of removal.
         let removal = Some((lowest.created_at, stage));
         Ok(Some(Entry { key, removal }))
     }

@@ -3,6 +3,9 @@
 //! A *source* is a key or secret in the snapshot, and its *counterpart* is the one in the cluster
 //! that it is compared with. *Material* is the confidential bytes of a version. An *added key* is a
 //! removed key that decrypts as part of another key, its *owner*.
+//!
+//! A key is *in use* if it is the current key of its name, or added to that key. The merge plans
+//! again after it has committed a plan, so the *next plan* can finish what this one leaves out.
 
 use std::collections::BTreeSet;
 
@@ -37,6 +40,7 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// Adds the steps and conflicts for `source` to the plan, according to its `case`.
     fn merge(&mut self, source: &Entry, case: Case<'_>) -> Result<(), SealError> {
         let usage = self.sides.snapshot.usage(source);
         match case {
@@ -64,6 +68,7 @@ impl Planner<'_> {
     /// Creates `source` together with its added keys.
     fn create(&mut self, source: &Entry, usage: Usage) -> Result<(), SealError> {
         let sides = self.sides;
+        // Only report conflicts here. The next plan copies the attributes.
         self.check_attributes(source, source.id(), usage);
 
         let added = sides.snapshot.added_to(source.id()).collect::<Vec<_>>();
@@ -87,6 +92,8 @@ impl Planner<'_> {
         let usage = sides.cluster.usage(counterpart);
 
         let diverged = diverged_versions(sides, source, counterpart)?;
+        // Diverged versions have the same number but different material. As an added key, those of
+        // a signing key can verify but not sign, which the operator must know.
         let is_signing_key = source.key.record.signing_type().is_some();
         if !diverged.is_empty() && is_signing_key && usage == Usage::InUse {
             self.plan.report(MergeConflict::OtherSigningVersion);
@@ -124,6 +131,8 @@ impl Planner<'_> {
                 AddedCase::Attached(counterpart) => {
                     self.merge_attributes_and_versions(source, counterpart, usage)?;
                 }
+                // The counterpart is not part of `owner`, so it counts as removed even if `owner`
+                // is in use.
                 AddedCase::Detached(counterpart) => {
                     self.merge_attributes_and_versions(source, counterpart, Usage::Removed)?;
                     self.report_detached(usage);
@@ -136,6 +145,7 @@ impl Planner<'_> {
                 }
                 AddedCase::Purged => self.plan.is_deleted |= usage == Usage::InUse,
                 AddedCase::Missing => {
+                    // Only report conflicts here. The next plan copies the attributes.
                     self.check_attributes(source, source.id(), usage);
                     missing.push(self.sides.copy_as_added(source, owner)?);
                 }
@@ -148,7 +158,8 @@ impl Planner<'_> {
         Ok(missing)
     }
 
-    /// Asks the operator to add a key to its owner, if the owner is in use.
+    /// Reports that the cluster has a key, but not as part of the owner that it has in the
+    /// snapshot. The conflict asks the operator to add it. Does nothing unless the owner is in use.
     fn report_detached(&mut self, owner_usage: Usage) {
         if owner_usage == Usage::InUse {
             self.plan.has_unknown_settings = true;
@@ -189,14 +200,17 @@ impl Planner<'_> {
         let is_plain =
             *settings == KeySettings::default() && is_first_enabled && !record.is_imported();
 
-        // The cluster rejects `CreateKey` during a takeover by another site. The key's ID serves as
-        // the request ID, so it is also rejected if an earlier request with that ID was.
+        // The cluster rejects `CreateKey` after another site has taken over, until that takeover is
+        // ended. `CreateKey` also uses the key's ID as its request ID, and the cluster rejects a
+        // request ID again if it has rejected it before.
         let cluster = self.sides.cluster.state;
         let is_blocked = cluster.awaits_merge() || cluster.has_rejected(record.request_id);
         (is_plain && !is_blocked).then(|| record.clone())
     }
 
-    /// Copies the attributes if `counterpart` never had any, and the versions that it lacks.
+    /// Copies the attributes if `counterpart` never had any, and the versions that it lacks. Also
+    /// activates a version that only decrypts in the cluster but encrypts in the snapshot, and
+    /// notes in the plan if the cluster has removed a version of `source`.
     fn merge_attributes_and_versions(
         &mut self,
         source: &Entry,
@@ -238,6 +252,7 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Adds the step that gives `counterpart` the snapshot's version `number`.
     fn add_version(
         &mut self,
         counterpart: &Entry,
@@ -280,6 +295,8 @@ impl Planner<'_> {
     /// the version `number`. It only appends to the current key, and a takeover blocks it.
     fn accepts_add_version(&self, counterpart: &Entry, number: u32) -> bool {
         let cluster = self.sides.cluster.state;
+        // `next` is the lowest number that `AddVersion` accepts. From `REMOVED_KEY_RULES_LEVEL` on,
+        // it must also exceed the version numbers of the added keys.
         let highest = counterpart.key.versions.last();
         let next = if cluster.level() >= REMOVED_KEY_RULES_LEVEL {
             cluster.next_version(self.sides.name).unwrap_or_default()
@@ -289,8 +306,12 @@ impl Planner<'_> {
         counterpart.is_current() && number >= next && !cluster.awaits_merge()
     }
 
-    /// Reports the attributes of `source` that the cluster's `key` can't get. Returns the others,
-    /// or `None` if the source has none or the cluster has no space for them.
+    /// Returns the attributes of `source` that the cluster's `key` can get, which excludes aliases
+    /// that are taken. Returns `None` if the source has no attributes, or the cluster has no space
+    /// for them.
+    ///
+    /// Adds a conflict to the plan for what is left out. If the key is in use, also notes in the
+    /// plan that the snapshot has settings that the cluster lacks.
     fn check_attributes(
         &mut self,
         source: &Entry,

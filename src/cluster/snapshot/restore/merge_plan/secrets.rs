@@ -3,8 +3,12 @@
 //! A *source* is a secret in the snapshot, and its *counterpart* is the secret in the cluster that
 //! it is compared with.
 //!
-//! A secret has no attributes and no added keys. Clients read its versions by their numbers, so two
-//! values under one number are a conflict, and nothing of that secret is merged.
+//! A path has at most one *current* secret, and may also have removed ones. Secrets are stored like
+//! keys, so the operations and fields here are named after keys.
+//!
+//! Unlike a key, a secret has no attributes, and can't include another secret. Clients read its
+//! versions by their numbers, so two values under one number are a conflict, and nothing of that
+//! secret is merged.
 
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::secret_value::SecretValue;
@@ -48,7 +52,8 @@ pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
     Ok(plan)
 }
 
-/// Gives `counterpart` the versions that only `source` has. Its deleted versions stay deleted.
+/// Gives `counterpart` the versions that only `source` has. Versions that `counterpart` has deleted
+/// stay deleted, which is noted in `plan.is_deleted`.
 fn merge_into_counterpart(
     sides: &Sides<'_>,
     source: &Entry,

@@ -1,4 +1,4 @@
-//! What the snapshot and the cluster have under one name.
+//! What the two sides of a merge, the snapshot and the cluster, have under one name.
 //!
 //! A name has at most one *current* key, and any number of removed ones. An *added key* is a
 //! removed key that decrypts as part of another key, its *owner*. A *source* is an entry of the
@@ -63,7 +63,8 @@ impl Entry {
         stage.added_to()
     }
 
-    /// Returns the ID of the key through which clients reach this one.
+    /// Returns the ID of the key through which clients reach this one: that of its owner if it is
+    /// an added key, and otherwise its own.
     pub(super) fn owner_or_id(&self) -> RequestId {
         self.owner().unwrap_or(self.id())
     }
@@ -166,6 +167,8 @@ impl<'a> Sides<'a> {
         source: &Entry,
         counterpart: &Entry,
     ) -> Result<[SecretBytes; 2], SealError> {
+        // A key's own record holds only the first version, so that is what `latest` returns. A
+        // record without any version gets the same error as a malformed ciphertext.
         let (source, counterpart) = source
             .key
             .record
