@@ -20,7 +20,8 @@ const SERVER_LINE: &str = "export KES_SERVER=";
 /// Variable with the key that MinIO uses unless a bucket names another one.
 pub const DEFAULT_KEY: &str = "MINIO_KMS_KES_KEY_NAME";
 
-/// Command after which the user may append lines.
+/// Last of the generated commands. It is followed by the line for MinIO's default key, if any, and
+/// by the lines that the user appends.
 pub(crate) const LAST_GENERATED_LINE: &str = "unset kes_directory";
 
 /// Variables that name the private key and the certificate of MinIO.
@@ -84,8 +85,10 @@ impl VariableSet {
         self.names()[2]
     }
 
-    /// Returns the variables that would conflict with this set, if a shell had them.
+    /// Returns the variables that would conflict with this set, if a shell had them. An environment
+    /// file unsets them.
     fn conflicting_names(self) -> Vec<&'static str> {
+        // `kes` prefers these variables to `KES_SERVER` and `KES_API_KEY`.
         let aliases = ["MINIO_KES_SERVER", "MINIO_KES_API_KEY"];
         match self {
             Self::Kes => [&aliases[..], &KEY_FILE, &CERT_FILE].concat(),
@@ -114,9 +117,10 @@ pub enum Value<'a> {
 /// directory can move.
 #[derive(Clone, Copy)]
 pub struct EnvironmentFile<'a> {
-    /// Text of the first line. It is an argument of `:`, because zsh has no comments at its prompt.
+    /// Text of the first line, which describes the file. It is an argument of the no-op command `:`
+    /// instead of a comment, because zsh accepts no comments at its prompt.
     pub purpose: &'a str,
-    /// Absolute path of the directory, for shells that don't name the file that they read.
+    /// Absolute path of the file's directory. The script uses it if it can't find its own location.
     pub directory: &'a str,
     /// The variables that the client reads.
     pub sets: &'a [VariableSet],
@@ -241,6 +245,7 @@ unset {conflicts}
         let is_generated_variable =
             |name: &str| variables.contains(&name) || conflicts.contains(&name);
 
+        // The second text is part of the first line, which states the file's purpose.
         if line.contains("kes_directory") || line.contains("Load them with: . ./env") {
             return true;
         }

@@ -1,5 +1,8 @@
 //! Reads the variables of an existing `env`, `service.env` or `admin.env`, which its user may have
 //! edited.
+//!
+//! These files give a client its servers and credentials. They are parsed line by line, and never
+//! run.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -50,7 +53,7 @@ impl<'a> Assignment<'a> {
         };
         let end = terminators
             .iter()
-            .filter_map(|end| self.rest.find(end))
+            .filter_map(|terminator| self.rest.find(terminator))
             .min();
 
         let value = &self.rest[..end.unwrap_or(self.rest.len())];
@@ -110,6 +113,7 @@ impl WrittenEnvironment {
     pub fn split(&self) -> (Self, Self) {
         let text = self.0.expose();
         let (generated, rest) = text.split_once(LAST_GENERATED_LINE).unwrap_or((text, ""));
+        // Skip the remainder of the last generated line.
         let appended = rest.split_once('\n').unwrap_or_default().1;
 
         let to_environment = |part: &str| Self(SecretString::new(part.to_owned()));
@@ -131,6 +135,8 @@ impl WrittenEnvironment {
         self.value_for_minio_or_kes(VariableSet::trusted_certificates)
     }
 
+    /// Returns the value of MinIO's variable, or else that of `kes`. `variable` selects the name
+    /// from each set.
     fn value_for_minio_or_kes(&self, variable: fn(VariableSet) -> &'static str) -> Option<&str> {
         [VariableSet::Minio, VariableSet::Kes]
             .into_iter()

@@ -29,6 +29,7 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
         }
     }
 
+    // A report lists a limited number of clients, and only counts the rest.
     let overflow_notes = observations
         .nodes
         .iter()
@@ -90,13 +91,16 @@ fn merge(node_problems: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
     Some(finding.on(node_problems.iter().map(|(node, _)| *node)))
 }
 
+/// Rates a problem by its `latest` occurrence, and by the `count` of its occurrences on all nodes.
 fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
     match latest.kind {
         _ if latest.is_resolved => Note,
         // A problem with a key version stays a warning even if it doesn't recur. An object store
-        // needs its oldest versions only when it starts.
+        // needs its oldest versions only when it starts, so the problem may return at its next
+        // start.
         _ if latest.version.is_some() => Warning,
-        // NooBaa stops all its work after one such failure.
+        // A failed request for a KV secret also stays a warning, because NooBaa, an object store,
+        // stops all its work after one such failure.
         Kind::UnservedRequest if is_kv_failure(&latest.message) => Warning,
         _ if latest.age > CURRENT_SECONDS => Note,
         Kind::RemovedKey => Critical,

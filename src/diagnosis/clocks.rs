@@ -10,6 +10,7 @@ use crate::observations::Observations;
 /// Difference between two clocks from which members may reject each other's certificates.
 const DISCONNECTING_SECONDS: u64 = 24 * 60 * 60;
 
+/// Name of the local machine in messages.
 const CALLER: &str = "the machine that runs this command";
 
 /// Action if the nodes' clocks differ from the local one. Nothing shows which is right.
@@ -32,8 +33,9 @@ const CERTIFICATE_CODES: [&str; 8] = [
     "expired_certificate",
 ];
 
-/// Compares three or more clocks with their median, and that median with the local clock. Compares
-/// fewer clocks with the local one.
+/// Compares the nodes' clocks with their median, and that median with the local clock. With fewer
+/// than three nodes, no majority shows which clock is right, so each is compared with the local
+/// one.
 pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     let clocks = sorted_clocks(observations);
     let (reference, reference_name, action) = match clocks.len() {
@@ -54,7 +56,9 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
         Some(Finding::new(severity, "clock", message, action).on([name]))
     });
 
-    // This is never critical: if only the local clock is wrong, the cluster is not affected.
+    // Compare the median with the local clock. With fewer than three nodes, the reference is the
+    // local clock itself, so this finds nothing. The finding is never critical: if only the local
+    // clock is wrong, the cluster is not affected.
     let cluster_finding = describe_offset(reference, observations.now).map(|offset| {
         let message = format!("the clocks of most nodes are {offset} that of {CALLER}");
         let severity = if is_far_off(reference, observations.now) {

@@ -1,4 +1,7 @@
 //! Findings that follow from comparing the reports of several servers.
+//!
+//! Each rule returns `None` or an empty list if it finds no problem. A member's *facts* are the
+//! part of its report that only a cluster node has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,6 +61,7 @@ fn different_clusters(observations: &Observations<'_>) -> Option<Finding> {
         .iter()
         .map(|survey| &survey.server)
         .filter_map(|server| Some((&*server.name, &*server.cluster.as_ref()?.cluster_id)))
+        // An empty ID means that the server doesn't know it.
         .filter(|(_, id)| !id.is_empty());
     let ids = describe_difference(ids)?;
 
@@ -135,6 +139,7 @@ fn lagging_members(observations: &Observations<'_>) -> Vec<Finding> {
         .members()
         .flat_map(|(_, facts)| &facts.lags)
         .filter(|(name, lag)| {
+            // Skip a member that has not reported, because `reachability` covers it.
             **lag > LAG_ENTRIES_MAX && observations.nodes.contains_key(name.as_str())
         });
 
@@ -147,6 +152,8 @@ fn lagging_members(observations: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
+/// Reports that members may decrypt without a quorum, but that no key is marked as essential. MinIO
+/// can then not start while the quorum is lost.
 fn no_essential_key(observations: &Observations<'_>) -> Option<Finding> {
     let is_missing = observations
         .members()
@@ -162,6 +169,7 @@ fn no_essential_key(observations: &Observations<'_>) -> Option<Finding> {
     is_missing.then(|| Finding::new(Note, "no_essential_key", message.to_owned(), action))
 }
 
+/// Reports the object stores whose default key can be removed.
 fn unprotected_default_keys(observations: &Observations<'_>) -> Option<Finding> {
     let stores = observations.unprotected_object_stores.join(", ");
     let message = format!("object stores whose default key is not protected: {stores}");
@@ -191,6 +199,7 @@ fn slow_links(observations: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
+/// Reports recent changes of the leader, as seen by the member that has seen the most.
 fn leader_changes(observations: &Observations<'_>) -> Option<Finding> {
     let former_leaders = observations
         .members()
@@ -312,6 +321,8 @@ fn releases(observations: &Observations<'_>) -> Option<Finding> {
     Some(Finding::new(Note, "releases_differ", message, action))
 }
 
+/// Reports that a member supports a higher feature level than the cluster uses. The level decides
+/// which features are enabled, and `kes cluster upgrade` raises it once all members support it.
 fn feature_level(observations: &Observations<'_>) -> Option<Finding> {
     let level = observations
         .members()

@@ -1,4 +1,7 @@
 //! Findings that follow from the report of one server.
+//!
+//! Each rule returns `None` if it finds no problem. Many rules build their message first, and test
+//! their condition in the last expression.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::disk_budget::warning_bytes;
@@ -11,6 +14,7 @@ use crate::finding::Severity::{Critical, Note, Warning};
 use crate::observations::Observations;
 use crate::readiness::{CHECK_DISK, has_hung_disk};
 
+/// One day in seconds.
 pub(crate) const DAY: i64 = 24 * 60 * 60;
 
 /// Number of crashes within 15 minutes that make a crash loop, as in the alert `KesCrashLooping`.
@@ -100,6 +104,7 @@ fn lost_directory(report: &NodeReport) -> Option<Finding> {
     ))
 }
 
+/// Reports that the node would not start again, because of its root key or else its configuration.
 fn cannot_restart(report: &NodeReport) -> Option<Finding> {
     let (problem, action) = match report
         .cluster
@@ -143,6 +148,7 @@ fn other_cluster_id(report: &NodeReport) -> Option<Finding> {
 
 fn missing_cluster_id(report: &NodeReport) -> Option<Finding> {
     let id = &report.cluster.as_ref()?.cluster_id;
+    // An empty ID means that the node doesn't know its cluster's ID.
     let is_missing = !id.is_empty() && report.config.cluster_id.is_none();
 
     let message = format!(
@@ -155,6 +161,8 @@ fn missing_cluster_id(report: &NodeReport) -> Option<Finding> {
         .then(|| Finding::new(Note, "cluster_id_missing", message, action))
 }
 
+/// Reports failing unseal services, which are the external services that decrypt the root key at a
+/// start. If the node could not restart at all, `cannot_restart` reports that instead.
 fn unseal_services(report: &NodeReport) -> Option<Finding> {
     let facts = report
         .cluster
@@ -170,6 +178,7 @@ fn unseal_services(report: &NodeReport) -> Option<Finding> {
         .then(|| Finding::new(Warning, "unseal_service", message, action))
 }
 
+/// Reports configured unseal services that have not wrapped the root key, and so can't decrypt it.
 fn unable_unseal_services(report: &NodeReport) -> Option<Finding> {
     let message = report.config.secrets.as_ref()?.unable_services.as_ref()?;
     Some(Finding::new(
@@ -180,6 +189,7 @@ fn unable_unseal_services(report: &NodeReport) -> Option<Finding> {
     ))
 }
 
+/// Reports unseal services that have wrapped the root key, but that the node's configuration lacks.
 fn unconfigured_unseal_services(report: &NodeReport) -> Option<Finding> {
     let message = report
         .config
@@ -198,6 +208,7 @@ fn unconfigured_unseal_services(report: &NodeReport) -> Option<Finding> {
     ))
 }
 
+/// Reports a root key that is in more than one line of the node's root key file.
 fn repeated_root_key(report: &NodeReport) -> Option<Finding> {
     let message = report.config.secrets.as_ref()?.repetition.as_ref()?;
     let action = "keep one line, and reload; 'kes server --check' says what opens each line";
@@ -242,6 +253,7 @@ fn keystore(report: &NodeReport) -> Option<Finding> {
     Some(Finding::new(Critical, "keystore", message, action))
 }
 
+/// Reports the failed checks of an edge server's central servers, from which it gets its keys.
 fn central_servers(report: &NodeReport) -> Option<Finding> {
     let message = report.endpoint_problems.join("; ");
     let action = "check these nodes, the firewall, and the list of addresses; see \
@@ -358,6 +370,7 @@ fn disk_space(report: &NodeReport) -> Option<Finding> {
 }
 
 fn slow_disk(report: &NodeReport) -> Option<Finding> {
+    // `readiness` reports a disk that hangs.
     if has_hung_disk(report) {
         return None;
     }
@@ -397,6 +410,7 @@ fn open_files(report: &NodeReport) -> Option<Finding> {
     Some(Finding::new(Warning, "open_files", message, action))
 }
 
+/// Reports a server that has sent only basic facts. Such a report has no `time`.
 fn partial_report(report: &NodeReport) -> Option<Finding> {
     let message = "reports only its readiness: it runs an older release, or has just started";
     let action = "read its log for problems with its clock, disk or clients";

@@ -1,4 +1,7 @@
 //! Merges the responses of several servers, each of which may reach only a part of the cluster.
+//!
+//! Each response is a *survey*: the server's own report, and the reports that it has collected from
+//! the other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +25,8 @@ pub struct Observations<'a> {
     pub(crate) surveys: Vec<&'a Survey>,
     /// The addresses of the other servers, each with its failure.
     pub(crate) failures: Vec<(&'a str, &'a SurveyFailure)>,
-    /// The most complete report of each node, by name. A single server is named by its address.
+    /// The most complete report of each node, by name. A server that is not part of a cluster has
+    /// no name, and is listed under its address.
     pub nodes: BTreeMap<&'a str, &'a NodeReport>,
     /// Unix time on the machine that runs the diagnosis.
     pub(crate) now: i64,
@@ -55,6 +59,9 @@ impl<'a> Observations<'a> {
         merged
     }
 
+    /// Adds the `survey` of the server at `address`. A server's own report always replaces an
+    /// earlier one. A report that it has collected replaces only a partial one, which has just
+    /// basic facts.
     fn add(&mut self, address: &'a str, survey: &'a Survey) {
         self.surveys.push(survey);
         let name = match survey.server.name.as_str() {
@@ -73,7 +80,8 @@ impl<'a> Observations<'a> {
         }
     }
 
-    /// Returns whether all queried servers are ready nodes of a cluster that stores its keys.
+    /// Returns whether all queried servers are ready nodes of a cluster that stores its keys
+    /// itself, not in an external keystore.
     pub fn is_ready_cluster_with_keys(&self) -> bool {
         let mut servers = self.surveys.iter().map(|survey| &survey.server);
         self.failures.is_empty()

@@ -2,6 +2,9 @@
 //!
 //! The command queries each given server for a *survey*: the server's own report, and the result of
 //! its call to each other member. A member is *silent* if it has reported to no server.
+//!
+//! In a cluster with two sites, a *takeover* lets the second site continue without the members of
+//! the first one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +42,8 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-/// Returns the surveys of the servers that were neither removed nor replaced by a takeover.
+/// Returns the surveys of the servers that were neither removed nor left behind by a takeover.
+/// Those servers have outdated lists of members.
 fn current_surveys<'a>(observations: &Observations<'a>) -> impl Iterator<Item = &'a Survey> {
     observations
         .surveys
@@ -94,7 +98,8 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
 /// the addresses probably belong to those members. They then get no findings of their own, and are
 /// appended to the messages of the `members` findings instead.
 fn failed_servers(observations: &Observations<'_>, members: &mut [Finding]) -> Vec<Finding> {
-    // A node with another data directory does respond at the member's address.
+    // A node with another data directory runs at the member's address, so it can't explain an
+    // unreachable client address. Don't count that member as silent.
     let mut silent_names = observations.silent_members();
     for member in surveyed_members(observations) {
         if member.absence_cause() == AbsenceCause::OtherDataDirectory {
@@ -137,6 +142,7 @@ fn failed_servers(observations: &Observations<'_>, members: &mut [Finding]) -> V
 }
 
 fn failed_server(failure: &SurveyFailure, observations: &Observations<'_>) -> Finding {
+    // A failure is critical only if no server at all has provided a survey.
     let severity = Severity::critical_if(observations.surveys.is_empty());
 
     match failure {
@@ -171,6 +177,7 @@ fn failed_server(failure: &SurveyFailure, observations: &Observations<'_>) -> Fi
                 .members()
                 .any(|(_, facts)| !facts.site.is_empty())
             {
+                // Only a cluster with sites can have had a takeover.
                 "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
                  it; otherwise see 'KesDown' in repair/alerts.md"
             } else if error.cause == AbsenceCause::Lookup {
@@ -224,6 +231,8 @@ fn unreachable_member(
 
     // The member may have reported to another server, or directly to this command.
     let report = observations.nodes.get(name);
+    // A report without cluster facts comes from a process that runs, but has not started its
+    // cluster node. `readiness` reports the reason.
     let is_startup_blocked = report.is_some_and(|report| report.cluster.is_none());
     if is_startup_blocked {
         return None;
@@ -265,6 +274,7 @@ fn one_way_links(observations: &Observations<'_>) -> Vec<Finding> {
     current_surveys(observations)
         .filter(|survey| !has_hung_disk(&survey.server))
         .filter_map(|survey| {
+            // Each queried member tests the link by calling the server back.
             let failed_members = survey
                 .members
                 .iter()
@@ -366,6 +376,7 @@ fn quorum(observations: &Observations<'_>) -> Option<Finding> {
         .map(voters)
         .max_by_key(|(available, missing)| (*available, missing.len()))?;
     let total = available + missing.len();
+    // No voter is known, as for a server that is not part of a cluster.
     if total == 0 {
         return None;
     }
@@ -394,7 +405,9 @@ fn quorum(observations: &Observations<'_>) -> Option<Finding> {
     Some(Finding::new(severity, "failure_tolerance", message, action).on(missing))
 }
 
+/// Returns the advice for the most specific known cause of a lost quorum.
 fn no_quorum_action(observations: &Observations<'_>) -> &'static str {
+    // A member that has a site but no vote belongs to the second site, which could take over.
     let has_second_site = observations
         .members()
         .any(|(_, facts)| !facts.site.is_empty() && !facts.voter);

@@ -168,6 +168,8 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
     let facts = report.cluster.as_ref();
 
     let (code, message, action) = match phase {
+        // The rules in `node` report a failed audit log, a failed keystore and a lost data
+        // directory.
         Some(Phase::Unrecorded) if report.audit.is_some() => return None,
         Some(Phase::StoreUnreachable | Phase::StoreUnavailable) if report.keystore.is_some() => {
             return None;
@@ -184,6 +186,7 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
             details,
             "resolve the cause that this finding names; see 'Members' in repair/messages.md",
         ),
+        // A phase without standard advice, or unknown to this release, is reported by its name.
         _ => phase.and_then(advice).unwrap_or((
             "not_ready",
             name,
@@ -204,11 +207,13 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
         _ => action,
     };
 
+    // The node's own details replace the standard message.
     let mut parts = vec![if details.is_empty() { message } else { details }.to_owned()];
     if let Some(facts) = facts {
         parts.extend(further_facts(facts, phase));
     }
 
+    // A draining server is shutting down on purpose, so it is only a warning.
     let severity = Severity::critical_if(phase != Some(Phase::Draining));
     Some(Finding::new(severity, code, parts.join("; "), action))
 }

@@ -28,12 +28,15 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     findings
 }
 
+/// Reports that the server's own certificate expires soon, by the server's clock. Returns `None` if
+/// there is enough time, or if the times are unknown.
 fn server_certificate(report: &NodeReport) -> Option<Finding> {
     let expires_at = report.certificate_expires?;
     let seconds_left = expires_at.saturating_sub(report.time?);
     let severity = match seconds_left / DAY {
         ..3 => Critical,
         3..14 => Warning,
+        // The server requests an early notice for a certificate with a long lifetime.
         _ if report.is_certificate_announced => Note,
         _ => return None,
     };
@@ -60,6 +63,8 @@ fn server_certificate(report: &NodeReport) -> Option<Finding> {
 /// Returns one finding for each certificate that expires soon, however many nodes report it.
 /// [`server_certificate`] covers the servers' own certificates.
 fn certificates(observations: &Observations<'_>) -> Vec<Finding> {
+    // Each entry has the reporting node (`None` for this machine), its Unix time, and the
+    // certificate.
     let local = observations
         .trusted_certificate
         .iter()
@@ -72,6 +77,8 @@ fn certificates(observations: &Observations<'_>) -> Vec<Finding> {
     });
 
     let mut findings = BTreeMap::new();
+    // A certificate is *due* if it must be renewed soon, and *announced* if only an early notice is
+    // needed.
     let expiring = reported
         .chain(local)
         .filter(|(_, _, facts)| facts.is_due || facts.is_announced);
@@ -110,6 +117,7 @@ fn certificate(facts: &CertificateFacts, now: i64) -> Finding {
     }
 }
 
+/// Reports a folder that is short of space or doesn't respond. Returns `None` if it has no problem.
 fn folder(facts: &FolderFacts) -> Option<Finding> {
     let (code, action) = match &*facts.kind {
         _ if facts.unresponsive => (
@@ -132,6 +140,7 @@ fn folder(facts: &FolderFacts) -> Option<Finding> {
 const VERSIONS_ACTION: &str =
     "rotate less often with 'kes key rotate --every'; see 'Keys' in reference/limits.md";
 
+/// Reports the keys whose scheduled rotations will soon reach the limit of versions per key.
 fn versions_of_keys(observations: &Observations<'_>) -> Option<Finding> {
     let keys = observations
         .members()
@@ -148,6 +157,7 @@ fn versions_of_keys(observations: &Observations<'_>) -> Option<Finding> {
     })
 }
 
+/// Reports that the versions of all keys together are close to the cluster's limit.
 fn versions_of_cluster(observations: &Observations<'_>) -> Option<Finding> {
     let (used, limit) = observations
         .members()

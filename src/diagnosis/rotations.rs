@@ -4,6 +4,9 @@
 //! each on all members: add the new secret as the second one, put it first, and remove the *former*
 //! one. Before that removal, a rotation of the root key also makes the new key *active*, which
 //! encrypts the data with it. The lists that the members report show which step is next.
+//!
+//! Here, *secret* means a root key or a join secret, with which nodes authenticate each other. The
+//! reports have only the IDs of the secrets.
 
 use keswick_wire::diagnosis::{
     ConfiguredSecrets, LoadedSecrets, ROOT_KEY_AS_JOIN_SECRET, SecretFacts,
@@ -13,18 +16,21 @@ use crate::finding::Finding;
 use crate::finding::Severity::{Note, Warning};
 use crate::observations::Observations;
 
+/// Code of the findings about the root key.
 const ROOT_KEY: &str = "root_key_rotation";
+/// Code of the findings about the join secret.
 const JOIN_SECRET: &str = "join_secret_rotation";
 
 /// The secrets of one member.
 struct Member<'a> {
     name: &'a str,
+    /// What the running member has loaded.
     facts: &'a SecretFacts,
     /// What the member's files have, if that is known.
     files: Option<&'a ConfiguredSecrets>,
 }
 
-/// The secrets of one kind on all members that report them.
+/// The secrets of one kind, with the name of each member that reports them.
 struct SecretLists<'a>(Vec<(&'a str, &'a LoadedSecrets)>);
 
 impl<'a> SecretLists<'a> {
@@ -72,6 +78,7 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
             })
         })
         .collect::<Vec<_>>();
+    // Check whether every member has reported its secrets.
     let is_complete =
         members.len() == observations.nodes.len() && observations.silent_members().is_empty();
 
@@ -96,7 +103,8 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Reports the members whose files differ from what they have loaded.
+/// Reports the members whose files differ from what they have loaded. `setting` names the kind of
+/// secret in the message, and `differs` compares the secrets of that kind.
 fn not_loaded(
     members: &[Member<'_>],
     code: &'static str,
@@ -167,6 +175,8 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
         return Some(inactive_first_key(&lists, first, active));
     }
 
+    // All members have the active key first. Any other key is either a new one that is not in use
+    // yet, or a former one.
     let other = lists.other_than(active)?;
     let root_key_authenticates_nodes = members.iter().any(|member| {
         member

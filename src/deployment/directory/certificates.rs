@@ -1,5 +1,9 @@
 //! The certificate authority, the trusted certificates and the nodes' key pairs in a directory of
 //! `kes init`.
+//!
+//! `kes init` creates an *authority*, a CA that signs the nodes' certificates. Clients trust the
+//! certificates in the directory's `servers.crt`. A *chain* is a server's certificate, followed by
+//! those of its issuers.
 
 use std::panic::resume_unwind;
 use std::path::Path;
@@ -178,13 +182,15 @@ pub fn names_of(certificate: &Certificate) -> Vec<String> {
 }
 
 /// Returns whether `authority` was created by this program, and the server with `chain` has moved
-/// on to a later authority or to the operator's own CA. Both must be among the `trusted`
-/// certificates.
+/// on to a later authority or to the operator's own CA. Returns `false` if the server's current
+/// issuer is not among the `trusted` certificates.
 pub fn is_superseded(
     authority: &Certificate,
     chain: &[Certificate],
     trusted: &[Certificate],
 ) -> bool {
+    // Skip the server's own certificate: if it is trusted directly, it verifies the chain, but is
+    // not its issuer.
     let current_issuer = trusted
         .iter()
         .find(|der| **der != chain[0] && verifies(std::slice::from_ref(der), chain, None));
@@ -230,7 +236,8 @@ pub fn names_for(host: &str) -> ServerNames {
 }
 
 /// Returns a new private key as PEM, and its chain of certificates. Without an `authority`, the
-/// certificate is self-signed.
+/// certificate is self-signed. Adds to `warnings` if the authority expires before the certificate
+/// would.
 pub fn new_key_pair(
     authority: Option<&Authority>,
     names: &ServerNames,

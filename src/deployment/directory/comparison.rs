@@ -3,6 +3,9 @@
 //!
 //! A command refuses to run if it would spread a difference to the nodes, and `kes diagnose`
 //! reports all differences. Anything that can't be compared counts as equal.
+//!
+//! `kes init` writes one folder of files for each node. An operator may have several copies of that
+//! directory, and a change in one copy leaves the others outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -30,7 +33,7 @@ use crate::environment_file::SERVER_CERTIFICATES;
 pub enum Subject {
     /// The directory lacks a member.
     MissingMember,
-    /// The directory marks a member as removed.
+    /// The directory marks a node as removed, but the node is a member.
     MarkedMember,
     /// A node of the directory was removed, or has not joined yet.
     NotMember,
@@ -42,7 +45,8 @@ pub enum Subject {
     Secret,
     /// A node presents a name that its certificate in the directory lacks.
     ServedName,
-    /// A node presents a certificate of a later authority.
+    /// A node presents a certificate of an authority that the directory doesn't trust, or that is
+    /// newer than the one with which the directory signs.
     Authority,
     /// A node presents a certificate of an authority that clients no longer trust.
     DroppedAuthority,
@@ -171,6 +175,7 @@ impl Comparison {
         // Find the authorities that are still trusted, but that no node uses.
         let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
         for authority in &trusted {
+            // A node whose chain is unknown may still use the authority.
             let is_unused = presented.values().all(|chain| {
                 chain
                     .as_ref()
@@ -178,6 +183,7 @@ impl Comparison {
             });
             if is_unused {
                 let text = format!("still trusts {}, which no node uses", subject(authority));
+                // This difference affects no particular node, so only `findings` reports it.
                 differences.insert((Subject::UnusedAuthority, text), BTreeSet::new());
             }
         }
@@ -303,6 +309,7 @@ fn fetch_chains(
 /// then have another admin.
 fn check_rejected_admin(directory: &Path, node: &NodeConfig) -> Option<Difference> {
     let key = read_api_key(&directory.join(ADMIN_KEY_FILE)).ok()?;
+    // A local node runs from the files in this directory, so they can't be outdated.
     if node.is_local() || key.identity().as_str() != node.get("admin.identity")? {
         return None;
     }
@@ -357,6 +364,8 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     let is_member = status.member(&name).is_some();
 
     let mut differences = Vec::new();
+    // In a takeover, a second site has continued the cluster without some members. Don't report
+    // those until the operator has ended the takeover.
     if !is_member && !status.takeover_excluded.contains(&name) {
         differences.push((
             Subject::NotMember,
@@ -364,11 +373,14 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
         ));
     }
 
+    // A report without `secrets` means that the node's files were not read, so its missing
+    // `cluster_id` proves nothing.
     let host_lacks_id = own_report.is_some_and(|report| {
         report.config.secrets.is_some() && report.config.cluster_id.is_none()
     });
     let remote_host_lacks_id = host_lacks_id && !node.is_local();
     if is_member && (!node.has("cluster.id") || remote_host_lacks_id) {
+        // The text starts with "or" because it follows the path of the directory.
         let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would \
                     form an empty cluster";
         differences.push((Subject::MissingId, text.to_owned()));
@@ -391,6 +403,8 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
             ),
         ));
     }
+    // A node with `cluster.migrate` can reach both the cluster's keys and an external keystore, so
+    // it fits either location.
     if node.has("keystore") != status.keys_elsewhere && !node.has("cluster.migrate") {
         let text = "disagrees with the cluster on whether the keys are in a `keystore`";
         differences.push((Subject::Setting, text.to_owned()));
@@ -428,6 +442,8 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     differences
 }
 
+/// Returns a difference for each setting that has another value in `config` than in the `report` of
+/// a running node.
 fn compare_settings(config: &KeptConfig, report: &NodeReport) -> impl Iterator<Item = Difference> {
     config.settings.iter().filter_map(|(setting, stored)| {
         let running = report
@@ -445,7 +461,8 @@ fn compare_settings(config: &KeptConfig, report: &NodeReport) -> impl Iterator<I
     })
 }
 
-/// Describes the first difference between the secrets in `config` and those of a running node.
+/// Describes the first difference between the root keys, their protection and the join secrets in
+/// `config` and those of a running node. Returns `None` if no difference is known.
 fn compare_secrets(config: &KeptConfig, report: &NodeReport) -> Option<String> {
     let running = report.config.secrets.as_ref()?;
     let keys = config.root_keys.as_deref().unwrap_or_default();

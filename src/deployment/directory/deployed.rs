@@ -1,5 +1,8 @@
-//! The record of what this copy of a directory has deployed. A host with any other file was changed
-//! by hand or from another copy, so the playbooks don't overwrite it.
+//! The record of which files the Ansible playbooks have deployed to the hosts from this copy of a
+//! directory of `kes init`.
+//!
+//! If a file on a host differs from the record, it was changed by hand or from another copy of the
+//! directory, so the playbooks don't overwrite it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -43,11 +46,13 @@ pub struct PlannedRestore {
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeployedNode {
-    /// Whether the node is being installed, and has not been seen in its role yet.
+    /// Whether the node is being installed, and has not been seen in its intended role yet, which
+    /// is voter unless `is_learner` is set.
     pub is_new: bool,
-    /// Whether a new node joins as a learner.
+    /// Whether a new node joins as a learner, which is a member without a vote.
     pub is_learner: bool,
-    /// Whether a change has begun that the node has not confirmed.
+    /// Whether a change of the host's files has begun, and the node is not known to use the new
+    /// files yet.
     pub(crate) is_unfinished: bool,
     /// Whether the member was removed after the last deployment, so that its host may have another
     /// use by now.

@@ -36,9 +36,9 @@ pub fn playbook_command(directory: &str, name: &str) -> String {
     format!("ansible-playbook -i {directory}/{INVENTORY_FILE} {PLAYBOOKS}/{name}.yml")
 }
 
-/// Gives each node of `directory` an entry in the inventory, except the `removed` one. Creates a
-/// missing inventory. The host of a former member is not added again, because only the operator
-/// decides where secrets go.
+/// Gives each node of `directory` an entry in the inventory, and turns the entry of the `removed`
+/// one into comments. Creates a missing inventory. The host of a former member is not added again:
+/// the playbooks would copy secrets to it, and only the operator may decide that.
 ///
 /// Returns a warning if that fails.
 #[must_use]
@@ -73,6 +73,7 @@ fn write(
     let mut hosts = Vec::new();
     for config in NodeConfig::read_all(directory)? {
         match config.node() {
+            // A node without a `home` is a service on its own host.
             Ok(node) if node.home.is_none() => hosts.push((config.name(), node.host)),
             // Only a directory whose nodes are all services on separate hosts has an inventory.
             _ => return Ok(()),
@@ -141,6 +142,7 @@ fn with_host(text: SecretString, name: &str, host: &str) -> Result<SecretString,
     Ok(SecretString::new(lines.collect()))
 }
 
+/// Returns the YAML lines for the node `name` on `host`, each of which starts with `indent`.
 fn entry(indent: &str, name: &str, host: &str) -> String {
     format!(
         "{indent}{}:\n{indent}  ansible_host: {}\n",

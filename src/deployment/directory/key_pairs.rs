@@ -18,8 +18,8 @@ use super::refused;
 use crate::DeploymentError;
 use crate::environment_file::SERVER_CERTIFICATES;
 
-/// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as
-/// a whole.
+/// Folder for the replaced key pairs, which are named `NODE.NUMBER.crt` and `NODE.NUMBER.key`. It
+/// is outside the nodes' directories, which are installed as a whole.
 pub const FORMER_PAIRS: &str = "former-certificates";
 
 /// Returns the number and the certificate file of each replaced key pair of the node `name`.
@@ -101,6 +101,7 @@ pub fn is_from_dropped_authority(
     chain: &[Certificate],
 ) -> bool {
     let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
+    // The old authority counts as dropped only if the directory has a trusted one that replaces it.
     let has_successor = trusted_authority(directory).is_ok_and(|authority| authority.is_some());
     if !has_successor || !has_keswick_issuer(&chain[0]) || verifies(&trusted, chain, None) {
         return false;
@@ -125,7 +126,8 @@ pub fn renew_if_rejected(
     names: &[String],
     warnings: &mut Vec<String>,
 ) -> Result<Option<String>, DeploymentError> {
-    // A local node that is configured with other TLS files would not use a renewed pair.
+    // A node with a `home` runs on this machine. If it is configured with other TLS files, it would
+    // not use a renewed pair.
     let is_local = node.node()?.home.is_some();
     if is_local && !node.reads_own_key_pair() {
         return Ok(None);
@@ -137,12 +139,15 @@ pub fn renew_if_rejected(
     let is_trusted = verifies(&trusted, &chain, None);
     let has_expired = not_after(&chain[0]).is_ok_and(|end| end < Timestamp::now().seconds);
     let current_names = names_of(&chain[0]);
+    // Compare the names only for a former member that is added again.
     let lacks_name =
         node.is_marked_as_removed() && names.iter().any(|name| !current_names.contains(name));
     let keeps_key_pair = if has_keswick_issuer(&chain[0]) {
         is_trusted && !has_expired && !lacks_name
     } else {
-        // The operator may have put an own certificate into the folder of a new node.
+        // The certificate is not from this program. The operator may have put it into the folder of
+        // a new node on purpose, so replace it only for a former member, and only if clients don't
+        // trust it.
         is_trusted || !node.is_marked_as_removed()
     };
 

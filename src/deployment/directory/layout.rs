@@ -1,4 +1,7 @@
 //! Addresses and paths of the nodes of a new cluster, and the text of their configuration files.
+//!
+//! The nodes are either all *local*, which means that they run on this machine from their folders
+//! in the directory, or all *services*, each installed from a package on its own host.
 
 use std::collections::HashSet;
 
@@ -45,7 +48,7 @@ pub fn plan(layout: &Layout<'_>, directory: &str) -> Result<Vec<PlannedNode>, St
 }
 
 /// Returns the nodes like [`plan`], but takes the values that `layout` doesn't specify from the
-/// `former` nodes.
+/// `former` nodes, of which there must be at least one.
 pub fn plan_like(
     layout: &Layout<'_>,
     directory: &str,
@@ -62,6 +65,7 @@ pub fn plan_like(
         let is_local = node.home.is_some();
         let port = match layout.port {
             None => node.port,
+            // Local nodes share one machine, so each needs its own ports.
             Some(first) if is_local => first + PORT_STEP * index,
             Some(port) => port,
         };
@@ -76,6 +80,8 @@ pub fn plan_like(
     Ok(nodes)
 }
 
+/// Returns the nodes of `layout`: services if it names hosts, and local nodes otherwise. `port` is
+/// the first node's port for clients.
 fn plan_with_port(
     layout: &Layout<'_>,
     directory: &str,
@@ -101,6 +107,7 @@ fn plan_with_port(
     }
 }
 
+/// Returns one node for each host of `layout`, all with the same `port`.
 fn plan_services(layout: &Layout<'_>, port: u16) -> Result<Vec<PlannedNode>, String> {
     let mut seen = HashSet::new();
     let hosts = layout
@@ -145,6 +152,7 @@ impl PlannedNode {
 
     /// Returns the host of the node with `port`, as `HOST:PORT`.
     pub fn address(&self, port: u16) -> String {
+        // An IPv6 address needs brackets.
         if self.host.contains(':') {
             format!("[{}]:{port}", self.host)
         } else {
@@ -191,6 +199,8 @@ impl PlannedNode {
             },
             name = self.name,
             admin = admin,
+            // A local node listens only at its host address. The empty text makes a service listen
+            // on all interfaces.
             interface = self.home.as_ref().map_or("", |_| &self.host),
             port = self.port,
             cluster_port = self.port + 1,

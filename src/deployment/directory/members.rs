@@ -16,7 +16,7 @@ use super::{ADMIN_ENVIRONMENT, REMOVED_MARKER, inventory};
 use crate::DeploymentError;
 use crate::environment_file::with_server;
 
-/// Adds `node` to the lists of `directory`.
+/// Adds `node` to the lists of `directory`, and clears its mark as a removed member.
 pub fn list(
     directory: &Path,
     node: &NodeConfig,
@@ -27,7 +27,8 @@ pub fn list(
     Ok(())
 }
 
-/// Adds `node` to all lists of `directory` but the inventory.
+/// Works like [`list`], but leaves the Ansible inventory unchanged, so that the playbooks don't
+/// start to deploy to the node's host.
 pub fn list_without_host(
     directory: &Path,
     node: &NodeConfig,
@@ -67,8 +68,10 @@ pub async fn find_returned(directory: &Path, user: UserCredentials) -> Option<Ve
         return None;
     }
 
-    // A follower may not know of a recent removal yet. The leader's response can only rule nodes
-    // out, so it needs no verification, which the certificate of a returned member could fail.
+    // The member that has responded may be a follower that doesn't know of a recent removal yet, so
+    // query the leader too. The leader may itself be a returned member with a certificate that
+    // clients no longer trust, so skip the verification. That is safe, because this response can
+    // only shorten the list.
     nodes.extend(removed_nodes.clone());
     nodes.retain(|node| node.name() == cluster.status.leader);
     let leader = RunningCluster::of_directory(directory, &nodes, user, Verification::Skipped)
@@ -78,7 +81,8 @@ pub async fn find_returned(directory: &Path, user: UserCredentials) -> Option<Ve
     Some(removed_nodes)
 }
 
-/// Removes `node` from the lists of `directory`. `remaining` are the members of the cluster.
+/// Removes `node` from the lists of `directory`, and marks it as removed. `remaining` are the
+/// members of the cluster. Those that a `cluster.members` lacks are added to it.
 pub fn unlist(
     directory: &Path,
     node: &NodeConfig,
@@ -115,6 +119,7 @@ fn edit_others(
 }
 
 /// Adds the URL of `node` to `KES_SERVER` in `admin.env` if `is_listed`, and otherwise removes it.
+/// If the user has edited that line beyond a plain list, only adds a warning.
 fn edit_servers(
     directory: &Path,
     node: &NodeConfig,

@@ -73,6 +73,7 @@ impl NodeConfig {
         check_not_encrypted(&path, text.expose().as_bytes())?;
 
         let config = Self { directory, text };
+        // Parse the text only to reject a malformed file.
         edit::settings(config.text.expose(), &[]).map_err(|error| config.refused(&error))?;
         Ok(config)
     }
@@ -133,12 +134,14 @@ impl NodeConfig {
 
     /// Replaces each occurrence of the path `old`.
     pub fn replace_path(&mut self, old: &str, new: &str) {
+        // The file has its paths in quotes, so escape both in the same way. Drop the quotes
+        // themselves, because `old` may be only a part of a path.
         let [old, new] = [old, new].map(|path| quote(path).trim_matches('"').to_owned());
         self.text = SecretString::new(self.text.expose().replace(&old, &new));
     }
 
-    /// Turns the entries of `cluster.members` that `is_member` rejects into comments. A new cluster
-    /// would wait for them.
+    /// Turns the entries of `cluster.members` that `is_member` rejects into comments. Otherwise
+    /// nodes that form a new cluster with this configuration would wait for those former members.
     pub fn retain_members(
         &mut self,
         is_member: impl Fn(&str) -> bool,
@@ -169,8 +172,8 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// Returns the value of `setting`, or `None` if it is missing or names a variable that is not
-    /// set.
+    /// Returns the value of `setting`. A reference to an environment variable is resolved in this
+    /// process. Returns `None` if the setting is missing, or its variable is not set.
     pub fn get(&self, setting: &str) -> Option<String> {
         let (section, key) = split_setting(setting);
         let settings = edit::settings(self.text.expose(), &section).ok()?;
@@ -204,7 +207,8 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// Sets the name and the addresses of `node`.
+    /// Sets the name and the addresses of `node`. The port for other nodes is the one after the
+    /// port for clients.
     pub fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), DeploymentError> {
         // A local node listens only at its host address, and a service on all interfaces.
         let interface = if node.home.is_some() {
@@ -222,7 +226,8 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// Returns where the node runs. Its `home` is spelled as in the configuration, even if the
+    /// Returns where the node runs. Its `home` is the folder of a node on this machine, and `None`
+    /// for a service on its own host. The path is spelled as in the configuration, even if the
     /// directory has moved since.
     pub fn node(&self) -> Result<PlannedNode, DeploymentError> {
         let host_and_port = |setting, address: Option<String>| {

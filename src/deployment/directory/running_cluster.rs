@@ -1,4 +1,4 @@
-//! Queries the cluster that a directory describes.
+//! Queries the cluster that a directory of `kes init` describes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -92,6 +92,7 @@ impl RunningCluster {
         user: UserCredentials,
         verification: Verification,
     ) -> Result<Self, UnknownCluster> {
+        // This is the result if there is no client to try.
         let mut result = Err(UnknownCluster::Unreachable(
             "no credentials of an admin are loaded".to_owned(),
         ));
@@ -134,8 +135,9 @@ impl RunningCluster {
             )));
         }
 
-        // Ignore the error: older releases have no survey, and the comparison names what is
-        // unknown.
+        // A survey has the reports of the queried server and of the members that it reaches. Ignore
+        // its error: older releases have no survey, and the comparison with the directory warns
+        // about missing reports.
         let mut reports = Vec::new();
         if let Ok(Ok(survey)) = timeout(QUERY_TIMEOUT, client.survey_any()).await {
             reports.push(survey.server);
@@ -146,6 +148,7 @@ impl RunningCluster {
                     .filter_map(|member| member.report),
             );
         }
+        // A member that has sent only basic facts has no settings that could be compared.
         reports.retain(|report| !report.settings.is_empty());
 
         Ok(Self {
@@ -158,7 +161,8 @@ impl RunningCluster {
         })
     }
 
-    /// Returns whether the cluster has a member with the name and the address of `node`.
+    /// Returns whether the cluster has a member with the name and the address of `node`. The name
+    /// suffices if the node's address is unknown.
     pub(crate) fn has_member(&self, node: &NodeConfig) -> bool {
         let member = self.status.member(&node.name());
         member.is_some_and(|member| {
@@ -178,8 +182,9 @@ impl RunningCluster {
             .collect()
     }
 
-    /// Returns whether `node` has the ID, the admin or a root key of this cluster. Addresses alone
-    /// prove nothing, because trial clusters reuse them.
+    /// Returns whether the files of `node` belong to this cluster, because they have its ID, its
+    /// admin or one of its root keys. Addresses alone prove nothing, because trial clusters reuse
+    /// them.
     pub fn is_origin_of(&self, node: &NodeConfig) -> bool {
         let admin = node.get("admin.identity");
         let has_admin = self

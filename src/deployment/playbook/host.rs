@@ -101,6 +101,7 @@ impl<'a> Host<'a> {
             wanted: read_folder(config)?,
             has_package: has_line("package"),
             is_running: has_line("running"),
+            // The script can't tell. The planner queries the node later, if that matters.
             serves_nothing: false,
             has_data: has_line("data"),
             name,
@@ -139,7 +140,7 @@ impl<'a> Host<'a> {
     }
 
     /// Returns the names of the files whose change would destroy content that this directory has
-    /// not deployed.
+    /// not deployed. A host that has none of the node's files has no conflicts.
     pub(super) fn conflicts(&self) -> Vec<&str> {
         if self.is_blank() {
             return Vec::new();
@@ -155,7 +156,9 @@ impl<'a> Host<'a> {
         files
     }
 
-    /// Records that each file may now be the installed or the wanted one.
+    /// Notes in `record` that each file may now be the installed or the wanted one, so that an
+    /// interrupted deployment causes no conflict. Also marks a change as unfinished, and clears the
+    /// mark of a removed member. The caller saves the record.
     pub(super) fn begin_changes(&mut self) {
         self.record.is_unfinished |= !self.changes().is_empty();
         self.record.was_removed = false;
@@ -170,7 +173,8 @@ impl<'a> Host<'a> {
     }
 
     /// Returns the input of the script `write.sh` that changes the files `from` one state `to`
-    /// another. Each line has the old and the new digest, the new content, and the name.
+    /// another. Each line has the old and the new digest, the new content, and the name. The digest
+    /// and the content of a missing file are empty.
     pub(super) fn script_input(&self, from: &Files, to: &Files) -> SecretText {
         let mut input = String::new();
         for file in self.changes() {
@@ -217,6 +221,7 @@ impl<'a> Host<'a> {
     /// Returns whether a new node may be installed on the host: it is unused, or this directory has
     /// set it up.
     pub(super) fn is_free_for_new_node(&self) -> bool {
+        // Without changes, the host already has exactly this node's files.
         if self.is_unused() || self.changes().is_empty() {
             return true;
         }
@@ -237,7 +242,8 @@ impl<'a> Host<'a> {
     }
 
     /// Returns whether `file` may change while it is unknown whether the node is a member. The
-    /// repair of a cluster may need the node's own files, and CA certificates.
+    /// repair of a cluster may need the node's configuration, its TLS key pair, and CA
+    /// certificates. Any other file may hold a secret of the cluster, which only members may get.
     pub(super) fn is_repair_file(&self, file: &str) -> bool {
         let content = self.wanted.get(file).or(self.installed.get(file));
         let has_only_certificates = content.is_some_and(|content| {
@@ -302,6 +308,8 @@ pub(super) fn read_folder(config: &NodeConfig) -> Result<Files, DeploymentError>
 pub(super) fn named_files(config: &NodeConfig) -> Result<BTreeSet<String>, DeploymentError> {
     let names = config.named_files()?.into_iter().filter_map(|(_, path)| {
         let file = path.strip_prefix(SERVICE_HOME).ok()?.to_str()?;
+        // Only visible files directly in `/etc/kes` are deployed. A line break would split a line
+        // of the scripts' input.
         (!file.contains(['/', '\n']) && !file.starts_with('.')).then(|| file.to_owned())
     });
     Ok(names.chain([CONFIG_FILE.to_owned()]).collect())

@@ -58,7 +58,11 @@ impl Nodes<'_> {
         )
     }
 
-    /// Returns whether `node` itself reports that it serves no key and holds no key share.
+    /// Returns whether `node` itself reports that it serves no key and holds no entered key share,
+    /// so that a restart loses nothing. Returns `false` if that is unknown.
+    ///
+    /// Key shares are the parts of a split root key, which their holders must enter again after a
+    /// restart.
     pub async fn serves_nothing(&self, node: &NodeConfig) -> bool {
         let Some(split_keys) = count_split_keys(node) else {
             return false;
@@ -73,14 +77,16 @@ impl Nodes<'_> {
         false
     }
 
-    /// Records that `node` uses its new files.
+    /// Records that `node` uses its new files. During a change, the record allows the old and the
+    /// new digest of each file. This keeps only the new one.
     pub fn confirm(&self, node: &NodeConfig) -> Result<(), DeploymentError> {
         let files = read_folder(node)?;
         Deployed::edit(self.directory, |deployed| {
             let record = deployed.node(&node.name());
             record.is_unfinished = false;
             for (file, digests) in &mut record.files {
-                // The operator may have edited the file again in the meantime.
+                // The operator may have edited the file in the directory again since it was
+                // deployed. Its digest is then not in the record, and both digests stay.
                 if digests.contains(&digest(&files, file)) {
                     *digests = [digest(&files, file)].into();
                 }
@@ -88,8 +94,9 @@ impl Nodes<'_> {
         })
     }
 
-    /// Writes `id` into the configurations that lack one, and enables the settings that were
-    /// postponed for a restore. Returns whether a file has changed.
+    /// Writes the cluster's `id` into the configurations that lack one. Also enables the settings
+    /// that create keys, which were commented out because a restore needs an empty cluster. Returns
+    /// whether a file has changed.
     pub fn save_id(&self, id: &str) -> Result<bool, DeploymentError> {
         let mut has_changed = false;
         for node in &self.configs {

@@ -7,6 +7,9 @@
 //! A *conflict* is a file on a host that would be overwritten, although this directory has not
 //! deployed it. The operator resolves conflicts with the Ansible variable `kes_keep`: `hosts`
 //! copies the hosts' files into the directory, and `directory` overwrites them.
+//!
+//! A *dead* host is one that the operator has named in `kes_dead_hosts`, and that the playbook
+//! leaves out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -48,6 +51,8 @@ struct Request {
     hosts: BTreeMap<String, SecretText>,
 }
 
+/// The task of the playbook: to deploy the directory's files, to install another release, or to run
+/// one stage of a root key rotation.
 #[derive(Clone, Copy, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Job {
@@ -63,14 +68,16 @@ pub struct Plan {
     /// Names of all nodes, in the order in which they are changed.
     order: Vec<String>,
     hosts: BTreeMap<String, HostPlan>,
+    /// Notes and warnings for the operator.
     notes: Vec<String>,
-    /// The oldest release that opens the cluster's data.
+    /// The oldest release that opens the cluster's data, or `0` if no minimum is known.
     oldest_release: String,
 }
 
+/// What the playbook has to do on one host.
 #[derive(Serialize)]
 struct HostPlan {
-    /// The changes in words. Empty if there are none.
+    /// The changes in words. If it is empty, the playbook changes no file on the host.
     summary: Vec<String>,
     needs_package: bool,
     /// Input of `write.sh` that makes the changes.
@@ -93,6 +100,7 @@ pub async fn run(nodes: &Nodes<'_>, request: &[u8]) -> Result<Plan, DeploymentEr
     let is_healthy = cluster
         .as_ref()
         .is_ok_and(|cluster| cluster.status.health == ClusterHealth::Healthy);
+    // In an unhealthy cluster, find the nodes that serve nothing, because they are changed first.
     if !is_healthy {
         for host in hosts.iter_mut().filter(|host| host.is_running) {
             host.serves_nothing = nodes.serves_nothing(host.config).await;
@@ -123,6 +131,8 @@ fn decide(
     }
 
     let replaced = resolve_conflicts(&mut hosts, &request.keep)?;
+    // An upgrade deploys no files, and `kes_keep=hosts` takes them from the hosts, so neither needs
+    // a complete directory.
     if !keeps_host_files && request.job != Job::Upgrade {
         hosts.iter().try_for_each(Host::check_complete)?;
     }
@@ -170,6 +180,7 @@ fn decide(
 
     sort_in_order_of_change(&mut hosts, status);
 
+    // The cluster's feature level determines which releases can open its data.
     let level = status.and_then(|status| status.level?.try_into().ok());
     let required = level.and_then(MinimumRelease::of);
     Ok(Plan {
@@ -183,8 +194,9 @@ fn decide(
     })
 }
 
-/// Sorts failed members first, because the restart of another node needs them. Then come the
-/// followers, and then the leader. New nodes come last, so that a running node has tried the files.
+/// Sorts failed members first, because they must work again before another node may restart. Then
+/// come the followers, and then the leader. New nodes come last, so that a running node has already
+/// tried the new files.
 fn sort_in_order_of_change(hosts: &mut [Host<'_>], status: Option<&ClusterStatus>) {
     hosts.sort_by_key(|host| {
         let member = status.and_then(|status| status.member(&host.name));
@@ -230,6 +242,7 @@ fn read_hosts<'a>(
     nodes
         .live_configs()
         .map(|config| match config.node()?.home {
+            // A node with a `home` runs on this machine, not on a host of the inventory.
             Some(_) => Err(refused("the directory is not from 'kes init --hosts'")),
             None => Host::new(
                 config,
@@ -326,6 +339,7 @@ fn take_installed_files(host: &mut Host<'_>) -> Result<(), DeploymentError> {
     let file_names = named_files(&config)?;
     host.wanted.extend(host.installed.clone());
     host.wanted.retain(|file, _| file_names.contains(file));
+    // Drop the digests of earlier deployments, because the host's files are now the reference.
     host.record.files.clear();
     Ok(())
 }
@@ -413,8 +427,9 @@ fn check_members(
         match cluster {
             Ok(status) => check_host_of_running_cluster(host, status)?,
             Err(UnknownCluster::Other) => return Err(refused("the hosts run another cluster")),
-            // No host has data, so this is a new cluster unless it has an ID. With an ID, the nodes
-            // wait for their volumes, and keep their roles.
+            // No host has data. Without a `cluster.id`, this is a new cluster, and all its nodes
+            // are new. With an ID, the cluster has existed before: its nodes wait for their
+            // volumes, and don't become new.
             Err(_) if has_no_data => {
                 if !host.config.has("cluster.id") {
                     host.record.is_new = true;
@@ -499,7 +514,8 @@ fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Deployment
     Ok(())
 }
 
-/// Checks that all hosts are healthy members, and that only their root key files may change.
+/// Checks the conditions for a root key rotation: all hosts are healthy members, and only their
+/// root key files may change. Returns the status of the cluster.
 fn check_all_healthy<'a>(
     hosts: &[Host<'_>],
     cluster: &'a Result<ClusterStatus, UnknownCluster>,
@@ -548,6 +564,7 @@ fn write_directory(
     })?;
 
     for host in hosts {
+        // `wanted` differs from the node's folder after `kes_keep=hosts`, and in a rotation.
         for (file, content) in &host.wanted {
             let path = host.config.directory.join(file);
             if !files::read(&path).is_ok_and(|old| old.expose() == content.expose()) {
@@ -578,6 +595,8 @@ impl HostPlan {
         } else if !changes.is_empty() || host.record.is_unfinished {
             summary.push("reload, and restart if a setting needs that".to_owned());
         }
+        // An upgrade has its own tasks in the playbook. The empty summary keeps the playbook from
+        // also deploying files.
         if job == Job::Upgrade {
             summary.clear();
         }

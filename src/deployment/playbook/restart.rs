@@ -2,6 +2,9 @@
 //!
 //! A restart is harmless if the other members are healthy, or if the node serves nothing anyway.
 //! Otherwise it needs the operator's consent. It is always refused if it would cost the quorum.
+//!
+//! *Key shares* are the parts of a split root key. A restart loses the shares that their holders
+//! have entered, so a node that holds any doesn't count as serving nothing.
 
 use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;
@@ -22,9 +25,10 @@ const PHASES_WITHOUT_SERVICE: [Phase; 7] = [
 /// Kind of restart, which decides what the node must do afterwards in order to keep its new files.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Restart {
-    /// The node must serve again.
+    /// The other members are healthy, so the node must serve again.
     Rolling,
-    /// The node must only respond. It may need other repaired nodes in order to serve.
+    /// The node or the cluster is not working, so the node must only respond. It may need other
+    /// repaired nodes in order to serve.
     Repair,
 }
 
@@ -77,6 +81,8 @@ impl Candidate<'_> {
 }
 
 /// Returns whether failed voters have made the vote of `name` necessary for the current quorum.
+/// Returns `false` if no voter has failed, because a cluster of one or two voters could otherwise
+/// never be restarted.
 fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
     let voters = status
         .members
@@ -133,6 +139,7 @@ fn health_problem<'a>(status: &ClusterStatus, member: &'a MemberStatus) -> Optio
     } else if !status.has_quorum() {
         Some("there is no quorum")
     } else if member.phase.is_empty() || member.phase == Phase::Ready.as_str() {
+        // The phase is empty if the member has not reported one.
         None
     } else {
         Some(member.phase.as_str())

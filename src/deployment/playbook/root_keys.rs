@@ -78,6 +78,7 @@ pub(super) fn check_changes(
     status: Option<&ClusterStatus>,
 ) -> Result<(), DeploymentError> {
     let mut installed = hosts.iter().map(installed_keys).collect::<Vec<_>>();
+    // A host without a root key, such as a new one, has nothing to compare with.
     installed.retain(|keys| !keys.is_empty());
 
     for host in hosts {
@@ -165,7 +166,8 @@ pub(super) fn notes(directory: &Path, hosts: &[Host<'_>]) -> Vec<String> {
         .collect()
 }
 
-/// Warns if the new files have other key shares for a root key, as after a repeated split.
+/// Warns if the new files have other key shares for a root key, as after the key was split into
+/// shares again. Returns `None` if the present shares stay valid.
 pub(super) fn shares_note(hosts: &[Host<'_>]) -> Option<String> {
     hosts.iter().find_map(|host| {
         let wanted = parse(host, &host.wanted).ok()??.protections();
@@ -184,8 +186,9 @@ pub(super) fn shares_note(hosts: &[Host<'_>]) -> Option<String> {
     })
 }
 
-/// Returns a note if the new files leave a rotation unfinished, or may undo one because no cluster
-/// runs.
+/// Returns a note if the new files leave a rotation unfinished, or if they drop the hosts' first
+/// root key while no cluster responds. The latter may undo a rotation, and can't be checked against
+/// the active key.
 pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<String> {
     hosts.iter().find_map(|host| {
         let wanted = parse(host, &host.wanted).ok()??.protections();
@@ -210,7 +213,8 @@ pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<Str
     })
 }
 
-/// Gives each host the root key file of `stage`, unless an interrupted run has come further.
+/// Makes the root key file of `stage` the wanted one of each host, unless an interrupted run has
+/// come further. `new_file` has the new key, and is an empty path if the operator has named none.
 /// `former` has the IDs of the root keys that earlier rotations have replaced.
 pub(super) fn advance(
     hosts: &mut [Host<'_>],
@@ -267,6 +271,7 @@ pub(super) fn advance(
             // may have rejected.
             RotationStage::AddKey => lines = vec![lines[0], new_line],
             RotationStage::PreferKey => lines.insert(0, new_line),
+            // The file already has only the new key.
             RotationStage::DropFormer if lines.is_empty() => continue,
             RotationStage::DropFormer if needs_former_key(status) => {
                 return Err(refused(
@@ -311,7 +316,9 @@ fn check_rotation(
         ));
     }
 
-    // A rotation to another key must be finished before this one begins.
+    // A rotation to another key must be finished before this one begins. It is finished if the
+    // first key is the active one, and no member has records that need another key of the file.
+    // If `new` is the first key, the playbook continues its own rotation.
     let first = keys[0].id();
     let root = &status.root_key;
     let is_settled = first.to_string() == root.key_id
@@ -326,7 +333,8 @@ fn check_rotation(
     Ok(())
 }
 
-/// Describes which members still need the former root key, or returns `None` if none does.
+/// Describes which members may still have records of the former root key on their disks, or returns
+/// `None` if none has.
 pub fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
     let names = &status.root_key.old_records;
     let copies = names

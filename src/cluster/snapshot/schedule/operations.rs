@@ -1,4 +1,7 @@
 //! Runs the file operations of scheduled snapshots one at a time, with a time limit.
+//!
+//! A file operation blocks, and can't be cancelled if its disk or mount hangs. So each one runs on
+//! its own thread, which continues after the caller has stopped waiting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +27,8 @@ pub(super) struct FileOperations {
     destination: String,
     /// Lock that the thread of an operation holds until it ends, even after its time limit.
     running: Arc<Mutex<()>>,
-    /// A listing of this cluster's files that has exceeded its time limit.
+    /// A listing that has exceeded its time limit and may still be running, with the cluster whose
+    /// files it lists.
     late_listing: Option<(ClusterId, DetachedWork<TimedListing>)>,
     /// Time that the last finished listing has taken.
     listing_time: Duration,
@@ -94,7 +98,8 @@ impl FileOperations {
         files
     }
 
-    /// Starts `work` on its own thread. Fails if an earlier operation is still running.
+    /// Starts `work` on its own thread. Fails with `TimedOut` if an earlier operation is still
+    /// running, because that operation has then exceeded its time limit.
     fn start<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -4,8 +4,11 @@
 //! The newest verified file is the *covered file*, whose keys count as backed up. It is *unusable*
 //! if this node can't restore it, and *outdated* if it needs a root key that has been replaced.
 //!
-//! The times of files follow the clocks of most members. They differ from this node's clock by
-//! `clock_correction`.
+//! A *regular* file is the one that is due once per interval. A file is *verified* if it was read
+//! back after it was written.
+//!
+//! The times of files follow the clocks of most members. Adding `clock_correction` converts a time
+//! on this node's clock into such a time, and subtracting it converts back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +52,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let mut files = files.unwrap_or_default();
 
         let newest = newest_verified(&files, members_now).cloned();
+        // Remember the root key, because `update_coverage` replaces `self.root_key`.
         let former_root_key = self.root_key;
         self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
             .await;
@@ -84,6 +88,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             checked_at: now,
             ..self.status
         };
+        // A candidate is a member that expects to be able to write the next file. This node is not
+        // a candidate shortly after a failure, or while it can't get the cluster's latest state.
         let is_candidate = !self.is_backing_off(schedule) && !self.is_cut_off;
         self.announce_idle(is_candidate);
 
@@ -143,6 +149,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         schedule: &SnapshotSchedule,
         snapshots: &ClusterSnapshots,
     ) -> Option<Vec<SnapshotFile>> {
+        // The maximum age of zero means that the listing of a directory is never reused.
         let (age_max, limit) = match schedule.destination {
             SnapshotDestination::Directory(_) => (Duration::ZERO, HUNG_DISK_TIME),
             SnapshotDestination::Bucket(_) => (
@@ -168,7 +175,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.listing.as_ref().map(|(_, files)| files.clone())
     }
 
-    /// Offers the listed `files` to backup jobs. `newest` is the one whose keys `coverage` has.
+    /// Offers the listed `files` to backup jobs, which copy them from the members. `newest` is the
+    /// covered file, or `None` if there is none that counts as a backup.
     fn offer(
         &self,
         schedule: &SnapshotSchedule,
@@ -195,8 +203,11 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         });
     }
 
-    /// Reads the keys of the `newest` file, unless they are known. A file that can't be restored
-    /// counts as empty.
+    /// Makes `newest` the covered file, and reads its keys into `coverage`. An unusable or outdated
+    /// file counts as empty. Also updates `root_key`, `bucket_encryption` and the flags of the
+    /// covered file.
+    ///
+    /// Does nothing if neither the file nor the root key has changed since the last call.
     pub(super) async fn update_coverage(
         &mut self,
         newest: Option<(&ClusterSnapshots, &SnapshotFile)>,
@@ -223,6 +234,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             None => Some(LatestFile::default()),
         };
 
+        // If the operation has failed or timed out, remember no file, so that the next call tries
+        // again.
         self.covered_file = if latest.is_some() {
             path_and_size
         } else {
@@ -234,6 +247,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             root_key: file_root_key,
         } = latest.unwrap_or_default();
 
+        // `root_key` is `None` during a rotation, in which no file counts as outdated.
         self.is_covered_file_outdated = root_key.is_some() && file_root_key != root_key;
         self.is_covered_file_unusable = newest.is_some() && keys.is_none();
         let saved_keys = if self.is_covered_file_outdated {

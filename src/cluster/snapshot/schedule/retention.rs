@@ -10,6 +10,9 @@
 //! the cluster's state. If the file has keys that the cluster has lost, or can't be decrypted, it
 //! is marked as *kept*, and later cleanups skip it. The *previous* file, which was the newest
 //! verified one until now, is compared even if it has not expired.
+//!
+//! A file is *verified* if it was read back after it was written. A kept file has the state
+//! `LostKeys` if it proves a loss, and `Unverified` if it can't be compared with the cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -164,9 +167,11 @@ struct Review {
     file: SnapshotFile,
     /// Whether the file was the newest verified one until now.
     is_previous: bool,
+    /// Whether the file is to be removed, unless the comparison shows that it is still needed.
     is_expired: bool,
-    /// Whether a refused removal is reported as a failure. That is so only for a regular file, and
-    /// only if there are more than `keep`, because a bucket may protect the more recent files.
+    /// Whether a refused removal is reported as a failure. A bucket may protect recent files from
+    /// removal, so a refusal counts only for a regular file, and only if there are more than `keep`
+    /// regular files.
     must_be_removable: bool,
 }
 
@@ -198,12 +203,15 @@ impl ClusterSnapshots {
             })
             .collect::<Vec<_>>();
 
+        // The names differ first in their times, so they sort by time.
         files.sort_by(|left, right| right.name.cmp(&left.name));
         Ok(files)
     }
 
-    /// Writes and verifies a file with `state`, and then removes the oldest files. `now` is the
-    /// Unix time. Returns the failure of the removal, if any.
+    /// Writes and verifies a file with `state`, and then removes the expired files. `now` is the
+    /// Unix time. Returns the failure of that cleanup, if any.
+    ///
+    /// If disk space is low, older files may also be removed before the new one is written.
     pub(super) fn add(
         &self,
         kind: FileKind,
@@ -212,6 +220,8 @@ impl ClusterSnapshots {
         now: i64,
     ) -> Result<Option<CleanupFailure>, SnapshotFileError> {
         let mut older = self.list()?;
+        // A file holds only what `for_snapshot` keeps. The older files are compared with the full
+        // `state`.
         let saved = state.for_snapshot();
 
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
@@ -221,10 +231,13 @@ impl ClusterSnapshots {
             time.strftime(TIME_FORMAT),
             kind.suffix()
         );
+        // A file of this kind was already written in this second, so don't write another.
         if older.iter().any(|file| file.name == name) {
             return Ok(None);
         }
 
+        // Ignore the result: if space is still missing, `storage.add` decides whether the file can
+        // be written.
         self.make_space(saved.stored_size().bytes, &mut older, state, seals, now);
 
         self.storage
@@ -236,6 +249,8 @@ impl ClusterSnapshots {
             "scheduled snapshot written"
         );
 
+        // Check that the listing shows the new file. Files that it omits would never be found or
+        // removed.
         let is_new_file =
             |file: &SnapshotFile| file.name == name && file.state == SnapshotState::Verified;
         if !self.list()?.iter().any(is_new_file) {
@@ -256,7 +271,7 @@ impl ClusterSnapshots {
         now: i64,
     ) -> Option<CleanupFailure> {
         older.retain(|file| !file.state.is_kept());
-        // Move the files from the future to the end.
+        // Move the files from the future to the end, so that they count as the oldest ones.
         older.sort_by_key(|file| plausible_time(file, now).is_none());
 
         let added_regular = usize::from(added_kind == FileKind::Regular);
@@ -303,8 +318,9 @@ impl ClusterSnapshots {
         }
 
         // The review of a group stops at the first refused removal, and a bucket may refuse to
-        // remove recent files. Separate groups, with the oldest early file first, keep such a
-        // refusal from protecting the older files.
+        // remove recent files. If all files were in one group, a recent early file would stop the
+        // review before it reached the older files. So review three groups, and take the other
+        // early files from the oldest to the newest.
         other_early.reverse();
         let failures = [previous_early, regular, other_early]
             .map(|group| self.review_group(group, state, seals));
@@ -328,6 +344,7 @@ impl ClusterSnapshots {
             if error.kind() == io::ErrorKind::NotFound {
                 continue;
             }
+            // The bucket may still protect this file, so end the review without a failure.
             if step == FailedStep::Remove && !review.must_be_removable {
                 break;
             }
@@ -421,6 +438,7 @@ impl ClusterSnapshots {
         let parts = inspect_in_parts(&*self.storage, name, similar, seals, inspect);
 
         match parts.unwrap_or_else(|error| Err(OpenSnapshotError::Io(error))) {
+            // A large file may have been read in several parts. Merge their results.
             Ok(parts) => LatestFile {
                 root_key: parts.iter().find_map(|part| part.root_key),
                 encryption: parts.iter().find_map(|part| part.encryption.clone()),
@@ -467,6 +485,8 @@ fn dependency_on(state: &State, encryption: ObjectEncryption) -> Option<BucketEn
     match encryption {
         ObjectEncryption::Independent => None,
         ObjectEncryption::Key(name) if has_key(&name) => Some(BucketEncryption { key: Some(name) }),
+        // `state` lacks the key. That rules the cluster out only if its keys are not in an external
+        // keystore, whose keys `state` doesn't list.
         ObjectEncryption::Key(_) if !state.keys_elsewhere() => None,
         ObjectEncryption::Key(_) | ObjectEncryption::UnknownKey => {
             Some(BucketEncryption { key: None })

@@ -12,7 +12,8 @@ use super::retention::{ClusterSnapshots, newest_verified};
 use super::storage::inspect_in_parts;
 use crate::root_key::seals::RecordSealer;
 
-/// A file, and the sorted fingerprints of the key versions in it.
+/// A file, and the sorted fingerprints of the key versions in it. A fingerprint is a hash that
+/// identifies one version of one key.
 struct InspectedFile {
     file: SnapshotFile,
     versions: Vec<u64>,
@@ -33,7 +34,8 @@ impl ClusterSnapshots {
     /// the disk has that space. `files` are sorted newest first, and `now` is the Unix time.
     ///
     /// A file is removed only if the next newer one has all of its keys and versions. So the newest
-    /// file stays, and so does the last one from before a purge.
+    /// file stays, and so does the last one from before a purge. A removed file is also removed
+    /// from `files`. With `bytes` of 0, no new file is planned, and only the database needs space.
     pub(super) fn make_space(
         &self,
         bytes: u64,
@@ -104,7 +106,8 @@ impl ClusterSnapshots {
     }
 }
 
-/// Returns a hash for each version of a current or removed key or secret that has not been erased.
+/// Returns a hash for each version that has not been erased, of all current and removed keys and KV
+/// secrets.
 fn fingerprints(state: &State) -> Vec<u64> {
     let mut hashes = Vec::new();
     for name in state.key_names() {
@@ -127,7 +130,8 @@ fn version_fingerprints(key: &WholeKey) -> impl Iterator<Item = u64> {
         .versions
         .iter()
         .map(|first| (first.version, None));
-    // Skip the records without a secret, such as one that only holds the first version's stage.
+    // Skip the records without key material, such as one that only says that the first version is
+    // disabled.
     let later = key
         .versions
         .iter()

@@ -13,8 +13,8 @@ use crate::root_key::seals::RecordSealer;
 use crate::snapshot::open::OpenSnapshotError;
 use crate::snapshot::save::SaveSnapshotError;
 
-/// A file is always read in one piece if its records that differ from the node's state need at most
-/// this much memory. Equal records are shared with the state, and need none.
+/// Memory that reading a file in one piece may always take, however small the node's state is. Only
+/// the records that differ from the state count, because equal records are shared with it.
 const UNSHARED_BYTES_MIN: u64 = 4 << 20;
 
 /// Why a directory or bucket has not stored a snapshot.
@@ -51,8 +51,12 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
     /// back.
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError>;
 
-    /// Reads and decrypts the file `name`. Also returns how an object store has encrypted it. To
-    /// save memory, it shares equal records with the state `similar`.
+    /// Reads and decrypts the records of the file `name` that `selection` chooses. Also returns how
+    /// an object store has encrypted the file. To save memory, the result shares equal records with
+    /// the state `similar`.
+    ///
+    /// The outer error means that the storage has not delivered the file. The error in
+    /// `FileContent` means that the delivered file can't be opened.
     fn open(
         &self,
         name: &str,
@@ -96,6 +100,7 @@ pub(super) fn inspect_in_parts<T>(
         io::Result::Ok(content.map(|saved| inspect(&saved, &encryption)))
     };
 
+    // Try to read the whole file, within the memory that one part of the state would need.
     let limit = UNSHARED_BYTES_MIN.max(current.peak_memory_bytes() / PARTS);
     match read(Selection::AllWithin(limit))? {
         Err(OpenSnapshotError::Image(ImageError::TooDifferent)) => {

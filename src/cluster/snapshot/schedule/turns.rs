@@ -38,7 +38,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         // This node's own clock has no offset.
         offsets.push(0);
         if offsets.len().is_multiple_of(2) {
-            // The current correction breaks a tie.
+            // An even number of offsets has no middle one. Add the current correction, which breaks
+            // the tie.
             offsets.push(self.clock_correction);
         }
         offsets.sort_unstable();
@@ -99,6 +100,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     }
 
     /// Returns whether this node is responsible for early files, and the limits allow another one.
+    /// Returns `false` without a current listing, because the limits can't be checked then.
     pub(super) fn may_write_early(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let Some((_, files)) = &self.listing else {
             return false;
@@ -133,8 +135,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
     /// Returns whether a backup job waits for a newer file than this node has.
     ///
-    /// A job requests one if its newest file comes from a member that has died, because no other
-    /// member can confirm that this file is complete.
+    /// A backup job copies snapshot files from the members. The member that has a file confirms to
+    /// the job that the file has all of the cluster's keys. If that member has died, no other one
+    /// can confirm it, so the job requests a newer file.
     fn is_file_requested(&self) -> bool {
         let now = self.node.now() + self.clock_correction;
         let Some(requested_after) = self.offered.requested_after() else {
