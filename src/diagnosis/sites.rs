@@ -1,7 +1,10 @@
 //! Findings about a cluster with two sites.
 //!
-//! One site has all voters, and the other one follows it. In a *takeover*, the second site
-//! continues alone, and excludes the nodes of the first one, which must later *rejoin*.
+//! One site has all voters. The nodes of the other site are *learners*, which receive every change
+//! but don't vote. In a *takeover*, the second site continues alone, and excludes the nodes of the
+//! first one, which must later *rejoin*. A node that rejoins keeps its *former data* as snapshot
+//! files, because that data may have keys that never reached the second site.
+//! The site of a node is an empty string if `cluster.site` is not set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +27,7 @@ pub(crate) fn must_rejoin(report: &NodeReport) -> bool {
     let is_excluded = report.not_ready.contains_key(Phase::Excluded.as_str());
     report.cluster.as_ref().is_some_and(|facts| {
         let has_site = !facts.site.is_empty();
+        // A node rejects the leader if it has changes that the leader lacks.
         let is_diverged_learner = facts.rejects_leader && !facts.voter;
         has_site && (is_excluded || is_diverged_learner)
     })
@@ -37,6 +41,7 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     findings
 }
 
+/// Reports each site that lacks changes of another site.
 fn lagging_sites(observations: &Observations<'_>) -> Vec<Finding> {
     let mut lags = observations
         .members()
@@ -63,12 +68,15 @@ fn lagging_sites(observations: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
+/// Reports a takeover that the operator has yet to end.
 fn takeover(observations: &Observations<'_>) -> Option<Finding> {
     let mut excluded = observations
         .members()
         .map(|(_, facts)| &facts.takeover_excluded);
     let message = format!(
         "a site has taken over from {}; unknown keys, creates and rotations get 503",
+        // Members list the excluded nodes only until the takeover is ended. If no member has such a
+        // list, there is nothing to report.
         excluded.find(|names| !names.is_empty())?.join(", ")
     );
     let action = "merge the keys of these nodes, and end the takeover; see 'The first site \
@@ -76,8 +84,10 @@ fn takeover(observations: &Observations<'_>) -> Option<Finding> {
     Some(Finding::new(Critical, "takeover", message, action))
 }
 
-/// Describes the risk of voters at exactly two sites, given the site of each voter. With three
-/// sites, one may fail.
+/// Describes the risk of having voters at exactly two sites, given the site of each voter: the
+/// failure of one site, or of the link, can leave the cluster without a quorum.
+/// Returns `None` for any other number of sites. One site needs no link, and three sites can
+/// tolerate the failure of one.
 pub fn risk_of_voter_sites<'a>(sites: impl Iterator<Item = &'a str>) -> Option<String> {
     let distinct_sites = sites
         .filter(|site| !site.is_empty())
@@ -91,6 +101,8 @@ pub fn risk_of_voter_sites<'a>(sites: impl Iterator<Item = &'a str>) -> Option<S
     })
 }
 
+/// Reports that the ready voters are spread over two sites. Returns `None` unless the members agree
+/// on one leader: without that, the voters may not belong to one working cluster.
 fn voters_at_two_sites(observations: &Observations<'_>) -> Option<Finding> {
     let voters = observations
         .members()
@@ -105,9 +117,12 @@ fn voters_at_two_sites(observations: &Observations<'_>) -> Option<Finding> {
     (leaders.len() == 1).then(|| Finding::new(Warning, "voters_at_two_sites", message, action))
 }
 
+/// Reports the former data of rejoined nodes that the cluster may still need. Each node compares
+/// its own files with its copy of the cluster's keys.
 fn former_data(observations: &Observations<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    // A node that is not ready may lack keys that the cluster has.
+    // Skip nodes that are not ready. Such a node may lack keys that the cluster has, and would
+    // wrongly report them as missing.
     for (name, facts) in observations
         .members()
         .filter(|(name, _)| observations.nodes[name].not_ready.is_empty())

@@ -1,4 +1,8 @@
 //! Findings about the snapshot files of a cluster.
+//!
+//! A member writes *scheduled* snapshots to a directory or bucket and verifies them, so they count
+//! as backups. A *downloaded* snapshot was sent to a client. The cluster can't tell whether the
+//! client has stored it, so it only makes the number of keys without a backup uncertain.
 
 use std::fmt;
 
@@ -13,8 +17,8 @@ use crate::observations::Observations;
 /// `KesSnapshotTooOld`.
 const GRACE_SECONDS: u64 = 15 * 60;
 
-/// Number of snapshots in a bucket that is a warning. Each has up to three objects, and a listing
-/// is limited to 100,000.
+/// Number of snapshots in a bucket from which a warning is reported. Each snapshot consists of up
+/// to three objects, and a listing of the bucket is limited to 100,000 objects.
 const MANY_SNAPSHOTS_IN_BUCKET: usize = 30_000;
 
 /// How many of a cluster's keys would be lost with the disks of its members.
@@ -34,6 +38,7 @@ impl KeyBackup {
     pub fn of(observations: &Observations<'_>) -> Self {
         let members = || observations.members().map(|(_, facts)| facts);
         let keys = members().map(|facts| facts.keys).max().unwrap_or(0);
+        // A backup on one member is enough, so the member with the most complete snapshot counts.
         let verified = members().filter_map(verified_keys).max().unwrap_or(0);
 
         let is_any_unknown = !observations.silent_members().is_empty()
@@ -64,10 +69,11 @@ impl KeyBackup {
     }
 }
 
-/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if its release
-/// doesn't report that.
+/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if the member runs
+/// an older release that doesn't report this number.
 fn verified_keys(facts: &MemberFacts) -> Option<u64> {
-    // Older releases count downloaded snapshots as backups, and report no separate number.
+    // Older releases don't report `keys_only_downloaded`, and include those keys in
+    // `keys_with_backup`. That number is therefore only usable if no snapshot was downloaded.
     let includes_download =
         facts.keys_only_downloaded.is_none() && facts.snapshot_downloaded.is_some();
     if includes_download {
@@ -130,6 +136,9 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
         }
 
         if let Some(encryption) = &scheduled.bucket_encryption {
+            // The object store encrypts the snapshots. If `key` is set, it does so with a key of
+            // this cluster, so the snapshots are unreadable once the cluster is lost. Otherwise the
+            // origin of its key is unknown.
             let severity = if encryption.key.is_some() {
                 Warning
             } else {
@@ -174,7 +183,9 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Reports files that no node removes, and a bucket that approaches the limit of a listing.
+/// Reports a bucket that approaches the limit of a listing, or else the *unverified* snapshots. A
+/// node marks an old snapshot as unverified, and never removes it, if it can't tell whether the
+/// snapshot has keys that the cluster has lost.
 fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option<Finding> {
     let directory = &scheduled.directory;
     let count = scheduled.files.len() + scheduled.more_files;
@@ -210,6 +221,8 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
 /// Reports the number of keys without a backup, and the age of the latest scheduled or downloaded
 /// snapshot. Returns `None` if no reporting node has the data of a cluster.
 fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
+    // Pair the facts of each member with the time on its own clock, so that ages don't depend on
+    // differences between clocks.
     let members = observations
         .nodes
         .values()
@@ -240,6 +253,7 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
     let are_overdue = members
         .filter_map(|(now, facts)| Some(is_overdue(facts.snapshots.as_ref()?, now)))
         .collect::<Vec<_>>();
+    // Warn only if every schedule is overdue, because one recent snapshot is enough.
     let (severity, action) = if are_overdue.is_empty() {
         (
             Note,

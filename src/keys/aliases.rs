@@ -3,6 +3,9 @@
 //!
 //! These functions take no permission, so the front end must not reveal their results to an
 //! unauthorized client.
+//!
+//! An *edge server* is a server whose keystore is another KES server, the *central server*. An edge
+//! server lets the central server resolve each alias.
 
 use std::borrow::Cow;
 
@@ -39,7 +42,8 @@ impl Keys {
             });
         }
 
-        // Keystores without versions store no aliases either.
+        // Try this node's own state first. Skip that for a keystore without key versions, which
+        // stores no aliases either.
         if self.gateway().has_versions()
             && let Some(name) = self.local_alias_target(alias, is_usable).await?
         {
@@ -47,6 +51,8 @@ impl Keys {
         }
 
         match self.confirmed_alias_target(alias).await? {
+            // The key of the alias is removed, and its name now belongs to an unrelated key. The
+            // alias must not lead to that other key.
             target if target.is_replaced => Err(not_found()),
             target => Ok(target.name.into()),
         }
@@ -76,6 +82,7 @@ impl Keys {
     ) -> Result<Option<Cow<'a, str>>, KeyError> {
         let stored_target = self.find_alias(alias, Freshness::Local).await?;
         let name = match &stored_target {
+            // The key of the alias is removed, and an unrelated key has its name.
             Some(target) if target.is_replaced => return Ok(None),
             Some(target) => &target.name,
             None => alias,
@@ -84,8 +91,8 @@ impl Keys {
             return Ok(None);
         };
 
-        // Look up the alias again, because this node may have caught up with the leader to find the
-        // key.
+        // If this node doesn't know the key, `exists` makes it catch up with the leader, which may
+        // also move the alias. Therefore check afterwards that the alias is unchanged.
         let is_valid = self.exists(name).await?
             && self.find_alias(alias, Freshness::Local).await? == stored_target;
         Ok(is_valid.then(|| stored_target.map_or(alias.into(), |target| target.name.into())))

@@ -45,6 +45,7 @@ impl ChangeRequest for CreateWith {
         let Self(edit, cipher) = self;
         let value = KeyVersion::generate_encoded_for(cipher, creator)
             .map_err(|_| KeyError::CreateFailed)?;
+        // Without attributes, use the plain creation, which every keystore supports.
         Ok(if edit == KeyEdit::default() {
             Change::Create(value, KeyOrigin::Generated)
         } else {
@@ -55,6 +56,9 @@ impl ChangeRequest for CreateWith {
 
 impl ChangeRequest for CreateSigning {
     fn into_change(self, creator: &str) -> Result<Change, KeyError> {
+        // `Keys::change` passes this creator if the name is that of the key from which the secrets
+        // of AWS KMS clients are derived. Those secrets are HMACs, which a signing key can't
+        // compute.
         if creator == CLIENTS_KEY_CREATOR {
             return Err(KeyError::refused(
                 "the key of 'aws_kms.clients_key' cannot be a signing key",
@@ -92,6 +96,7 @@ impl ChangeRequest for Configure {
 
 impl ChangeRequest for ChangeAlias {
     fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        // These are the rules of AWS KMS, which reserves `aws/` for its own aliases.
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_-".contains(&byte);
         let alias = self.alias;
         let is_valid = (1..=250).contains(&alias.len())

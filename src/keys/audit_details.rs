@@ -31,6 +31,8 @@ pub(crate) fn add_details(request: &Request<'_>, change: &Change) {
             match mode {
                 RestoreMode::OriginalName | RestoreMode::As(_) => {}
                 RestoreMode::Disabled => add("effect", "disabled"),
+                // The removed key is merged into the current key of the same name. With
+                // `gives_hmac`, HMACs are computed with the removed key from then on.
                 RestoreMode::AddToKey { gives_hmac: false } => add("effect", "added"),
                 RestoreMode::AddToKey { gives_hmac: true } => add("effect", "added-with-hmac"),
             }
@@ -41,13 +43,15 @@ pub(crate) fn add_details(request: &Request<'_>, change: &Change) {
                 add("forced", "true");
             }
         }
-        // The handlers add the number of a version, also to the record of an invalid request.
+        // The request handlers add the version number themselves, so that it also appears in the
+        // record of an invalid request, which never gets here.
         Change::Disable(_) | Change::Enable(_) | Change::Remove(_) => {}
         Change::Create(..) | Change::Rotate(_) | Change::Delete | Change::DeleteRestorably => {}
     }
 }
 
-/// Adds the ID of the removed key or secret that `deleted` names, if it names one.
+/// Adds the ID of the removed key or KV secret that `deleted` names to the audit record. Adds
+/// nothing for a removed version of the current key, which has only a number.
 pub fn add_removed_id(request: &Request<'_>, deleted: Deleted) {
     if let Deleted::Key(id) | Deleted::AddedVersion(id, _) = deleted {
         request.add_detail("removed_id", Detail::Text(format!("{id:032x}")));

@@ -8,6 +8,9 @@
 //! the keystore, and the record with the highest number is in effect. Keystores can't notify a
 //! server of a new record, so the server *searches* for one: it reads the records in order until a
 //! number is unused. Requests share the result of a search for up to [`KNOWLEDGE_AGE_MAX`].
+//!
+//! An *edge server* is a server whose keystore is another KES server, the *central server*. An edge
+//! server reads no records. It requests each HMAC from the central server, which applies the salt.
 
 mod history;
 mod protection;
@@ -45,7 +48,8 @@ const REFRESH_AGE: Duration = Duration::from_secs(3);
 /// Longest time for which a request waits for the records if the server has read them before.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Time after a failed search during which requests don't wait for the next search.
+/// Time after a failed search during which requests use the last known record, instead of waiting
+/// for a keystore that is probably still failing.
 const FAILED_SEARCH_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// What a server knows about the secrets of AWS KMS clients.
@@ -81,6 +85,7 @@ pub(crate) struct KnownAwsSecrets {
 #[derive(Clone)]
 struct Search {
     started_at: Instant,
+    /// The record that is in effect, as far as this server knows.
     record: LastRecord,
     /// Whether this search or an earlier one has reached the end of the records.
     has_completed: bool,
@@ -138,6 +143,8 @@ impl AwsSecrets {
             salt => salted_message_for(client.as_str(), salt),
         };
         let message = match (self.salts, age) {
+            // This is an edge server. The central server recognizes these messages, and applies the
+            // current or the old salt.
             (None, SecretAge::Current) => message_for(client.as_str()),
             (None, SecretAge::Old) => old_message_for(client.as_str()),
             (Some(salts), SecretAge::Current) => with_salt(salts.current),
@@ -147,7 +154,8 @@ impl AwsSecrets {
         Some(message.into_bytes())
     }
 
-    /// Checks that there are no newer secrets.
+    /// Checks that the last search has succeeded, so that this server can't have missed newer
+    /// secrets. Call this before rejecting a signature, because clients don't retry after that.
     ///
     /// # Errors
     ///
@@ -207,6 +215,8 @@ impl Keys {
             return Ok(last_search);
         }
 
+        // The last result is too old to use. Search in this request too, because it can't wait for
+        // the result of the background search.
         let refresh = self.refresh_aws_secrets(clients_key);
         match tokio::time::timeout(REFRESH_WAIT_MAX, refresh).await {
             Ok(result) => result,
@@ -231,6 +241,7 @@ impl Keys {
 
         let keys = self.clone();
         let clients_key = OwnedKeyName::from(clients_key);
+        // Dropping the handle leaves the task running.
         drop(task::spawn_on(self.gateway().runtime(), async move {
             // Ignore the error: a later request searches again.
             let _ = keys.refresh_aws_secrets(clients_key.borrowed()).await;
@@ -252,6 +263,8 @@ impl Keys {
         let last_read = LastRecord::of(&entries);
         let previous_search = self.aws_secrets.get(clients_key);
         let record = match (&error, previous_search) {
+            // The search is complete. If it hasn't found the last known record again, that record
+            // is lost.
             (None, _) => last_read.or_lost(last_known_number),
             // The search was interrupted, so the previous one may have found a newer record.
             (Some(_), Some(previous)) if previous.record.number > last_read.number => {
@@ -297,6 +310,8 @@ impl Keys {
             ));
         }
 
+        // Fail if the clients key can't be read. Then search again, because the change must build
+        // on the newest record.
         self.cache.load(clients_key).await?;
         let last_known_number = self.aws_secrets.last_record_number(clients_key);
         let mut entries = Vec::new();
@@ -307,6 +322,7 @@ impl Keys {
         let next = match last.salts {
             Some(salts) => match next_salts(salts, change)? {
                 Some(next) => next,
+                // The change has no effect, so no record is needed.
                 None => return Ok(salts.old_until),
             },
             // The last record is damaged or lost. It is unknown which secrets were valid, so none
@@ -319,8 +335,11 @@ impl Keys {
             None => return Err(lost_record_error(clients_key, last)),
         };
 
-        // Write the new record at each unused number. One of them must follow the last record. Any
-        // others are the gaps of lost records, at which a starting server would end its search.
+        // Write the new record at the first unused number after the last record. Also write it into
+        // each gap that a lost record has left, because a starting server could otherwise end its
+        // search at the gap and accept revoked secrets. The final `Absent` entry stands for the
+        // number after the last record, and is missing only if all numbers are in use.
+        // `write_record` then returns an error.
         if entries.last() != Some(&RecordEntry::Absent) {
             entries.push(RecordEntry::Absent);
         }
@@ -389,6 +408,8 @@ fn next_salts(salts: Salts, change: AwsSecretsChange) -> Result<Option<Salts>, K
     let has_valid_old = salts.accepts_old_secrets();
 
     if change.replaces {
+        // A record holds only one old salt. A second replacement would drop it, and lock out the
+        // clients that still use the old secrets.
         if has_valid_old && keeps_old {
             return Err(KeyError::refused(format!(
                 "the secrets have been replaced already, and the old ones work until {}. Another \

@@ -64,9 +64,11 @@ impl Keys {
             add_details(permission.request, &command.change);
         }
 
-        // Protect the keys from which the secrets of AWS KMS clients are derived.
+        // The salts of the AWS KMS client secrets are stored in *records*, which look like ordinary
+        // keys. Reject a change that would alter a record or take its name.
         self.check_records_stay(client, name.as_str(), &command.change)
             .await?;
+        // Only the admin may change an existing key that has the fixed creator from above.
         if !is_new {
             self.check_change(client, name, call).await?;
         }
@@ -85,7 +87,8 @@ impl Keys {
             self.check_alias_move(former, name).await?;
         }
 
-        // The work returns the command with its outcome, because `event_message` needs both.
+        // `run_audited` completes the work even if the client disconnects, and passes its result to
+        // `event_message`. That function needs the command too, so the work returns both.
         let cache = self.cache.clone();
         let work = async move {
             match execute_with_fallback(&cache, &mut command).await {
@@ -121,14 +124,15 @@ impl Keys {
 /// same permission for them.
 fn other_names(change: &Change) -> Vec<&str> {
     match change {
-        Change::Alias(alias, AliasChange::MoveFrom(key)) => vec![key, alias],
+        Change::Alias(alias, AliasChange::MoveFrom(former_key)) => vec![former_key, alias],
         Change::Restore(_, RestoreHow::As(other)) | Change::Alias(other, _) => vec![other],
         _ => Vec::new(),
     }
 }
 
 /// Executes `command`. If the keystore can't store the description and the tags of a new key,
-/// creates the key without them. A deletion protection or a rotation schedule is never left out.
+/// replaces `command` with a plain creation and executes that. A deletion protection or a rotation
+/// schedule is never left out: such a request fails instead.
 async fn execute_with_fallback(
     cache: &KeyCache,
     command: &mut KeyCommand,
@@ -148,8 +152,10 @@ async fn execute_with_fallback(
     }
 }
 
-/// Sends `command` to the keystore and updates the cache. Refuses to create a key whose name
-/// belongs to a key that only the cache still has.
+/// Sends `command` to the keystore and updates the cache.
+/// Refuses to create a key if the keystore has lost a key with that name and the cache still has
+/// it. The new key would replace the last copy of the old one, whose data could then never be
+/// decrypted.
 async fn execute(cache: &KeyCache, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
     let name = command.name();
     if matches!(command.change, Change::Create(..)) && cache.has_last_copy(name).await {
@@ -199,6 +205,7 @@ fn event_message((command, outcome): &(KeyCommand, ChangeOutcome)) -> String {
         Change::Restore(Deleted::Version(version), _) => {
             format!("version {version} of {key} restored")
         }
+        // An added version belongs to the removed key `id`, which was merged into this key.
         Change::Restore(Deleted::AddedVersion(id, version), _) => {
             format!("version {version} of the key {id:032x} in {key} restored")
         }

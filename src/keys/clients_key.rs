@@ -3,6 +3,9 @@
 //! A client that can use such a key can sign requests as any client, so only the admin may use or
 //! change it. Servers recognize the key by its creator, regardless of its name and their
 //! configuration.
+//!
+//! An *edge server* is a server whose keystore is another KES server, the *central server*. An edge
+//! server has no keys, so it requests the creator from the central server.
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
@@ -19,7 +22,8 @@ use crate::gateway::StoreCall;
 use crate::handle::Keys;
 use crate::operation::{Hmac, Mac};
 
-/// An HMAC request whose result also includes the key's creator.
+/// An HMAC request whose result also includes the key's creator. The AWS front end uses the creator
+/// to decide whether an ordinary client may know the secrets that are derived from the key.
 pub struct HmacWithCreator(pub Hmac);
 
 /// An HMAC together with the creator of the key that computed it.
@@ -73,7 +77,8 @@ impl Keys {
             return Ok(());
         }
 
-        // Return as soon as the creator of the key is known, or the key is known to be absent.
+        // Return as soon as the creator of the key is known, or the key is known to be absent. The
+        // creator is part of the short description, so `false` omits the key's versions.
         let read_error = match self.gateway().central() {
             Some(central) => match self.describe_on_central(central, name, false).await {
                 Ok(description) => return self.check_creator(&description.created_by, client),
@@ -133,6 +138,8 @@ impl UseRequest for HmacWithCreator {
     ) -> Result<MacWithCreator, StoreError> {
         let mac = self.0.run_on_central(central, name).await?;
         let created_by = match central.describe_key(name, false).await {
+            // The central server may allow HMACs but reject the description. The creator is then
+            // unknown.
             Err(StoreError::RejectedByCentral { .. }) => String::new(),
             result => result?.created_by,
         };

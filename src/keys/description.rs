@@ -43,15 +43,18 @@ impl Keys {
     ) -> Result<KeyDescription, KeyError> {
         let name = permission.target;
         let gateway = self.gateway();
-        let describe = |cached: &CachedKey| describe_first_version(name, cached.key().first());
+        let describe_cached =
+            |cached: &CachedKey| describe_first_version(name, cached.key().first());
 
+        // A cluster node that has lost its quorum may describe its own copy of the key. That copy
+        // may be outdated, so every failure becomes a retryable error. Other nodes get `None`.
         if let Some(stored) = self.key_without_quorum(permission.request, Operation::Describe, name)
         {
             let result = stored.and_then(|stored| {
                 let description = if with_versions {
                     describe_all_versions(name, &stored).map_err(corrupt_key_error)?
                 } else {
-                    describe(&*CachedKey::uncached(&stored)?)
+                    describe_cached(&*CachedKey::uncached(&stored)?)
                 };
                 self.check_creator(&description.created_by, permission.identity())?;
                 Ok(description)
@@ -59,21 +62,28 @@ impl Keys {
             return result.map_err(to_retryable_error);
         }
 
+        // The cache holds no attributes or schedules, so a full description must come from the
+        // keystore.
         let description = if with_versions && gateway.has_versions() {
             let stored = gateway
                 .get_from(gateway.current(), name, FIRST_VERSION)
                 .await
                 .map_err(|error| KeyError::store(StoreCall::Get, error))?;
             describe_all_versions(name, &stored).map_err(corrupt_key_error)?
-        } else if let Some(description) = self.cache.with_cached(name, |cached| describe(cached)) {
+        } else if let Some(description) = self
+            .cache
+            .with_cached(name, |cached| describe_cached(cached))
+        {
             description
         } else if let Some(central) = gateway.central() {
             self.describe_on_central(central, name, with_versions)
                 .await?
         } else {
-            describe(&*self.cache.load(name).await?)
+            describe_cached(&*self.cache.load(name).await?)
         };
 
+        // Only the admin may describe the key from which AWS KMS client secrets are derived. That
+        // key is recognized by its creator.
         self.check_creator(&description.created_by, permission.identity())?;
         Ok(description)
     }
@@ -90,12 +100,14 @@ impl Keys {
     ) -> Result<(KeyDescription, Option<u64>), KeyError> {
         let name = permission.target;
         let not_found = match self.describe(permission, true).await {
+            // Only a keystore with versions, which is a cluster, is searched for removed keys.
             Err(error) if error.is_not_found() && self.gateway().has_versions() => error,
             result => return Ok((result?, None)),
         };
 
         let removed =
             last_removed(self.first_removed_keys(name.as_str()).await?, name).ok_or(not_found)?;
+        // The summary of a removed key has no algorithm for an encryption key, so it stays empty.
         let key = KeyDescription {
             name: removed.name,
             algorithm: removed
@@ -120,6 +132,7 @@ impl Keys {
         permission: &Permission<'_, Configure>,
         wanted: Configure,
     ) -> Result<Option<Configure>, KeyError> {
+        // An interval of 0 hours turns scheduled rotation off.
         let ends_schedule = wanted.every == Some(0);
         let ends_protection = wanted.is_protected == Some(false);
         if !ends_schedule && !ends_protection {
@@ -166,8 +179,11 @@ impl Keys {
     ) -> Result<T, KeyError> {
         let name = permission.target;
         match read(self.describe(permission, true).await?) {
+            // A keystore with versions is a cluster, in which this node may lag behind.
             Err(error) if self.gateway().has_versions() => {
                 let latest = self.describe_latest(name).await?.ok_or(error)?;
+                // After a takeover by a second site, even the latest state may lack changes. The
+                // rejection then becomes a retryable error.
                 read(latest).map_err(|error| self.unless_incomplete(error))
             }
             result => result,
@@ -264,6 +280,8 @@ fn describe_all_versions(
 ) -> Result<KeyDescription, DecodeError> {
     let first = AnyVersion::decode(stored.value.expose())?;
 
+    // `stored` keeps its first version in separate fields. Give it the form of the later versions,
+    // so that all versions can be handled alike.
     let stored_first = StoredVersion {
         number: FIRST_VERSION,
         value: Some(stored.value.clone()),
@@ -357,6 +375,8 @@ fn public_keys<'a>(
     Ok(keys)
 }
 
+/// Describes one version. Its algorithm and creator are empty if the keystore has returned no key
+/// material for it.
 fn describe_version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError> {
     let value = version.value.as_ref();
     let decoded = value

@@ -10,6 +10,10 @@
 //!   repeated once with a fresh copy.
 //! * An edge server has no keys, and forwards the request to its central server.
 //! * A cluster node without a quorum may use its own copy (see [`crate::without_quorum`]).
+//!
+//! An *edge server* is a server whose keystore is another KES server, the *central server*. A
+//! keystore that *has versions* is a cluster, in which other nodes can change a key while this node
+//! has it cached.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,8 +47,9 @@ use crate::operation::{
 use crate::permission::Permission;
 use crate::without_quorum::to_retryable_error;
 
-/// A version number that no key has. Requesting it bypasses the cache and reloads the key from the
-/// keystore.
+/// A version number that no key has. Requesting it bypasses the cache, and makes a cluster node
+/// catch up with the leader before it reads the key. A keystore without versions ignores the
+/// number, so its cached key is returned.
 pub(crate) const NO_VERSION: u32 = u32::MAX;
 
 /// Length of a data key.
@@ -77,7 +82,8 @@ pub trait UseRequest: Send + Sync + 'static {
     /// Returns the size of the request's data. Large requests run on the blocking pool.
     fn bytes(&self) -> usize;
 
-    /// Returns the key version that the request needs.
+    /// Returns the key version that the request needs. The default is the first version, which
+    /// every key has, so that any copy of the key will do.
     fn version(&self) -> u32 {
         FIRST_VERSION
     }
@@ -113,6 +119,7 @@ pub trait UseRequest: Send + Sync + 'static {
 struct KeyUse<'a> {
     operation: Operation,
     name: KeyName<'a>,
+    /// Result of [`UseRequest::version`].
     version: u32,
     /// Identity of the client, or `None` if this server uses the key for itself.
     client: Option<&'a Identity>,
@@ -124,8 +131,8 @@ impl KeyUse<'_> {
         let version = request.version_chosen_by(key).unwrap_or(self.version);
         match self.operation {
             Operation::Encrypt | Operation::Generate => key.active_version(),
-            // The version belongs to a removed key that was merged into this key. Count it as a use
-            // of the first version.
+            // The version belongs to a removed key that was merged into this key. Uses are only
+            // recorded for the key's own versions, so count it as a use of the first version.
             _ if !key.has_own_version(version) => FIRST_VERSION,
             _ => version,
         }
@@ -162,10 +169,10 @@ impl Keys {
             client: Some(permission.identity()),
         };
 
-        let client = permission.request;
+        let client_request = permission.request;
         let name = permission.target;
         self.use_cached_or_load(key_use, request, move || {
-            self.key_without_quorum(client, R::OPERATION, name)
+            self.key_without_quorum(client_request, R::OPERATION, name)
         })
     }
 
@@ -190,8 +197,9 @@ impl Keys {
             .await
     }
 
-    /// Returns whether the key `name` exists and gives data keys. There is no permission check, so
-    /// the front end must not reveal the result to a client that may not use the key.
+    /// Returns whether the key `name` exists and can generate data keys, by generating one and
+    /// discarding it. There is no permission check, so the front end must not reveal the result to
+    /// a client that may not use the key.
     ///
     /// # Errors
     ///
@@ -215,8 +223,10 @@ impl Keys {
         }
     }
 
-    /// Runs `request` at once if its key is cached, and otherwise returns a future that loads it.
-    /// `without_quorum` returns the key, or `None` unless this node is in the phase `decrypt only`.
+    /// Runs `request` at once if it is small and its key is cached, and otherwise returns a future
+    /// that loads the key.
+    /// `without_quorum` returns this node's own copy of the key if the node has lost its quorum and
+    /// is in the phase `decrypt only`. It returns `None` on any other node.
     fn use_cached_or_load<'a, R: UseRequest>(
         &'a self,
         key_use: KeyUse<'a>,
@@ -267,6 +277,8 @@ impl Keys {
         }
     }
 
+    /// Runs `request` with `stored`, the copy of the key on a node without a quorum. The copy may
+    /// be outdated, so it is not cached.
     async fn use_without_quorum<R: UseRequest>(
         &self,
         key_use: KeyUse<'_>,
@@ -312,8 +324,9 @@ impl Keys {
         request: R,
     ) -> Result<R::Output, KeyError> {
         if let Some(central) = self.gateway().central() {
-            // Check the client's access only for HMACs, because no other operation can reveal AWS
-            // KMS client secrets. `check_change` rejects a key that is restricted to the admin.
+            // The central server sees this server's identity and not the client's, so check here
+            // whether the key is restricted to the admin. `check_change` does that. Only HMACs need
+            // the check, because no other operation can reveal AWS KMS client secrets.
             if let (Some(client), Operation::Hmac) = (key_use.client, key_use.operation) {
                 self.check_change(client, key_use.name, StoreCall::Use)
                     .await?;
@@ -378,6 +391,7 @@ impl Keys {
         match error {
             KeyError::Disabled | KeyError::VersionDisabled(_) | KeyError::MissingContext => false,
             KeyError::NoHmacVersion | KeyError::WrongPurpose(_) => !self.gateway().has_versions(),
+            // No other copy of the key could decrypt a malformed ciphertext.
             KeyError::NotAuthentic | KeyError::VersionMissing(_) => {
                 request.is_malformed() || !self.gateway().has_versions()
             }
@@ -385,8 +399,8 @@ impl Keys {
         }
     }
 
-    /// Counts a successful key operation in the metrics. Also updates the key's last-use record, at
-    /// most once per hour for each operation.
+    /// Counts a successful key operation in the metrics. Also updates the last-use record of the
+    /// key version `number`, at most once per hour for each operation.
     pub(crate) fn record_use(
         &self,
         operation: Operation,
@@ -400,7 +414,9 @@ impl Keys {
         let hour = u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default();
         let operations = use_bit(operation);
         let record = |number| {
-            if cached.record_use(number, hour, operations) && self.gateway().has_versions() {
+            let is_first_in_hour = cached.record_use(number, hour, operations);
+            // Only a cluster stores the last uses.
+            if is_first_in_hour && self.gateway().has_versions() {
                 self.cache.uses().record_use(name, number, hour, operations);
             }
         };
@@ -536,8 +552,9 @@ impl UseRequest for Hmac {
     }
 
     fn run(&self, key: &VersionedKey) -> Result<Mac, KeyError> {
-        // The holder of a backup from Vault knows the HMAC key, so AWS secrets must not be derived
-        // from it.
+        // The secret of an AWS KMS client is the HMAC of a certain message. Reject such a message
+        // for a key that was imported from Vault, because the holder of its backup knows the HMAC
+        // key and could compute every secret.
         if key.has_imported_versions() && requested_secret(&self.message).is_some() {
             return Err(KeyError::ClientsKey);
         }
@@ -554,6 +571,7 @@ impl UseRequest for Hmac {
     }
 }
 
+/// Generates a data key, and encrypts it with the active version of `key`.
 pub(crate) fn generate(key: &VersionedKey, context: &[u8]) -> Result<DataKey, KeyError> {
     // Get the data key and the randomness for encrypting it with one system call.
     let mut random = Zeroizing::new([0; DATA_KEY_BYTES + RANDOM_BYTES]);
@@ -576,6 +594,7 @@ pub(crate) fn generate(key: &VersionedKey, context: &[u8]) -> Result<DataKey, Ke
     })
 }
 
+/// Encrypts `plaintext` with the active version of `key`.
 pub(crate) fn seal(
     key: &VersionedKey,
     plaintext: &[u8],
@@ -588,6 +607,7 @@ pub(crate) fn seal(
     Ok(Encrypted { ciphertext })
 }
 
+/// Decrypts `ciphertext` with the version of `key` that it names.
 pub(crate) fn open(
     key: &VersionedKey,
     ciphertext: &[u8],

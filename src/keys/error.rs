@@ -1,4 +1,8 @@
 //! Errors of key operations, and how they appear in responses, the error log and audit records.
+//!
+//! An *edge server* is a server whose keystore is another KES server, the *central server*. A
+//! *sidecar* is an edge server that runs beside one application, and has that application's rights
+//! at the central server.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -75,11 +79,12 @@ pub enum KeyError {
     InvalidKeySize(String),
     /// The key has no HMAC key.
     NoHmacKey,
-    /// The requested version of the key gives no HMACs.
+    /// The requested version of the key can't compute HMACs, although another version may.
     NoHmacVersion,
     /// The ciphertext can't be decrypted.
     NotAuthentic,
-    /// The key is a derived key from Vault, and the request has no context.
+    /// The key was imported from Vault and derives the actual key from the request's context, but
+    /// the request has none.
     MissingContext,
     /// The operation needs an encryption key and the key is a signing key, or the reverse. Contains
     /// the key's algorithm.
@@ -121,8 +126,9 @@ impl KeyError {
         Self::Store(call, Arc::new(error))
     }
 
-    /// Creates the error for a key operation that failed at the central KES server. Recognizes the
-    /// errors that the Vault and AWS APIs report in their own way.
+    /// Creates the error for a key operation that failed at the central KES server. Converts known
+    /// messages back into their variants, because the Vault and AWS front ends have their own
+    /// responses for those errors.
     pub(crate) fn from_central_use(error: StoreError) -> Self {
         let StoreError::RejectedByCentral { message, .. } = &error else {
             return Self::store(StoreCall::Use, error);
@@ -203,6 +209,7 @@ impl KeyError {
                 SignatureError::Failed => fixed(500, "failed to use the signing key"),
             },
             Self::Disabled => fixed(403, KEY_DISABLED),
+            // The client gets the same response as for a request that its policy denies.
             Self::ClientsKey => Self::from(Refusal::NotAllowed).status_and_message(),
             Self::AwsSecretsUnknown(record) => {
                 let message = format!(
@@ -226,6 +233,7 @@ impl KeyError {
     pub fn cause(&self) -> Option<String> {
         match self {
             Self::Store(_, error) => match &**error {
+                // These are ordinary results, and the response already explains them.
                 StoreError::NotFound
                 | StoreError::Exists
                 | StoreError::InvalidName { .. }
@@ -268,6 +276,7 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
     match error {
         StoreError::Exists => (400, Cow::Borrowed(KEY_EXISTS)),
         StoreError::NotFound => (404, Cow::Borrowed(KEY_NOT_FOUND)),
+        // The keystore has soft-deleted the key: it can't be used, but still occupies its name.
         StoreError::Deleted { .. } => match call {
             StoreCall::Get
             | StoreCall::Use
@@ -280,6 +289,7 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
         StoreError::Unavailable { store, source } => unavailable_response(store, &**source),
         // The keystore hasn't failed, so the client may retry on this or another node.
         StoreError::Overloaded { .. } => OVERLOADED,
+        // If the source is a `ClusterError`, its response names the node whose disk is full.
         StoreError::Full { source, .. } => source
             .downcast_ref()
             .map_or(DISK_FULL, cluster_error_response),
@@ -304,6 +314,8 @@ fn unavailable_response(
         let message = "server is starting: waiting for the keystore";
         return (503, Cow::Borrowed(message));
     }
+    // The messages of these errors are written for clients. The cause of an external keystore's
+    // failure appears only in the log.
     if source.is::<KeyIsPending>() || source.is::<Unconfirmed>() {
         return (503, source.to_string().into());
     }

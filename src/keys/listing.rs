@@ -2,6 +2,7 @@
 //!
 //! A listing pattern is a name prefix, optionally followed by `*`. If the names don't fit into one
 //! response, `continue_at` holds a *token*: a pattern that also names the key at which to continue.
+//! On the last page, `continue_at` is empty.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
@@ -107,8 +108,10 @@ impl Keys {
     /// Returns the names, and the prefixes with `*`, that `identity` may list. They are sorted, and
     /// don't overlap.
     pub fn allowed_list_patterns(&self, identity: &Identity) -> Vec<String> {
+        // Each `allow` rule for the list route ends in a candidate pattern.
         let mut patterns = self.guard.rules_below(identity, Operation::List.path());
-        // Also try the pattern for all keys. Only the patterns that the policy allows are kept.
+        // Also try the pattern for all keys, which is allowed for the admin, or by a rule that
+        // covers more than this route. Then keep only the patterns that the policy allows.
         patterns.push("*".to_owned());
         patterns.retain(|pattern| {
             let is_valid = ListPattern::parse(pattern).is_some_and(|parsed| !parsed.is_token());
@@ -155,6 +158,8 @@ impl Keys {
         let mut names = Vec::new();
         let mut bytes = 0;
         for rule in self.allowed_list_patterns(identity) {
+            // The response is full. A `continue_at` that is not empty shows that more names may
+            // follow.
             if bytes > LIST_RESPONSE_BYTES_MAX {
                 return Ok(Listing {
                     names,
@@ -288,6 +293,8 @@ impl Keys {
             .await
             .map_err(to_key_error)?;
 
+        // The central server's listing has no key type, creation time or attributes, so those
+        // fields get empty values. So do an ID and a time that can't be parsed.
         let keys = page.keys.into_iter().map(|deleted| RemovedKeySummary {
             name: deleted.name,
             signing_type: None,
@@ -311,8 +318,9 @@ impl Keys {
     }
 }
 
-/// Returns the most recently removed key called `name`. Skips the removed keys that were merged
-/// into the current key, which have no `hours` until they are purged.
+/// Returns the most recently removed key called `name`, or `None` if there is none to restore.
+/// Skips the removed keys that were merged into the current key so that it can decrypt their data.
+/// They are recognized by `hours`, the time left until the purge, which is `None` for them.
 pub(crate) fn last_removed(
     keys: Vec<RemovedKeySummary>,
     name: KeyName<'_>,

@@ -1,4 +1,8 @@
 //! The key operations with their request and result types.
+//!
+//! A *removed* key or version was deleted, but the keystore keeps it for some time, during which it
+//! can be *restored*. A *purge* ends that time early. A *central server* is another KES server that
+//! acts as this server's keystore.
 
 use keswick_base::name::{KeyName, ListPattern};
 use keswick_base::secret::{Key256, SecretBytes};
@@ -236,9 +240,9 @@ pub struct Purge {
 /// Lists removed keys that can still be restored.
 pub struct ListDeleted;
 
-/// Creates a key like [`Create`], with a description, tags, a deletion protection or a rotation
-/// schedule, and with the cipher of its first version. A central KES server chooses the cipher
-/// itself.
+/// Creates a key like [`Create`], with additional settings. The first field holds the description,
+/// the tags, the deletion protection and the rotation schedule. The second field is the cipher of
+/// the first version, which is ignored if the keystore is a central server.
 pub struct CreateWith(pub KeyEdit, pub Cipher);
 
 /// Creates a signing key like [`CreateWith`].

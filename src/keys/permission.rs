@@ -15,6 +15,7 @@ use crate::transit::Transit;
 /// else.
 pub struct Permission<'r, R: KeyRequest> {
     pub(crate) request: &'r Request<'r>,
+    /// The key name, or the pattern of a listing.
     pub(crate) target: R::Target<'r>,
 }
 
@@ -89,7 +90,8 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
     }
 
     /// Checks that no `deny` rule forbids the settings in `edit`. Some APIs change settings as part
-    /// of another operation.
+    /// of another operation, such as a creation. The client needs no `allow` rule for the settings
+    /// then, but must not bypass a rule that denies them.
     ///
     /// # Errors
     ///
@@ -104,6 +106,7 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
             check(Operation::Schedule)?;
         }
 
+        // The edit has attributes if it changes anything other than the schedule.
         let only_schedule = KeyEdit {
             rotate_every: edit.rotate_every,
             ..KeyEdit::default()

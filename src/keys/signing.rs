@@ -44,7 +44,7 @@ impl Keys {
         Sign(request): Sign,
     ) -> Result<SignResponse, KeyError> {
         let options = signature_options(&request)?;
-        let client = permission.request;
+        let client_request = permission.request;
 
         let response = if let Some(central) = self.gateway().central() {
             let call = Box::pin(central.sign(permission.target.as_str(), &request));
@@ -59,8 +59,8 @@ impl Keys {
             SignResponse { signature, version }
         };
 
-        if client.is_audited() {
-            client.add_detail("key_version", Detail::Text(response.version.to_string()));
+        if client_request.is_audited() {
+            client_request.add_detail("key_version", Detail::Text(response.version.to_string()));
         }
         Ok(response)
     }
@@ -84,6 +84,7 @@ impl Keys {
         }
 
         let verify: Work<_> = |key, request, options| {
+            // Unlike signing, verifying has no default version.
             let version = request.version.ok_or(SignatureError::UnknownVersion)?;
             Ok((
                 version,
@@ -124,8 +125,12 @@ impl Keys {
 
         let (version, output) = match run(&cached, &request, options, work).await {
             Ok(output) => output,
+            // A full queue has nothing to do with the key, so a reload wouldn't help.
             Err(KeyError::Overloaded) => return Err(KeyError::Overloaded),
             Err(_) => {
+                // No key has the version `NO_VERSION`, so requesting it bypasses the cache. If the
+                // second attempt fails too, `unless_incomplete` makes the error retryable in a
+                // cluster that may lack changes after a takeover.
                 cached = Box::pin(self.cache.load_version(name, NO_VERSION)).await?;
                 run(&cached, &request, options, work)
                     .await
@@ -134,7 +139,8 @@ impl Keys {
         };
 
         // A version above the highest one belongs to a removed key that was merged into this key.
-        // Count it as a use of the highest version.
+        // Uses are only recorded for the key's own versions, so count it as a use of the highest
+        // one.
         self.record_use(
             R::OPERATION,
             name,
@@ -177,7 +183,8 @@ fn enabled_signing_key(key: &AnyKey) -> Result<&VersionedSigningKey, KeyError> {
     }
 }
 
-/// Parses the options of `request`.
+/// Parses the options of `request`. Their names and values are those of the Vault transit API,
+/// except for `aws_algorithm`.
 ///
 /// # Errors
 ///
@@ -194,12 +201,12 @@ pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions,
         .transpose()
     }
 
-    let salt_length = |name: &str| match &*name.to_ascii_lowercase() {
+    let parse_salt_length = |name: &str| match &*name.to_ascii_lowercase() {
         "auto" | "0" => Some(SaltLength::Auto),
         "hash" | "-1" => Some(SaltLength::Hash),
         number => number.parse().ok().map(SaltLength::Bytes),
     };
-    let is_jws = |name: &str| match name {
+    let parse_is_jws = |name: &str| match name {
         "jws" => Some(true),
         "asn1" => Some(false),
         _ => None,
@@ -222,17 +229,18 @@ pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions,
         padding: match request.signature_algorithm.as_deref() {
             None | Some("pss") => RsaPadding::Pss,
             Some("pkcs1v15") => RsaPadding::Pkcs1,
+            // This is not an error yet, because only RSA keys use the padding.
             Some(_) => RsaPadding::Unknown,
         },
         salt_length: parse_option(
             request.salt_length.as_deref(),
-            salt_length,
+            parse_salt_length,
             "invalid salt length; use auto or hash",
         )?
         .unwrap_or_default(),
         is_jws: parse_option(
             request.marshaling_algorithm.as_deref(),
-            is_jws,
+            parse_is_jws,
             "invalid marshaling type; use asn1 or jws",
         )?
         .unwrap_or_default(),

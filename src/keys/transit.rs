@@ -28,8 +28,9 @@ use crate::permission::Permission;
 /// no client sends it by accident.
 const COMBINED_CONTEXT_PREFIX: &[u8] = b"kes:transit:context+associated_data:";
 
-/// The request `R` as a client of the transit API has sent it. Its context is the result of
-/// [`combine_context`].
+/// The request `R` as a client of the transit API has sent it. The context in `R` is the result of
+/// [`combine_context`]. The [`TransitQuery`] holds what `R` has no field for: the key version,
+/// which is 0 if the request names none, and the length of the original `context`.
 pub struct Transit<R>(pub R, pub TransitQuery);
 
 impl<R: KeyRequest> KeyRequest for Transit<R> {
@@ -122,6 +123,8 @@ impl<R> Transit<R> {
         combined: &[u8],
     ) -> Result<SecretBytes, KeyError> {
         if !key.has_imported_versions() {
+            // A ciphertext of this server contains its version. The version in the request comes
+            // from the prefix `vault:vN:`, and must agree with it.
             return if self.query().version == version_of(ciphertext) {
                 Ok(open(key, ciphertext, combined)?.plaintext)
             } else {
@@ -129,6 +132,7 @@ impl<R> Transit<R> {
             };
         }
 
+        // A ciphertext from Vault contains no version, so only the request names it.
         let number = self.named_version();
         let fields = split_context(combined, self.query());
         match fields.and_then(|fields| key.open_for_transit(number, ciphertext, fields)) {
@@ -239,8 +243,9 @@ impl Keys {
         version: u32,
     ) -> Result<Option<(u32, [u8; 32])>, KeyError> {
         // The secret of an AWS KMS client is the HMAC of a certain message. Reject such messages
-        // for every key and client: another server may derive its secrets from this key, and the
-        // central server would not refuse if this server is its admin.
+        // for every key and client, because another server may derive its secrets from this key. If
+        // the keystore is a central KES server, its check is not enough: it sees only this server's
+        // identity, which may be its admin.
         if requested_secret(&message).is_some() {
             return Err(KeyError::ClientsKey);
         }
@@ -253,6 +258,8 @@ impl Keys {
             },
         );
         match self.use_key(permission.for_transit(), request).await {
+            // `run` returns this case as an error, so that `use_key` reloads a key that may be
+            // outdated before it gives up.
             Err(KeyError::NoHmacVersion) => Ok(None),
             result => result,
         }

@@ -3,6 +3,9 @@
 //!
 //! Vault numbers the versions of a key from 1. A *trimmed* version has been deleted in Vault and is
 //! not in the backup. A *retired* version is in the backup, but may no longer decrypt or verify.
+//!
+//! The backup has the versions in `VaultKey::kept`. Those below `VaultKey::first_usable` are
+//! retired.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -23,8 +26,8 @@ use crate::operation::{ImportFromVault, Operation};
 use crate::permission::Permission;
 
 impl Keys {
-    /// Creates a key with the versions and settings of `key`. An encryption key also gets a new
-    /// version that encrypts.
+    /// Creates a key with the versions and settings of `key`. An encryption key also gets a newly
+    /// generated version, which is used for all further encryption.
     ///
     /// # Errors
     ///
@@ -55,6 +58,7 @@ impl Keys {
         self.check_import(&permission, key)?;
 
         let gateway = self.gateway();
+        // A keystore without versions can't have an imported key. Fail as the import itself would.
         if !gateway.has_versions() {
             return Err(KeyError::store(
                 StoreCall::Create,
@@ -89,8 +93,9 @@ impl Keys {
         permission.check_deny_rules(&self.guard, &settings(key))
     }
 
-    /// Checks the settings that Vault reports without a backup of the key. A client can thus learn
-    /// of a `deny` rule before it makes the key exportable in Vault, which a backup requires.
+    /// Checks that no `deny` rule forbids the settings that an import would apply.
+    /// This check needs no backup, only what Vault reports about any key. To get a backup, a client
+    /// must make the key exportable in Vault, so it should learn of a denial before that step.
     ///
     /// # Errors
     ///
@@ -101,6 +106,7 @@ impl Keys {
         is_protected: bool,
         has_retired_versions: bool,
     ) -> Result<(), KeyError> {
+        // The import disables the retired versions.
         if has_retired_versions {
             let path = Operation::Disable.path_of(permission.name().as_str());
             self.guard.check_deny_rules(permission.request, &path)?;
@@ -114,6 +120,7 @@ impl Keys {
     }
 }
 
+/// Returns the rotation schedule and the deletion protection that `key` has in Vault.
 fn settings(key: &VaultKey) -> KeyEdit {
     KeyEdit {
         rotate_every: key.rotate_every,
@@ -122,8 +129,8 @@ fn settings(key: &VaultKey) -> KeyEdit {
     }
 }
 
-/// Returns a message about the first difference between `stored` and `source`. Disabled versions
-/// are compared too.
+/// Compares `stored` with the backup `source`, including disabled versions. Without a backup,
+/// checks only that `stored` is from Vault. The error describes the first difference.
 fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> {
     let decode =
         |value: &SecretBytes| AnyVersion::decode(value.expose()).map_err(|error| error.to_string());
@@ -137,6 +144,8 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
                 .ok_or("a key that is not from Vault has this name")?
                 .last_version
         }
+        // A signing key doesn't record its origin, so only a comparison with the backup could show
+        // that it is from Vault.
         AnyVersion::Signing(_) if source.is_none() => {
             return Err("another signing key has this name".to_owned());
         }
@@ -251,7 +260,8 @@ fn stored_versions(
             Some(_) if number < key.first_usable => VersionState::Disabled,
             Some(_) => VersionState::Enabled,
         };
-        // The first version always has a value, even if it was trimmed.
+        // Every stored key needs a value for its first version. If that version was trimmed,
+        // `first` is a placeholder, and the state stays `Erased`.
         let version = if number == FIRST_VERSION {
             Some(first)
         } else {

@@ -3,6 +3,9 @@
 //! A record is a key whose name is that of the clients key plus a number, starting at 1. Its
 //! creator field holds the salts of the secrets. A *search* reads these names in order until it
 //! finds an unused number. A record is *lost* if it is absent although this server has seen it.
+//!
+//! The *clients key* (`aws_kms.clients_key`) is the key from which the secrets of all AWS KMS
+//! clients are derived.
 
 use std::sync::atomic::Ordering;
 
@@ -68,9 +71,10 @@ impl LastRecord {
 }
 
 impl Keys {
-    /// Adds the entries from number 1 on to `entries`, up to the first free number after all
-    /// records. `last_known_number` is the number of the last record in this server's previous
-    /// search, or `None` if there was no complete search.
+    /// Adds the entries from number 1 on to `entries`, up to and including the first unused number
+    /// after all records. After an error, `entries` keeps what was read until then.
+    /// `last_known_number` is the number of the last record in this server's previous search, or
+    /// `None` if there was no complete search.
     pub(super) async fn read_records(
         &self,
         clients_key: KeyName<'_>,
@@ -83,11 +87,15 @@ impl Keys {
             let name = name_of(clients_key.as_str(), number);
             let is_past_known_records = last_known_number.is_none_or(|known| number > known);
             let entry = match self.read_entry(&name).await {
+                // The keystore's credentials may be limited to certain keys, so a denial can mean
+                // that there is no record. For a number that this server has read before, a denial
+                // is an ordinary failure.
                 Err(error) if is_past_known_records && error.is_denied_by_keystore() => {
                     self.read_denied_entry(clients_key, &name).await?
                 }
                 entry => entry?,
             };
+            // An absent entry among the known records is a lost record, and doesn't end the search.
             let is_free = is_past_known_records && entry == RecordEntry::Absent;
 
             if is_first_search {
@@ -121,6 +129,7 @@ impl Keys {
             Err(LoadError::Corrupt(_)) => Ok(RecordEntry::Damaged),
             Err(LoadError::Store(error)) => match *error {
                 StoreError::InvalidName { .. } => Ok(RecordEntry::Absent),
+                // A soft-deleted entry still occupies the name, but can't be read.
                 StoreError::NotAuthentic { .. } | StoreError::Deleted { .. } => {
                     Ok(RecordEntry::Damaged)
                 }
@@ -147,11 +156,11 @@ impl Keys {
 
         match self.read_entry(name).await {
             Err(error) if error.is_denied_by_keystore() => {
-                if !self
+                let was_logged = self
                     .aws_secrets
                     .has_logged_denial
-                    .swap(true, Ordering::Relaxed)
-                {
+                    .swap(true, Ordering::Relaxed);
+                if !was_logged {
                     tracing::warn!(
                         "the credentials of the keystore may not read '{name}', so this server \
                          would not notice 'kes identity aws --replace'"

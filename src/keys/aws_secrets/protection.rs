@@ -31,17 +31,21 @@ impl Keys {
         // clients key of this server.
         let is_reserved = self.guard.is_reserved(clients_key);
         let is_allowed = match change {
-            // This is an edge server. Its central server has the records, and repeats this check.
+            // This is an edge server, whose keystore is a central KES server. That server has the
+            // records, and makes the checks below itself.
             _ if self.gateway().central().is_some() => !is_reserved,
-            // Ending a rotation schedule alters no record.
+            // An interval of 0 ends a rotation schedule, which alters no record.
             Change::Schedule(0) => true,
             // The admin may bring back a removed record, unless that would undo a newer change.
             Change::Restore(Deleted::Key(id), RestoreMode::OriginalName) if is_reserved => {
                 let previous = name_of(clients_key, number - 1);
                 self.guard.is_admin(client) && !self.is_superseded(name, *id, &previous).await?
             }
+            // A purge affects only a key that is already removed, and never the current record.
             Change::Purge(Deleted::Key(_), _) if is_reserved => self.guard.is_admin(client),
             _ => match (self.read_entry(name).await?, change) {
+                // Protect a record even if its name is not reserved on this server: another server
+                // may use a different clients key.
                 (RecordEntry::Record(_) | RecordEntry::Damaged, _) => false,
                 // Keep the name free for a future record.
                 (RecordEntry::Absent, _) => !is_reserved,
@@ -75,9 +79,11 @@ impl Keys {
         Ok(false)
     }
 
-    /// Returns whether the record `previous`, whose number is one lower than that of `name`, was
-    /// written after the key `id` was removed from `name`. The record with the highest number is in
-    /// effect, so restoring that key would undo the newer change.
+    /// Returns whether restoring the removed record `id` under `name` would undo a newer change of
+    /// the secrets.
+    /// That is the case if the record `previous`, whose number is one lower, was written after the
+    /// removal. The restored record would have the higher number and so take effect, although its
+    /// salts are older.
     async fn is_superseded(&self, name: &str, id: u128, previous: &str) -> Result<bool, KeyError> {
         let Some(previous) = KeyName::parse(previous) else {
             return Ok(false);

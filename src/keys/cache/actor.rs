@@ -2,6 +2,12 @@
 //!
 //! Cache hits and loads bypass this actor and never wait for it. Eviction may touch many keys, so
 //! it runs on the blocking pool.
+//!
+//! Three timers follow the settings in `cache.expiry`: `Any` evicts all keys, `Unused` evicts the
+//! keys that were not used recently, and `Offline` evicts all keys during a keystore outage. If an
+//! offline expiry is set, the first two timers evict nothing during an outage, because the keys
+//! could not be loaded again. A *sweep* is one such eviction, and a *probe* is a test of whether
+//! the keystore serves requests.
 
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture,
@@ -34,6 +40,7 @@ pub struct KeyCacheActor {
     is_sweeping_unused: bool,
     /// Keystore generation at the last check. It changes when the keystore is replaced.
     generation: u64,
+    /// Reports an unexpected end of this actor. `Stop` disarms it.
     exit_guard: ActorExitGuard,
 }
 
@@ -79,6 +86,7 @@ impl KeyCacheActor {
         } else {
             None
         };
+        // The cache only reports this deadline. The timer below does the eviction.
         let until = interval.and_then(|interval| Instant::now().checked_add(interval));
         self.cache.set_offline_until(until);
 
@@ -114,6 +122,7 @@ impl KeyCacheActor {
             return;
         }
 
+        // Only one probe runs at a time. Skip this eviction: the timer will fire again.
         if self.is_probing {
             return;
         }

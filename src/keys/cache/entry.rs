@@ -24,7 +24,7 @@ pub struct CachedKey {
     /// Generation of the keystore from which the key was loaded. It changes when the keystore is
     /// replaced.
     generation: u64,
-    /// Whether the key was used since the last sweep.
+    /// Whether the key was used since the cache last looked for unused keys to evict.
     used: AtomicBool,
     /// Tracks which key uses were already recorded, so that each operation is recorded only once
     /// per key version and hour.
@@ -73,6 +73,7 @@ impl CachedKey {
     /// Decodes a key that is used once, and not put into the cache.
     pub(crate) fn uncached(stored: &StoredKey) -> Result<Arc<Self>, LoadError> {
         match stored.decode_any() {
+            // Any generation will do, because only the cache compares generations.
             Ok(key) => Ok(Arc::new(Self::new(key, 0))),
             Err(error) => Err(LoadError::Corrupt(Arc::new(error))),
         }
@@ -105,8 +106,9 @@ impl CachedKey {
         }
     }
 
-    /// Records that a key version was used for an operation in the given hour. `operation` is a
-    /// single-bit flag. Returns whether this is the first such use in that hour.
+    /// Records that the key version `number` was used for an operation in `hour`, which counts from
+    /// 1970. `operation` is a single-bit flag. Returns whether this is the first such use in that
+    /// hour, or `false` if the key has no such version.
     ///
     /// Hot path.
     pub fn record_use(&self, number: u32, hour: u32, operation: u8) -> bool {

@@ -3,6 +3,8 @@
 //! [`KeyCache`] serves hits from a lock-free map, and loads missing keys through the gateway (see
 //! [`loads`]). Each cached key has the *generation* of the keystore that it came from, and is no
 //! longer served once the gateway starts a new generation, as when the keystore is replaced.
+//!
+//! The *gateway* is the handle through which this server makes all keystore calls.
 
 mod failed_deletions;
 mod loads;
@@ -81,7 +83,8 @@ struct CacheState {
     uses: Arc<UnreportedKeyUses>,
     /// When the cached keys expire while the keystore is offline.
     offline_until: Mutex<Option<Instant>>,
-    /// Names of the cached keys that are being checked because their deletion has failed.
+    /// Names of the cached keys whose deletion has returned an error, but may have taken effect. A
+    /// background check finds out whether the keystore still has them.
     failed_deletions: Mutex<HashSet<String>>,
 }
 
@@ -105,6 +108,7 @@ impl CacheState {
     }
 
     fn record_first_insertion(&self) {
+        // Store the time plus one, because zero means that no key has been inserted.
         let millis = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX - 1);
         let order = Ordering::Relaxed;
         // Ignore the error: another key was inserted first.
@@ -222,6 +226,7 @@ impl KeyCache {
             return false;
         }
 
+        // Read the key from the keystore, bypassing the cache.
         let stored = gateway.get_from(current, name, FIRST_VERSION).await;
         // A soft-deleted key counts as lost if the keystore purges it by itself, because the
         // keystore will then accept a new key with this name.
@@ -238,7 +243,8 @@ impl KeyCache {
             return false;
         }
 
-        // The key is not lost if the cluster has deleted it and this node has yet to learn of that.
+        // A cluster node may still cache a key that was deleted on purpose, if it has yet to learn
+        // of the deletion. Count the key as lost only if the keystore rules that out.
         let is_not_deleted = matches!(store.may_have_unseen_deletion(name).await, Ok(false));
         // Check the cache again, because the key may have been evicted in the meantime.
         is_not_deleted && self.contains(name)
@@ -279,6 +285,7 @@ impl KeyCache {
             // The cache holds no attributes.
             (Change::Edit(_) | Change::Alias(..), _) => false,
             (Change::Restore(_, RestoreMode::As(other)), _) => {
+                // The removed key is restored under the name `other`, so both names are affected.
                 self.invalidate(other);
                 true
             }

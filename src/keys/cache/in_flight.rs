@@ -30,7 +30,9 @@ pub(super) struct InFlightLoads {
 }
 
 struct InFlightLoad {
+    /// Distinguishes this load from earlier and later loads of the same key.
     id: u64,
+    /// Generation of the keystore that the load reads. It changes when the keystore is replaced.
     generation: u64,
     /// Key version to load. All earlier versions are loaded too.
     wanted: u32,
@@ -41,8 +43,9 @@ impl InFlightLoads {
     /// Returns an in-flight load that can serve a request for version `wanted` of the key `name`,
     /// if any.
     ///
-    /// A request for the first version never joins a load for a later version. That load could fail
-    /// without a quorum, even though this node has the key.
+    /// A request for the first version never joins a load for a later version. A cluster node that
+    /// lacks the later version must catch up with the leader, which fails without a quorum. The
+    /// first version can still be read from the node's own copy.
     pub(super) fn join(
         &self,
         name: &str,

@@ -6,6 +6,9 @@
 //! The map is a `papaya` hash map, which frees a removed entry only when no reader can still see
 //! it, and normally in batches. Writers call `guard.flush()`, so that removed keys are wiped from
 //! memory as soon as possible.
+//!
+//! Each key has the *generation* of the keystore that it came from. The generation changes when the
+//! keystore is replaced, and keys of an earlier generation count as missing.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -25,7 +28,8 @@ pub(super) struct KeyMap {
     /// Estimated memory of all entries.
     bytes: Arc<AtomicUsize>,
     bytes_max: AtomicUsize,
-    /// Whether a key has not fit since the last eviction.
+    /// Whether `insert` has refused a key because the map was full, since the last call of
+    /// `limit_memory`.
     has_refused_key: AtomicBool,
 }
 
@@ -72,8 +76,9 @@ impl KeyMap {
         }
     }
 
-    /// Sets the memory that the keys may take. If they take more, or a key has not fit, evicts some
-    /// of the keys that were not used since the last call.
+    /// Sets the memory that the keys may take. If they take more, or if [`Self::insert`] has
+    /// refused a key, evicts some of the unused keys. Like [`Self::drop_unused`], that eviction
+    /// marks all remaining keys as unused.
     pub(super) fn limit_memory(&self, bytes_max: usize) {
         self.bytes_max.store(bytes_max, Ordering::Relaxed);
         let has_refused_key = self.has_refused_key.swap(false, Ordering::Relaxed);
@@ -82,9 +87,9 @@ impl KeyMap {
         }
 
         // Evict the first of every `UNUSED_PER_EVICTED` unused keys, which spreads the evictions
-        // over the whole table. Evicting one stretch of it would leave keys with similar hashes.
-        // Those would not fit into a new table either, and papaya would allocate tables without
-        // end.
+        // over the whole table. The table is ordered by hash, so evicting one contiguous part would
+        // leave only keys with similar hashes. Those keys would collide in any new table too, and
+        // papaya would keep allocating new tables.
         let mut unused_seen: usize = 0;
         let is_kept = |_: &_, entry: &CountedKey| {
             if entry.take_used() {
@@ -181,7 +186,7 @@ impl KeyMap {
         guard.flush();
     }
 
-    /// Drops the keys that were not used since the last sweep.
+    /// Drops the keys that are not marked as used, and marks the remaining keys as unused.
     pub(super) fn drop_unused(&self) {
         let guard = self.entries.guard();
         self.entries.retain(|_, entry| entry.take_used(), &guard);

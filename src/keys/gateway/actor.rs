@@ -1,6 +1,10 @@
 //! The actor that replaces the keystore and probes its status.
 //!
 //! Ordinary keystore calls bypass this actor and never wait for it.
+//!
+//! The *gateway* ([`KeystoreHandle`]) is the handle through which this server makes all keystore
+//! calls. A *probe* is a status request to the keystore, whose result decides whether the keystore
+//! counts as online or offline.
 
 use std::time::Duration;
 
@@ -26,8 +30,9 @@ pub struct GatewayActor {
     gateway: KeystoreHandle,
     is_probing: bool,
     /// Whether the latest outage began with an error of the cluster, and not of an external
-    /// keystore.
+    /// keystore. It selects the log message for the end of the outage.
     is_cluster_outage: bool,
+    /// Reports an unexpected end of this actor. `Stop` disarms it.
     exit_guard: ActorExitGuard,
 }
 
@@ -94,8 +99,9 @@ impl GatewayActor {
         }));
     }
 
-    /// Publishes the result of a status probe. The result is discarded if the keystore was replaced
-    /// or the key cache was invalidated during the probe.
+    /// Publishes the result of a status probe that began in the keystore's `generation`. The
+    /// generation changes when the keystore is replaced or the key cache is invalidated, and the
+    /// result is then discarded.
     fn publish_probe_result(&mut self, generation: u64, result: Result<Duration, StoreError>) {
         if generation != self.gateway.generation() {
             return;
@@ -167,7 +173,7 @@ impl Handler<Stop> for GatewayActor {
 /// Closes the keystore at shutdown. Stops the gateway actor first, so that its probes don't report
 /// the closed keystore as offline.
 pub async fn close(actor: &Addr<GatewayActor>, gateway: &KeystoreHandle) {
-    // Ignore the error: the actor has already stopped.
+    // Ignore the error: it occurs if the actor has already stopped or its mailbox is full.
     let _ = actor.try_send(Stop);
     gateway.close().await;
 }

@@ -61,14 +61,17 @@ impl KeystoreHandle {
     }
 
     /// Reads all versions of a key from the given keystore, using
-    /// [`VersionedStore::get_all`](keswick_keystore::VersionedStore::get_all).
+    /// [`VersionedStore::get_all`](keswick_keystore::VersionedStore::get_all). A cluster node that
+    /// lacks the version `wanted` catches up with the leader first.
     pub(crate) async fn get_from(
         &self,
         current: Arc<CurrentStore>,
         name: KeyName<'_>,
         wanted: u32,
     ) -> Result<StoredKey, StoreError> {
-        // Check before the read, because the creation may finish while the read is in flight.
+        // A *pending* key is listed in the configuration, but this node has yet to create it. Its
+        // absence is reported as a retryable error. Check before the read, because the creation may
+        // finish while the read is in flight.
         let is_pending = self.is_pending(name);
 
         let health = Arc::clone(&current.health);
@@ -173,7 +176,8 @@ impl KeystoreHandle {
         self.store().central().cloned()
     }
 
-    /// Returns whether this server is the sidecar of an application.
+    /// Returns whether this server is a sidecar: it runs beside one application, and forwards
+    /// requests to a central KES server with that application's rights.
     pub fn is_sidecar(&self) -> bool {
         self.store().central().is_some_and(KesStore::is_sidecar)
     }
@@ -195,8 +199,9 @@ impl KeystoreHandle {
             .await
     }
 
-    /// Runs the use of a key at the central server like [`Self::read`], but in the caller's task.
-    /// An edge server does this for each request, and waking other threads would double its cost.
+    /// Runs the use of a key at the central server like [`Self::read`], but in the caller's task. A
+    /// server whose keystore is a central server does this for each request, and waking other
+    /// threads would double the request's cost.
     pub(crate) async fn forward<T>(
         &self,
         verb: &'static str,
@@ -238,6 +243,7 @@ impl KeystoreHandle {
     ) -> Result<T, StoreError> {
         let timeout = match operation {
             StoreCall::Status => STORE_STATUS_TIMEOUT,
+            // A circuit breaker shows that the keystore is remote.
             StoreCall::List if self.store().circuit().is_some() => REMOTE_LISTING_TIMEOUT,
             _ => STORE_CALL_TIMEOUT,
         };
@@ -247,7 +253,8 @@ impl KeystoreHandle {
         let result = match tokio::time::timeout(timeout, call).await {
             Ok(Ok(result)) => result,
             Ok(Err(_panic)) => Err(failed("the call of the keystore panicked")),
-            // The steps of a cluster have their own timeouts, but several slow ones add up.
+            // Each step of a cluster operation has its own timeout, but several slow steps can
+            // together exceed this one. Report that like any other timeout of the cluster.
             Err(_elapsed) if self.store().describe().is_cluster() => {
                 Err(cluster_unavailable(ClusterError::TimedOut))
             }
@@ -275,6 +282,7 @@ impl KeystoreHandle {
             StoreStatus::Online => outcome.is_outage() || outcome == CallOutcome::Failed,
             StoreStatus::Offline => outcome == CallOutcome::Ok,
         };
+        // A status call may be the probe itself, which must not trigger another one.
         if contradicts_status && operation != StoreCall::Status {
             self.shared.probe_requested.notify_one();
         }

@@ -54,6 +54,7 @@ impl FailureLog {
                 *current = Some(FailureSeries {
                     total: 1,
                     unlogged: 0,
+                    // The caller logs this first failure, so no summary needs its cause.
                     last_cause: String::new(),
                     has_failed: true,
                 });
@@ -81,6 +82,7 @@ impl FailureLog {
 
         let has_failed = std::mem::take(&mut series.has_failed);
         match std::mem::take(&mut series.unlogged) {
+            // With no unlogged failures, `has_failed` means that the series has only just begun.
             0 if has_failed || is_offline => Summary::Nothing,
             0 => {
                 let total = series.total;
@@ -118,10 +120,11 @@ impl KeystoreHandle {
             | StoreError::Full { .. }
             | StoreError::LimitReached(_) => self.record_refusal(&error.to_string()),
             StoreError::Failed { .. } => {
-                // Log the first error responses in full, and treat the rest like an outage.
+                // Log the first `ERRORS_LOGGED_MAX` error responses since the last summary in full.
+                // Count the rest in the series, like the failures of an outage.
                 let earlier_errors = self.shared.errors.fetch_add(1, Ordering::Relaxed);
-                earlier_errors < ERRORS_LOGGED_MAX
-                    || self.shared.failures.record(&error.to_string())
+                let is_logged_in_full = earlier_errors < ERRORS_LOGGED_MAX;
+                is_logged_in_full || self.shared.failures.record(&error.to_string())
             }
             _ => true,
         }
@@ -136,6 +139,7 @@ impl KeystoreHandle {
     /// Logs a summary of the failed requests that weren't logged individually. Only the gateway
     /// actor calls this.
     pub(super) fn log_failures(&self) {
+        // Let the next error responses be logged in full again.
         self.shared.errors.store(0, Ordering::Relaxed);
         let is_offline = self.status() == StoreStatus::Offline;
         match self.shared.failures.summarize(is_offline) {
@@ -156,6 +160,8 @@ impl KeystoreHandle {
             }
         }
 
+        // Refusals don't depend on the keystore's status, so an outage doesn't prolong their
+        // series.
         match self.shared.refusals.summarize(false) {
             Summary::Nothing => {}
             Summary::More(requests, cause) => tracing::error!(

@@ -1,4 +1,9 @@
 //! Holds the keystore in use, replaces it, and tracks whether it is online.
+//!
+//! The *gateway* ([`KeystoreHandle`]) is the handle through which this server makes all keystore
+//! calls. A *probe* is a status request that decides whether the keystore counts as online. The
+//! *generation* is a counter that each cached key stores, so increasing it invalidates all cached
+//! keys at once.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -51,14 +56,16 @@ pub(super) struct GatewayShared {
     /// come back.
     pub(super) probe_requested: Notify,
     pub(super) calls: CallCounters,
+    /// Counts requests that failed because of the keystore, so that an outage doesn't flood the
+    /// log.
     pub(super) failures: FailureLog,
     /// Number of requests to which the keystore has responded with an error since the last summary
     /// of `failures`.
     pub(super) errors: AtomicU64,
     /// Counts requests that timed out or hit a load limit, whether or not the keystore is online.
     pub(super) refusals: FailureLog,
-    /// Names of the predefined keys that a task is still creating. The list is dropped when that
-    /// task ends.
+    /// Names of the keys from the configuration that a task is still creating. That task owns the
+    /// list, so the weak reference expires when the task ends.
     pub(super) pending_keys: Published<Weak<Vec<String>>>,
     /// Serializes replacements of `current`.
     writer: Mutex<()>,
@@ -72,6 +79,8 @@ pub(crate) struct CurrentStore {
     pub(super) health: Arc<Health>,
     generation: u64,
     runtime: Handle,
+    /// Whether dropping this value must not close the keystore, because it is already closed or a
+    /// later generation still uses it.
     closed: AtomicBool,
 }
 
@@ -119,6 +128,7 @@ impl KeystoreStatusSnapshot {
     /// `None` if the keystore has recovered and the breaker will let the next call through.
     pub fn circuit_open_for(&self) -> Option<Duration> {
         let circuit = self.circuit.as_ref()?;
+        // An open breaker stops refusing calls after a pause, but closes only when a call succeeds.
         if circuit.refuses || self.health.failure.is_some() {
             circuit.open_for
         } else {
@@ -255,6 +265,7 @@ impl KeystoreHandle {
         match self.status() {
             StoreStatus::Online => None,
             StoreStatus::Offline => {
+                // A call that has succeeded since the probe has cleared the failure.
                 let failure = self.current().health.view().failure?;
                 Some(offline_error(failure.outcome))
             }
@@ -337,10 +348,11 @@ impl KeystoreHandle {
             }
         };
 
-        if task::spawn_unsupervised_on(&self.shared.runtime, check)
+        // If the task panics or is cancelled, keep the cached keys. The actor repeats the check.
+        let has_lost_keys = task::spawn_unsupervised_on(&self.shared.runtime, check)
             .await
-            .unwrap_or(false)
-        {
+            .unwrap_or(false);
+        if has_lost_keys {
             tracing::info!(
                 "keys were deleted or replaced by another process; reading all keys from the \
                  keystore again"
@@ -374,6 +386,7 @@ impl KeystoreHandle {
             return;
         }
 
+        // The new keystore starts without recorded failures, and counts as online.
         self.publish_store(store, Arc::default());
         self.shared.offline_since.send_replace(None);
     }
@@ -390,8 +403,9 @@ impl KeystoreHandle {
         let generation = self.generation() + 1;
         let ignores_case = store.properties().ignores_case;
 
-        // Enable the stricter name checks before publishing a case-insensitive keystore, and
-        // disable them only after it is replaced.
+        // While `ignores_case` is set, the cache treats all spellings of a name as one key, which
+        // is the safe choice for any keystore. Therefore set it before publishing a
+        // case-insensitive keystore, and clear it only after that keystore is replaced.
         if ignores_case {
             self.shared.ignores_case.store(true, Ordering::Release);
         }
@@ -436,6 +450,7 @@ fn offline_error(last: CallOutcome) -> StoreError {
     match last {
         CallOutcome::Unavailable => StoreError::Unavailable { store, source },
         CallOutcome::Failed => StoreError::Failed { store, source },
+        // `Overloaded` and `Ok` are never recorded as failures.
         CallOutcome::Unreachable | CallOutcome::Overloaded | CallOutcome::Ok => {
             StoreError::Unreachable { store, source }
         }

@@ -97,6 +97,8 @@ const OUTCOMES: [(CallOutcome, &str); 5] = [
 ];
 
 impl CallOutcome {
+    /// Classifies `error` by what it shows about the keystore. A rejected request counts as `Ok`,
+    /// because the keystore has worked correctly.
     fn of(error: &StoreError) -> Self {
         match error {
             StoreError::Exists
@@ -181,7 +183,9 @@ struct OngoingFailure {
     operation: StoreCall,
     outcome: CallOutcome,
     text: String,
+    /// Time of the last failed call, which the fields above describe.
     at: Instant,
+    /// Time of the first of the consecutive failed calls.
     since: Instant,
 }
 
@@ -332,7 +336,9 @@ impl CallCounters {
                 times: cell.view(),
             })
         });
-        cells.filter(|count| count.times.count() > 0).collect()
+        cells
+            .filter(|statistics| statistics.times.count() > 0)
+            .collect()
     }
 }
 

@@ -94,6 +94,7 @@ pub async fn clients_key_warning(
     }
 
     let (creator, hint) = match (created_by.as_str(), store.central()) {
+        // The creator is empty if the key doesn't record one.
         ("", _) => ("an unknown client", REPLACEMENT),
         (creator, None) => (creator, REPLACEMENT),
         (creator, Some(_)) => (creator, REPLACEMENT_AT_CENTRAL_SERVER),
@@ -119,7 +120,9 @@ const REPLACEMENT_AT_CENTRAL_SERVER: &str = "Keep the key, which may encrypt dat
                                              'aws_kms.clients_key' there and here, reload both, \
                                              and run 'kes identity aws' for each client";
 
-/// Returns the creator of the named key's HMAC key, or `None` if the key can't be read.
+/// Returns the creator of the HMAC key that the key `name` uses, or `None` if the key can't be
+/// read. It can differ from the creator of the key itself, because a removed key that was merged
+/// into the key may supply the HMAC key.
 async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String> {
     if let Some(central) = store.central() {
         let description = central.describe_key(name.as_str(), false).await.ok()?;
@@ -147,6 +150,7 @@ pub async fn ensure_keys(
     names: &[KeyName<'_>],
     settings: &KeyCreationSettings,
 ) -> Result<(), EnsureKeysError> {
+    // A listing doesn't show KV secrets, so check for them separately.
     let was_empty = is_empty(store, names).await && !store.has_secrets();
 
     let mut has_created_key = false;
@@ -185,7 +189,8 @@ pub async fn ensure_keys(
         tracing::warn!("{warning}");
     }
 
-    // If another cluster node has created the predefined keys, that node reports the new keystore.
+    // Report the new keystore, unless all predefined keys have appeared since the check above.
+    // Another cluster node has then created them, and makes the report itself.
     let has_predefined_keys = !names.is_empty();
     if was_empty && (has_created_key || !has_predefined_keys) {
         log_new_keystore(store, has_predefined_keys);
@@ -229,6 +234,7 @@ async fn removed_key_warning(
     name: KeyName<'_>,
     created_by: &str,
 ) -> Option<String> {
+    // The name itself sorts first among the names that start with it, so a limit of 1 is enough.
     let listing = tokio::time::timeout(
         STORE_CALL_TIMEOUT,
         store.list_deleted(name.as_str(), None, 1),
@@ -239,6 +245,8 @@ async fn removed_key_warning(
         return None;
     }
 
+    // `--add` merges the removed key into the new one, so that old data can be decrypted again.
+    // With `--hmac`, the removed key also computes the HMACs, which restores the clients' secrets.
     let (effect, flags) = match created_by {
         CLIENTS_KEY_CREATOR => ("rejects the secrets of all AWS KMS clients", "--add --hmac"),
         _ => ("does not decrypt the data of the removed one", "--add"),
@@ -249,6 +257,7 @@ async fn removed_key_warning(
     ))
 }
 
+/// Creates the key `name`. Fails with [`StoreError::Exists`] if the key already exists.
 async fn ensure_key(
     store: &dyn KeyStore,
     name: KeyName<'_>,

@@ -1,4 +1,10 @@
 //! Loads keys from the keystore into the cache.
+//!
+//! A load reads all versions of a key that this node has. Its `wanted` version is the one that the
+//! request needs: a cluster node that lacks it catches up with the leader first. Every key has
+//! `FIRST_VERSION`, so that value accepts any copy of the key.
+//! The *generation* identifies the keystore that a key came from. It changes when the keystore is
+//! replaced or all cached keys are invalidated.
 
 use std::sync::Arc;
 
@@ -67,14 +73,17 @@ impl KeyCache {
         }
     }
 
+    /// Returns the key from the cache or from a shared load. Repeats the load once if its result
+    /// may be older than this request.
     async fn load_with(&self, name: KeyName<'_>, wanted: u32) -> LoadResult {
         let source = self.join(name, wanted)?;
         let began_earlier = matches!(source, KeySource::Older(_));
         let result = source.outcome().await;
 
         // A load that began before this request may have missed a creation or rotation on another
-        // server. If the cache is outdated, it may also have missed a deletion. One retry is
-        // enough, because any current load began after this request.
+        // server. If this node has been out of contact with its cluster for too long
+        // (`is_outdated`), the load may also have missed a deletion. One retry is enough, because
+        // any load that is in flight now began after this request.
         if began_earlier && (is_not_found(&result, wanted) || self.shared.is_outdated()) {
             self.join(name, wanted)?.outcome().await
         } else {
@@ -128,6 +137,8 @@ impl KeyCache {
             guard.complete(&result);
             sender.send_replace(Some(result));
         };
+        // Run the load in its own task, so that it continues for the other requests if this one is
+        // cancelled.
         drop(task::spawn_unsupervised_on(
             self.shared.gateway.runtime(),
             with_current_request(load.instrument(span)),
@@ -180,6 +191,7 @@ impl KeySource {
 
         let aborted = || Err(LoadAborted.into());
         match receiver.wait_for(Option::is_some).await {
+            // `wait_for` has checked that the outcome is `Some`.
             Ok(outcome) => outcome.clone().unwrap_or_else(aborted),
             Err(_closed) => aborted(),
         }
@@ -199,6 +211,8 @@ impl LoadGuard {
     /// lock, so that they can't race with a deletion.
     fn complete(mut self, result: &LoadResult) {
         let mut loads = self.cache.lock_loads();
+        // A load is no longer attached if the key has changed or a newer load has started since it
+        // began.
         let is_attached = loads.end(self.name.as_str(), self.id);
         if let Ok(key) = result
             && is_attached
