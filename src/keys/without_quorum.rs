@@ -1,10 +1,11 @@
 //! Uses keys on a cluster node that has lost its quorum. If `cluster.without_quorum` allows it, the
 //! node enters the phase `decrypt only`: it decrypts with its own copies of the keys, and describes
-//! them. *Essential* keys may also encrypt, and generate data keys and HMACs.
+//! them. Keys that an operator has marked as *essential* may also encrypt, and generate data keys
+//! and HMACs.
 //!
-//! Such a node may have missed any change, so only success is final. Every failure becomes a
-//! retryable error. The keys are not cached, because the cache must not serve them for other
-//! operations.
+//! Such a node may have missed any change of a key, so a request that fails here could succeed on a
+//! node with a quorum. Every failure therefore becomes a retryable error. The keys are not cached,
+//! because the cache would also serve them for operations that need a quorum.
 
 use std::sync::Arc;
 
@@ -33,8 +34,8 @@ impl Operation {
 
 impl Keys {
     /// Returns the key `name` for the `operation` of a client's `request`, and notes in its audit
-    /// record that there was no quorum. Returns `None` unless this node is in the phase
-    /// `decrypt only`.
+    /// record that there was no quorum. Returns `None` unless this node is in the phase `decrypt
+    /// only`. The result is a retryable error if the node can't serve `operation` with this key.
     pub(crate) fn key_without_quorum(
         &self,
         request: &Request<'_>,
@@ -45,6 +46,7 @@ impl Keys {
         request.add_detail("without_quorum", Detail::text("true"));
 
         let result = unconfirmed.and_then(|unconfirmed| match operation {
+            // Don't describe the key as disabled: the cluster may have enabled it since.
             Operation::Describe if unconfirmed.key.is_disabled => {
                 Err(no_quorum_for("the key may have been enabled"))
             }
@@ -52,6 +54,7 @@ impl Keys {
             _ if !operation.works_without_quorum() => {
                 Err(no_quorum_for("this operation needs a quorum"))
             }
+            // Only `Encrypt`, `Generate` and `Hmac` remain.
             _ if unconfirmed.is_essential => Ok(unconfirmed.key),
             _ => Err(no_quorum_for("the key is not essential")),
         });
@@ -87,6 +90,7 @@ impl Keys {
 /// Replaces an error that a node without a quorum can't be sure of with a retryable one.
 pub(crate) fn to_retryable_error(error: KeyError) -> KeyError {
     match error.status_and_message() {
+        // Status 503 is retryable already.
         (503, _) => error,
         (_, message) => {
             let reason = format!("its copy of the key may be outdated ({message})");

@@ -1,4 +1,7 @@
 //! Trait for a folder in an object store, and streams that read and write its objects in parts.
+//!
+//! An object store is a service such as S3. In this file, "the store" means that service, not a
+//! keystore.
 
 use futures_util::future::BoxFuture;
 use keswick_http_client::RemoteError;
@@ -25,7 +28,8 @@ pub struct ListedObject {
 /// The key with which an object store has encrypted an object.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum ObjectEncryption {
-    /// The object is not encrypted, or the key belongs to AWS.
+    /// The object is not encrypted, or the key belongs to AWS. Reading the object then depends on
+    /// no key in a separate key management service (KMS).
     #[default]
     Independent,
     /// The store doesn't name the key, which may come from a KMS.
@@ -96,6 +100,7 @@ pub struct ObjectReader<'a> {
     name: &'a str,
     /// The part that [`Self::open`] has read, until it is returned.
     first_part: Option<Vec<u8>>,
+    /// Position in the object at which the next request starts.
     offset: u64,
     object_bytes: u64,
     /// How the store has encrypted the object.
@@ -153,6 +158,7 @@ pub struct ObjectWriter<'a> {
     buffer: Zeroizing<Vec<u8>>,
     /// The upload in several parts, or `None` while the content fits into one part.
     upload: Option<Upload>,
+    /// Hash of all written bytes, with which [`Self::verify`] compares the stored object.
     digest: Sha256,
 }
 
@@ -177,6 +183,8 @@ impl<'a> ObjectWriter<'a> {
         self.digest.update(bytes);
 
         while !bytes.is_empty() {
+            // Upload a full buffer only when more bytes follow, so that `finish` always has content
+            // for the last part.
             if self.buffer.len() == PART_BYTES {
                 self.upload_buffer().await?;
             }
@@ -188,6 +196,8 @@ impl<'a> ObjectWriter<'a> {
         Ok(())
     }
 
+    /// Uploads the buffer as the next part, and empties it. Begins the upload if this is the first
+    /// part.
     async fn upload_buffer(&mut self) -> Result<(), RemoteError> {
         let upload = match &mut self.upload {
             Some(upload) => upload,
@@ -222,6 +232,7 @@ impl<'a> ObjectWriter<'a> {
             }
         }
 
+        // The upload is finished, so `abort` has nothing to delete.
         self.upload = None;
         Ok(())
     }

@@ -1,8 +1,12 @@
-//! Commands that change a key. The crate `keswick_keys` builds them, and each lower layer forwards
-//! them through a single method.
+//! Commands that change a key. The crate `keswick_keys` builds them, and each layer between that
+//! crate and the keystore forwards them through [`KeyStore::change`].
 //!
 //! Commands are never stored or sent over the network. Each keystore translates them to its own
 //! requests or log entries.
+//!
+//! A *value* is the encoded key material of one key version. A *removed* key or version can't be
+//! used, but can be restored until it is *purged*. A *central server* is another KES server that
+//! serves as the keystore.
 
 use futures_util::TryFutureExt as _;
 use keswick_base::name::{KeyName, OwnedKeyName};
@@ -42,16 +46,16 @@ pub enum Change {
         /// Attributes and rotation schedule.
         edit: KeyEdit,
     },
-    /// Creates a key from Vault like [`Self::CreateWith`], with these versions. The first one
-    /// always has a value.
+    /// Creates a key that was exported from Vault, with these versions, and edits it in the same
+    /// step. The first version always has a value.
     Import(Vec<StoredVersion>, KeyEdit),
     /// Changes the description, the tags, the deletion protection or the rotation schedule.
     Edit(KeyEdit),
     /// Creates, moves or deletes an alias. The string is its name, without the prefix `alias/`.
     Alias(String, AliasChange),
     /// Adds a key version with the given value. The new version is used for encryption from then
-    /// on. A signing key gets a generated version of its own type instead, with the creator of the
-    /// value.
+    /// on. For a signing key, the keystore generates a version of the key's type instead, and takes
+    /// only the creator's identity from the value.
     Rotate(SecretBytes),
     /// Deletes the key. Where possible, a cluster allows restoring the key for a limited time.
     Delete,
@@ -84,8 +88,8 @@ pub enum AliasChange {
 
 /// Where a new key's value came from.
 ///
-/// A central server can't store a supplied value unchanged. The origin determines which parts it
-/// may generate itself.
+/// A central server can't store a supplied value unchanged. The origin tells it which parts of the
+/// value it may generate itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyOrigin {
     /// This server generated the value randomly, so the keystore may substitute another random key.
@@ -106,8 +110,8 @@ pub enum Deleted {
     Version(u32),
     /// A removed key, identified by the ID from [`crate::VersionedStore::list_deleted`].
     Key(u128),
-    /// A version of a removed key that is part of the current key: the ID of the removed key, and
-    /// the version number.
+    /// A version of a removed key that was merged into the current key of the same name (see
+    /// [`RestoreMode::AddToKey`]). Holds the ID of the removed key, and the version number.
     AddedVersion(u128, u32),
 }
 
@@ -174,7 +178,8 @@ impl KeyCommand {
     }
 
     /// Executes the command by calling `create` or `delete`, for a keystore without key versions.
-    /// Every other change fails with [`StoreError::Unsupported`].
+    /// Every other change fails with [`StoreError::Unsupported`]. `store` only supplies the kind of
+    /// keystore for that error.
     pub fn create_or_delete<'a, C, D, O: Into<ChangeOutcome> + 'a>(
         &'a self,
         store: &dyn KeyStore,

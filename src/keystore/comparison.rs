@@ -1,8 +1,11 @@
 //! Compares the keys of two keystores by their values. Reloads and all kinds of migrations use this
 //! module.
 //!
-//! Keys are always read from the primary server, because a replica may still have a key that was
-//! deleted.
+//! A keystore service may consist of a primary server and replicas. Keys are always read from the
+//! primary server, because a replica may still have a key that was deleted.
+//!
+//! An *entry* is whatever a keystore has under a name. Besides a key, it can be a deleted key that
+//! the keystore retains, or a *foreign* entry, which another program has written.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -57,6 +60,8 @@ impl KeyComparison {
         };
         let new = match Entry::of(new) {
             Ok(entry) => entry,
+            // The new keystore has an entry that can't be decrypted. Clients would get an error
+            // from it, whatever the old keystore has.
             Err(StoreError::NotAuthentic { .. }) => return Ok(Self::Differs),
             Err(error) => return Err(error),
         };
@@ -103,6 +108,7 @@ enum Entry {
 }
 
 impl Entry {
+    /// Classifies the result of a read. Keeps only errors that don't stand for a kind of entry.
     fn of(read: Result<SecretBytes, StoreError>) -> Result<Self, StoreError> {
         match read {
             Ok(value) => Ok(Self::Value(value)),
@@ -119,10 +125,11 @@ impl Entry {
 /// # Errors
 ///
 /// A [`ForeignEntry`] if the value doesn't resemble a key, and any error of
-/// [`KeyStore::get_newest`]. A key directory is not shared with other programs, so each of its
-/// files counts as a key.
+/// [`KeyStore::get_newest`].
 pub async fn read_key(store: &dyn KeyStore, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
     let value = store.get_newest(name).await?;
+    // A key directory is not shared with other programs, so each of its files counts as a key. In
+    // other keystores, a damaged key is recognized by its resemblance to a valid one.
     let is_key = store.files().is_some()
         || resembles_stored_key(value.expose())
         || KeyVersion::decode(value.expose()).is_ok();
@@ -147,6 +154,7 @@ pub fn is_written_value(
     value: &SecretBytes,
 ) -> Result<bool, StoreError> {
     match read {
+        // In these two cases the keystore works, but has something else under the name.
         Err(StoreError::NotAuthentic { .. }) => Ok(false),
         Err(error) if error.is_foreign_entry() => Ok(false),
         read => Ok(read? == *value),
@@ -187,6 +195,7 @@ pub(crate) fn compare_keys<'a>(
     let compare = move |name: String| async move {
         let comparison = match KeyName::parse(&name) {
             Some(key) => waiter.run(|| compare_with_timeout(old, new, key)).await?,
+            // KES writes no key with an invalid name, so the entry counts as foreign.
             None => KeyComparison::Skipped(SkipReason::Foreign),
         };
         Ok((name, comparison))

@@ -1,5 +1,8 @@
 //! A keystore that was unavailable when the server started, and that rejects all calls until it has
 //! passed the startup checks.
+//!
+//! This wrapper doesn't connect by itself. The code that creates it repeats the checks, and
+//! publishes each result in the shared value `problem`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +38,9 @@ impl ConnectingKeyStore {
         }
     }
 
-    /// Allows reads of existing keys for as long as `is_allowed` is set. The keystore still reports
-    /// no key as absent, and makes no change.
+    /// Allows reads of existing keys for as long as `is_allowed` is set, even while not connected.
+    /// A migration uses this to serve its old keystore while the new one is unavailable. The
+    /// keystore still reports no key as absent, and makes no change.
     pub fn serving_existing_keys(self, is_allowed: Published<bool>) -> Self {
         Self {
             serves_existing_keys: is_allowed,
@@ -101,8 +105,10 @@ impl KeyStore for ConnectingKeyStore {
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         Box::pin(async move {
-            // A starting server creates its predefined keys, and can't finish its start until each
-            // create succeeds or reports an existing key. So report that even while not connected.
+            // A starting server creates the keys that its configuration lists, and can't finish its
+            // start until each create succeeds or reports an existing key. So report an existing
+            // key even while not connected. The read can only succeed if `serves_existing_keys` is
+            // set.
             let is_create = matches!(command.change, Change::Create(..));
             let is_connected = self.problem.load().is_none();
             if is_create && !is_connected && self.get(command.name()).await.is_ok() {
@@ -139,6 +145,7 @@ impl KeyStore for ConnectingKeyStore {
     }
 
     fn extension(&self) -> Extension<'_> {
+        // The extension of the wrapped keystore would let callers bypass the connection check.
         Extension::None
     }
 }

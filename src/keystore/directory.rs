@@ -68,6 +68,7 @@ pub(crate) struct Directory {
     /// Open directory handle. Holding it prevents reuse of the device and inode numbers, and blocks
     /// a normal unmount of the volume.
     opened: File,
+    /// Short name of the keystore, for messages.
     store: &'static str,
     /// Whether the file system supports syncing a directory.
     is_syncable: bool,
@@ -79,6 +80,8 @@ pub(crate) struct Directory {
     /// Keeps readers from seeing a half-written file on file systems without hard links. Creates
     /// take the write lock, and reads take the read lock.
     in_place: RwLock<()>,
+    /// Identity of each key file that was read, to notice when another process removes or replaces
+    /// the file.
     stamps: Stamps,
 }
 
@@ -96,6 +99,8 @@ impl Directory {
         };
 
         let parents = sync::parents_to_change(path);
+        // A failure to create the directory only matters if the path doesn't exist afterwards. It
+        // then explains the problem better than the error of `metadata`.
         let created = DirBuilder::new().recursive(true).mode(0o755).create(path);
         match std::fs::metadata(path) {
             Ok(metadata) if metadata.is_dir() => {}
@@ -122,8 +127,8 @@ impl Directory {
             Err(error) => return Err(open_error(error.into())),
         };
 
-        // Remove stale temporary files only after the sync, because they mark files that are not
-        // durable yet.
+        // Remove stale temporary files only after the sync. Until then, such a file may be the
+        // second link that tells readers that a key file is not durable yet.
         stale::remove_stale(opened.as_fd(), path).map_err(open_error)?;
 
         let ignores_case = case::ignores_case(opened.as_fd());
@@ -156,7 +161,9 @@ impl Directory {
     }
 
     /// Returns whether the directory contains key files, but `is_recognized` rejects all of them.
-    /// Tries at most [`KEY_FILES_TRIED_MAX`] files and ignores unreadable ones.
+    /// Tries at most [`KEY_FILES_TRIED_MAX`] files and ignores unreadable ones. Returns false if
+    /// the directory can't be listed. `is_recognized` gets the key name and the content of each
+    /// file.
     pub(crate) fn has_only_unrecognized_keys(
         &self,
         is_recognized: impl Fn(&str, &[u8]) -> bool,
@@ -165,17 +172,17 @@ impl Directory {
             return false;
         };
 
-        let mut has_any = false;
+        let mut has_unrecognized_key = false;
         for name in &page.names {
             match self.get(name) {
                 Ok(value) if is_recognized(name, value.expose()) => return false,
                 // Ignore files that are too short to hold a key.
-                Ok(value) if value.expose().len() > OVERHEAD => has_any = true,
+                Ok(value) if value.expose().len() > OVERHEAD => has_unrecognized_key = true,
                 Ok(_) | Err(_) => {}
             }
         }
 
-        has_any
+        has_unrecognized_key
     }
 
     /// Checks that the directory is usable and returns how long the check took.
@@ -212,6 +219,7 @@ impl Directory {
             // Track the delete as in progress until it is durable. A reader that misses the file
             // then syncs the directory before it returns.
             self.deletes.fetch_add(1, Ordering::SeqCst);
+            // This removal must not be reported as the work of another process.
             self.stamps.untrack(name);
             let result = self.remove(name);
             self.deletes.fetch_sub(1, Ordering::SeqCst);
@@ -251,6 +259,7 @@ impl Directory {
 
     /// Writes `content` to a temporary file, and links that file as `name` unless `name` exists.
     fn link_new(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
+        // This check only avoids a needless write. If the name is taken after it, `linkat` fails.
         if statat(&self.opened, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
             return Err(self.sync_then_return(StoreError::Exists));
         }
@@ -283,6 +292,8 @@ impl Directory {
         }
     }
 
+    /// Reads the file `name`, and records its identity in `stamps`. Syncs the directory first if
+    /// the result might not survive a power failure.
     fn read(&self, name: &str) -> Result<SecretBytes, StoreError> {
         let path = || self.path.join(name);
         let _read_lock = self.in_place.read().unwrap_or_else(PoisonError::into_inner);
@@ -307,6 +318,8 @@ impl Directory {
             return Err(self.failed(FileError::NotAFile { path: path() }));
         }
 
+        // The second link may be the temporary name of a file whose creator has not synced the
+        // directory yet.
         if metadata.nlink() > 1 {
             self.sync()?;
         }
@@ -580,6 +593,7 @@ fn read_bounded(file: File, metadata: &Metadata) -> io::Result<Option<SecretByte
         .unwrap_or(u64::MAX)
         .saturating_add(1);
     let read = file.take(limit).read_to_end(&mut content);
+    // Wrap the buffer before checking for an error, so that a partly read secret is wiped too.
     let content = SecretBytes::new(content);
     read?;
 
@@ -589,8 +603,9 @@ fn read_bounded(file: File, metadata: &Metadata) -> io::Result<Option<SecretByte
     Ok(Some(content))
 }
 
-/// Records that a call with this `result` has changed the directory, or may have. A file server may
-/// have made the change without responding.
+/// Records that a call with this `result` has changed the directory, or may have, so that a failed
+/// request can report that its change may have been made. After an I/O error or a timeout, a
+/// network file server may have made the change without responding.
 fn record_if_written(result: Result<(), Errno>) {
     if matches!(result, Ok(()) | Err(Errno::IO | Errno::TIMEDOUT)) {
         record_write();

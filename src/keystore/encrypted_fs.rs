@@ -39,8 +39,8 @@ impl EncryptedFsStore {
     /// # Errors
     ///
     /// [`OpenError`] if the directory can't be opened, or if the cipher or master key is invalid or
-    /// doesn't match the existing keys. Keys written with the wrong master key would be unreadable
-    /// after a restart with the right one.
+    /// doesn't match the existing keys. A mismatch is an error because new keys would be encrypted
+    /// with the wrong master key, and be unreadable after a restart with the right one.
     pub fn open(path: &Path, master_key_path: &Path, cipher: &str) -> Result<Self, OpenError> {
         let directory = Directory::open(path, "efs")?;
         let Some(parsed_cipher) = Cipher::parse(cipher) else {
@@ -49,6 +49,7 @@ impl EncryptedFsStore {
         };
         let key = read_master_key(master_key_path, cipher)?;
 
+        // The path only appears in error messages, so an empty one will do if this fails.
         let master_key_path = std::path::absolute(master_key_path);
         let store = Self {
             master_key: SecretKey::new(parsed_cipher, key),
@@ -103,6 +104,8 @@ impl EncryptedFsStore {
             });
         }
 
+        // The directory is known to have key files here, so the negation means that at least one of
+        // them decodes without decryption.
         let has_unencrypted_key =
             !directory.has_only_unrecognized_keys(|_, value| KeyVersion::decode(value).is_ok());
         if has_unencrypted_key {
@@ -129,6 +132,7 @@ impl EncryptedFsStore {
         }
     }
 
+    /// Encrypts `value` with the master key, and binds the ciphertext to `name`.
     fn seal(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<SecretBytes, StoreError> {
         let random = random::array::<RANDOM_BYTES>().map_err(|source| self.failed(source))?;
         let sealed = self
@@ -227,6 +231,7 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
         }
         Err(source) => return Err(unreadable(source)),
     };
+    // The length is only needed for the error message.
     let length = file.metadata().map_or(0, |metadata| metadata.len());
 
     // 128 bytes are enough for a key in any encoding. The spare capacity prevents a reallocation,
@@ -239,6 +244,8 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
     Key256::from_slice(bytes.expose()).ok_or_else(|| OpenError::MasterKeySize {
         cipher: cipher.to_owned(),
         path: path.to_owned(),
+        // The read stops at 128 bytes, and the metadata of a pipe has no length, so either number
+        // can be too low.
         bytes: length.max(bytes_read as u64),
         hint: conversion_hint(bytes.expose()),
     })

@@ -16,7 +16,8 @@ pub enum Extension<'a> {
     None,
     /// The keystore belongs to a cluster.
     Versioned(&'a dyn VersionedStore),
-    /// The keystore is a central server, which performs all operations and never returns a key.
+    /// The keystore is a *central server*: another KES server, which performs all operations and
+    /// never returns a key.
     Central(&'a KesStore),
     /// The keystore moves keys between two other keystores.
     Migration(&'a LiveMigration),
@@ -30,8 +31,8 @@ pub trait PermissionCheck: Sync {
     fn missing_permissions<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, Vec<String>>;
 }
 
-/// What a cluster knows about keys in addition to their first value: versions, removed keys and
-/// aliases.
+/// The additional features of a cluster's keystore: key versions, removed keys that can still be
+/// restored, and aliases. [`KeyStore`] itself only reads the value of a key's first version.
 pub trait VersionedStore: KeyStore {
     /// Returns whether keys can have several versions. They can't if the cluster stores its keys in
     /// an external keystore.
@@ -45,22 +46,24 @@ pub trait VersionedStore: KeyStore {
     /// [`crate::StoreError::Unavailable`] if the cluster has no quorum.
     fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool>;
 
-    /// Reads all versions of the key `name`. If the version `wanted` exists, the result is
-    /// guaranteed to include it.
+    /// Reads all versions of the key `name` that this node knows. A node can lag behind the
+    /// cluster, so the caller names the version that it needs: if the version `wanted` exists, the
+    /// result is guaranteed to include it.
     ///
     /// # Errors
     ///
     /// Any error of [`KeyStore::get`].
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey>;
 
-    /// Reads the key `name` as a node in the phase `decrypt only` has it. Returns `None` in any
-    /// other phase. Never waits, and fails only with [`StoreError::Unavailable`].
+    /// Reads this node's own, possibly outdated copy of the key `name`, if the node has lost its
+    /// quorum and is in the phase `decrypt only`. Returns `None` in any other phase. Never waits,
+    /// and fails only with [`StoreError::Unavailable`].
     fn get_without_quorum(&self, _name: KeyName<'_>) -> Option<Result<UnconfirmedKey, StoreError>> {
         None
     }
 
-    /// Checks that the keystore has every change that was ever acknowledged. After a takeover by a
-    /// second site, it may not.
+    /// Checks that the keystore has every change that was ever acknowledged. Changes may be missing
+    /// after a second site has taken over from the original cluster.
     ///
     /// # Errors
     ///
@@ -97,6 +100,7 @@ pub trait VersionedStore: KeyStore {
     ) -> StoreFuture<'a, Vec<(String, AliasTarget)>>;
 }
 
+// These methods let callers use any keystore without matching on its extension.
 impl dyn KeyStore {
     /// Returns the central server, or `None` if this is another keystore.
     pub fn central(&self) -> Option<&KesStore> {

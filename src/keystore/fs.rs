@@ -22,8 +22,9 @@ use keswick_http_client::CircuitView;
 
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
-/// Maximum number of queued operations per kind in a file keystore. It equals `KEY_LOADS_MAX`, so
-/// that a burst of cache misses after startup hits the cache's limit first.
+/// Maximum number of queued operations of each kind in a file keystore. It equals `KEY_LOADS_MAX`,
+/// the limit of the key cache for concurrent loads, so that a burst of cache misses after startup
+/// hits the cache's limit first.
 const FILE_OPERATIONS_WAITING_MAX: usize = 4096;
 
 /// Maximum number of concurrent file operations of each kind: reads, changes, listings and probes.
@@ -45,6 +46,8 @@ impl FsStore {
     /// keys.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let directory = Directory::open(path, "fs")?;
+        // Reject a directory that `encryptedfs` has written. A damaged key that is still ASCII
+        // doesn't count as encrypted.
         let is_unencrypted =
             |_: &str, value: &[u8]| KeyVersion::decode(value).is_ok() || !is_sealed(value);
         if directory.has_only_unrecognized_keys(is_unencrypted) {
@@ -130,6 +133,8 @@ pub struct AsyncDirectory {
     reads: OperationLimiter,
     changes: OperationLimiter,
     listings: OperationLimiter,
+    /// Limits the operations that check the directory: status checks, marker files, and the search
+    /// for removed files.
     probes: OperationLimiter,
 }
 
@@ -240,10 +245,10 @@ impl AsyncDirectory {
         &self,
         operation: impl FnOnce(&Directory) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
-        // Track whether the current task has changed the keystore (see `effects`). If the caller is
-        // cancelled, the operation continues and `write` is never settled, so the change counts as
-        // possibly made. Otherwise `write` adds no effect of its own, because the operation has
-        // recorded what it actually wrote.
+        // A failed request reports whether its change may have been made (see `effects`). The
+        // operation records what it actually writes, but it continues if the caller is cancelled.
+        // `write` covers that case: it is then never settled, so the change counts as possibly
+        // made. Otherwise `settle(false)` ends it without recording a write of its own.
         let write = Write::begin();
         let result = self.run(&self.changes, operation).await;
         write.settle(false);
@@ -294,7 +299,7 @@ impl AsyncDirectory {
     }
 
     /// Returns whether another process has removed or replaced a key file since the last call. Only
-    /// covers files that this server has read.
+    /// covers files that this server has read. Returns false if the check can't run.
     pub async fn has_external_removals(&self) -> bool {
         let check = self.run(&self.probes, |directory| {
             Ok(directory.has_external_removals())
@@ -302,6 +307,8 @@ impl AsyncDirectory {
         check.await.unwrap_or(false)
     }
 
+    /// Runs `operation` on the blocking pool, once `limiter` allows it. The writes that it records
+    /// count for the caller's request.
     async fn run<T: Send + 'static>(
         &self,
         limiter: &OperationLimiter,

@@ -4,9 +4,10 @@
 //! [`keswick_crypto::key_version`] and are the same text in every keystore, so keystores are
 //! interchangeable with each other and with those of MinIO KES.
 //!
-//! Start with [`KeyStore`] and [`command::KeyCommand`]. This crate implements key directories
-//! ([`fs`]) and central servers ([`kes`]), and [`migration`] moves keys between two keystores. The
-//! crate `keswick_providers` builds on [`remote`].
+//! Start with [`KeyStore`] and [`command::KeyCommand`]. This crate implements two kinds of
+//! keystore: directories of key files ([`fs`]), and *central servers* ([`kes`]), which are other
+//! KES servers that hold the keys. [`migration`] moves keys between two keystores. The crate
+//! `keswick_providers` implements the keystores of external services on top of [`remote`].
 
 pub mod attempts;
 pub mod bucket;
@@ -186,13 +187,14 @@ impl StoreError {
         )
     }
 
-    /// Returns whether the cluster has denied a request that a sidecar has sent with the identity
-    /// of its client.
+    /// Returns whether the central cluster has denied a request of a sidecar. A sidecar forwards
+    /// the requests of one client with that client's identity, so the denial concerns the client.
     pub fn is_denial_of_client(&self) -> bool {
         matches!(self, Self::RejectedByCentral { message, .. } if DENIALS.contains(&&**message))
     }
 
-    /// Returns whether the error is transient, and not the result of wrong TLS settings.
+    /// Returns whether the error may end without a change to the configuration. That excludes wrong
+    /// TLS settings, although [`Self::is_transient`] counts their errors as transient.
     pub fn may_end_by_itself(&self) -> bool {
         let cause = std::error::Error::source(self).and_then(|source| source.downcast_ref());
         self.is_transient() && !cause.is_some_and(RemoteError::is_tls_mismatch)
@@ -293,9 +295,9 @@ pub struct KeystoreGuarantees {
     /// Whether creation is atomic: if several processes create the same key concurrently, exactly
     /// one succeeds.
     pub has_atomic_create: bool,
-    /// Whether key names are case-insensitive. `deny` rules and reserved names depend on this, so a
-    /// wrapper must report true if any keystore behind it does. The value never changes while the
-    /// keystore is open.
+    /// Whether key names are case-insensitive. If so, the `deny` rules of policies and the check
+    /// for reserved names must ignore case too, so a wrapper must report true if any keystore
+    /// behind it does. The value never changes while the keystore is open.
     pub ignores_case: bool,
     /// Maximum delay before listings reflect a created or deleted key. Reads by name don't have
     /// this delay.
@@ -317,8 +319,8 @@ impl KeystoreGuarantees {
 /// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or
 /// not at all.
 ///
-/// Only the two shorthands, [`Self::has_secrets`] and [`Self::sample`] have a default, so the
-/// compiler shows what else a wrapper has to forward.
+/// Only [`Self::create`], [`Self::delete`], [`Self::has_secrets`] and [`Self::sample`] have a
+/// default, so the compiler shows what else a wrapper has to forward.
 pub trait KeyStore: Send + Sync + 'static {
     /// Returns what this keystore offers in addition to this trait.
     fn extension(&self) -> Extension<'_>;
@@ -329,7 +331,8 @@ pub trait KeyStore: Send + Sync + 'static {
     /// Returns what the keystore guarantees.
     fn properties(&self) -> KeystoreGuarantees;
 
-    /// Returns whether the keystore has KV secrets, which no listing shows.
+    /// Returns whether the keystore holds secrets of the key-value (KV) API in addition to keys.
+    /// [`Self::list`] doesn't show them.
     fn has_secrets(&self) -> bool {
         false
     }
@@ -402,8 +405,8 @@ pub trait KeyStore: Send + Sync + 'static {
     /// Lists any `limit` names, or all names if there are fewer. A name that is missing from the
     /// result may exist.
     ///
-    /// A remote keystore stops at the page that completes the sample, so a wrapper of one must
-    /// forward this call.
+    /// A remote keystore overrides this method, and stops fetching names once it has enough. A
+    /// wrapper must forward the call, because the default would fetch all names.
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
         Box::pin(async move { Ok(self.list("", None, limit).await?.names) })
     }

@@ -64,8 +64,10 @@ async fn is_same_service(
     second: &dyn KeyStore,
 ) -> Result<bool, StoreError> {
     let entry = ProofEntry::create(first).await?;
+    // The name comes from `proof_text`, so parsing can't fail and the error is never returned.
     let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
     let is_seen = match read_entry(second, name).await {
+        // An entry that `second` can't decrypt is not readable from it, so the keystores differ.
         Err(StoreError::NotFound | StoreError::NotAuthentic { .. }) => Ok(false),
         result => result.map(|value| value == entry.value),
     };
@@ -74,7 +76,8 @@ async fn is_same_service(
     is_seen
 }
 
-/// Reads a temporary entry that has just been created.
+/// Reads a temporary entry that has just been created. If the entry is missing from a keystore that
+/// lists new entries late, the write may not be visible yet, so the read is repeated once.
 pub async fn read_entry(
     store: &dyn KeyStore,
     name: KeyName<'_>,
@@ -115,6 +118,7 @@ impl ProofEntry {
             store: Some(Arc::clone(store)),
         };
 
+        // `parse_proof` accepts every result of `proof_text`, so the error is never returned.
         let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
         let result = store.create(name, entry.value.clone()).await;
         // After a transient error the entry may exist anyway, so dropping `entry` must remove it.
@@ -129,12 +133,14 @@ impl ProofEntry {
         if let Some(store) = &self.store {
             remove_entry(&**store, &self.name).await;
         }
+        // Clear the field only now, so that `drop` removes the entry if this call is cancelled.
         self.store = None;
     }
 }
 
 impl Drop for ProofEntry {
-    /// Removes the entry of a probe that was cancelled.
+    /// Removes the entry in the background, unless [`ProofEntry::remove`] has finished or the entry
+    /// was never created.
     fn drop(&mut self) {
         if let (Some(store), Ok(runtime)) = (self.store.take(), Handle::try_current()) {
             let name = std::mem::take(&mut self.name);

@@ -55,8 +55,9 @@ impl StoreError {
     }
 }
 
-/// Repeats throttled keystore calls. Concurrent calls share one waiter, so that none fails while
-/// the others use up the quota, and so that all slow down together.
+/// Repeats throttled keystore calls. Concurrent calls share one waiter, so that all slow down
+/// together. A call also keeps retrying for as long as other calls succeed, so it doesn't fail just
+/// because they use up the quota.
 #[derive(Default)]
 pub struct QuotaWaiter {
     state: Mutex<State>,
@@ -97,6 +98,7 @@ impl QuotaWaiter {
     where
         F: Future<Output = Result<T, StoreError>>,
     {
+        // Time at which `call` was first throttled.
         let mut throttled_at = None;
         let mut backoff = BACKOFF_FIRST;
 
@@ -116,6 +118,7 @@ impl QuotaWaiter {
                 Err(error) => error,
             };
 
+            // Only status 429 shows that the rate is too high. `RetryLater` has other causes.
             if error.is_rate_limited() {
                 self.state().pace.slow_down(reserved_at);
             }
@@ -125,7 +128,8 @@ impl QuotaWaiter {
                 return Err(error);
             }
 
-            // Give up if no call at all has succeeded for a long time.
+            // Give up if no call at all has succeeded for a long time. That time starts when this
+            // call was first throttled, or at the last success of any call, whichever is later.
             let mut stalled_since = *throttled_at.get_or_insert_with(Instant::now);
             if let Some(succeeded_at) = self.state().succeeded_at {
                 stalled_since = stalled_since.max(succeeded_at);

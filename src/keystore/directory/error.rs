@@ -1,4 +1,5 @@
-//! Errors of the file keystores.
+//! Errors of the file keystores. These are `fs`, which stores keys unencrypted, and `encryptedfs`
+//! (`efs` in messages), which encrypts them with a *master key*.
 
 use std::io;
 use std::path::PathBuf;

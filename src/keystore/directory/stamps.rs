@@ -33,9 +33,10 @@ struct State {
     files: HashMap<String, FileIdentity>,
     /// Whether a file was read but not tracked, because the `files` map was full.
     has_untracked_reads: bool,
-    /// The directory's modification time at the last check and at the one before. Timestamps are
-    /// coarse, so a change right after a check may leave the time unchanged. The files are
-    /// therefore checked once more before the directory counts as unchanged.
+    /// The directory's modification time at the last check and at the one before, or `None` if
+    /// there was no such check. Timestamps are coarse, so a change right after a check may leave
+    /// the time unchanged. The files are therefore checked once more before the directory counts as
+    /// unchanged.
     directory_mtimes: [Option<(i64, i64)>; 2],
 }
 
@@ -71,7 +72,10 @@ impl Stamps {
 impl Directory {
     /// Returns whether another process has removed or replaced a tracked key file since the last
     /// call. Costs only one `fstat` if the directory is unchanged.
+    ///
+    /// Files that are reported are no longer tracked, so each removal is reported once.
     pub(crate) fn has_external_removals(&self) -> bool {
+        // An error is no proof that a file was removed.
         let Ok(stat) = fstat(&self.opened) else {
             return false;
         };
@@ -110,7 +114,8 @@ impl Directory {
             }
         }
 
-        // An untracked file can't be checked, so assume that it was removed.
+        // The directory may have changed, and an untracked file can't be checked, so assume that it
+        // was removed. Also empty the full map, so that later reads can be tracked again.
         let mut state = self.stamps.state();
         if std::mem::take(&mut state.has_untracked_reads) {
             state.files.clear();

@@ -29,6 +29,7 @@ struct State {
     /// Sequence number of the last successful fsync.
     completed: u64,
     is_running: bool,
+    /// Error of the fsync that has failed, if one has. It is never cleared.
     failure: Option<Errno>,
 }
 
@@ -39,6 +40,7 @@ impl DirectorySyncer {
     /// may have started before their change.
     pub(super) fn sync(&self, fsync: impl FnOnce() -> Result<(), Errno>) -> Result<(), Errno> {
         let mut state = self.state();
+        // Only an fsync that starts after this point is certain to cover the caller's changes.
         let next_number = state.started + 1;
 
         loop {
@@ -64,6 +66,8 @@ impl DirectorySyncer {
         self.state().failure
     }
 
+    /// Runs the next fsync without holding the lock, records its result, and wakes the waiting
+    /// callers.
     fn run(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -117,6 +121,7 @@ pub(super) fn parents_to_change(path: &Path) -> Vec<PathBuf> {
     path.ancestors()
         .take_while(|path| !path.as_os_str().is_empty() && !path.exists())
         .filter_map(|path| match path.parent()? {
+            // The parent of a relative path with one component is the working directory.
             parent if parent.as_os_str().is_empty() => Some(PathBuf::from(".")),
             parent => Some(parent.to_owned()),
         })

@@ -1,4 +1,8 @@
 //! Forwards cryptographic operations and key metadata requests to the central server.
+//!
+//! The central server is the KES server that holds the keys. Cryptographic operations change no
+//! key, so their requests are marked as `read_only`, which allows retries whatever the HTTP method
+//! is.
 
 use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
@@ -24,7 +28,8 @@ use crate::remote::IntoStoreError as _;
 const HMAC_BYTES: usize = 32;
 
 impl KesStore {
-    /// Returns a handle whose requests the central server serves by the rules of the transit API.
+    /// Returns a handle that adds `query` to each request, so that the central server applies the
+    /// rules of the Vault transit API.
     pub fn for_transit(&self, query: TransitQuery) -> Self {
         Self {
             transit: Some(query),
@@ -126,6 +131,7 @@ impl KesStore {
         ciphertext: &[u8],
         context: &[u8],
     ) -> Result<Vec<u8>, StoreError> {
+        // A rewrap request has the same body as a decrypt request.
         let body = request::decrypt(ciphertext, context);
         let request = json(Method::POST, "rewrap", name, body)?;
         let response = self
@@ -180,8 +186,9 @@ impl KesStore {
         parse_response(&response, key::parse_deleted_keys)
     }
 
-    /// Computes the HMAC of `message`. Also returns its key version, which is 0 if the requested
-    /// version gives no HMACs.
+    /// Computes the HMAC of `message`, and returns the number of the key version together with the
+    /// HMAC. A handle from [`Self::for_transit`] can request a version. The returned number is 0 if
+    /// that version can't compute HMACs.
     ///
     /// # Errors
     ///
@@ -197,6 +204,8 @@ impl KesStore {
             .await?;
 
         let hmac = parse_response(&response, response::parse_hmac)?;
+        // Only the response to a transit request names the version, and MinIO KES and older central
+        // servers never do.
         let version = match response.headers.get(HMAC_VERSION_HEADER) {
             Some(value) => value.to_str().ok().and_then(|text| text.parse().ok()),
             None => Some(FIRST_VERSION),
@@ -206,8 +215,12 @@ impl KesStore {
         Ok((version, hmac))
     }
 
-    /// Sends `request` to the central cluster, and returns a response with any status. At a
-    /// sidecar, a proven denial is an error instead (see [`DenialEvidence`]).
+    /// Sends `request` to the central cluster, and returns a response with any status. May also
+    /// start a background check of whether a preferred central server has recovered.
+    ///
+    /// A sidecar sends requests with the identity of its application, so a denial concerns that
+    /// application. If [`DenialEvidence`] proves that the right cluster has denied the request, a
+    /// sidecar returns an error that is passed on to the application.
     pub(super) async fn send(&self, request: &Request) -> Result<RemoteResponse, StoreError> {
         self.start_fail_back_if_due();
 
@@ -215,10 +228,13 @@ impl KesStore {
         if let Some(query) = self.transit {
             request.path = format!("{}?{query}", request.path);
         }
+        // Ask the central server to treat key names with dots like all other names.
         let request = request
             .header(HeaderName::from_static(key::DOTTED_NAMES_HEADER), "true")
             .map_err(|error| error.into_store(STORE))?;
 
+        // The client may try several central servers. It calls `record` with the failed responses,
+        // each with the index of the server that sent it.
         let mut denial = DenialEvidence::default();
         let mut record = |index, response: &RemoteResponse| {
             denial.record(self.readiness_of_member(index), response);

@@ -1,4 +1,5 @@
-//! Translates a [`KeyCommand`] to a request for the central server.
+//! Translates a [`KeyCommand`] to a request for the central server. That is the KES server that
+//! holds the keys. This server, which forwards requests to it, is an *edge server*.
 
 use http::Method;
 use keswick_base::name::KeyName;
@@ -37,8 +38,9 @@ impl KesStore {
             Change::Delete => self.remove(command.name()).await,
             Change::Schedule(every_hours) => self.send_schedule(name, *every_hours).await,
             Change::Edit(edit) => {
-                // The central server has a route for the schedule and one for the attributes. Both
-                // changes can be repeated.
+                // The central server has a route for the schedule and one for the attributes, so
+                // the edit may take two requests. If only the first succeeds, the client can safely
+                // repeat the whole edit.
                 if let Some(every_hours) = edit.rotate_every {
                     self.send_schedule(name, every_hours).await?;
                 }
@@ -62,6 +64,8 @@ impl KesStore {
                 self.send_change("restore", name, body).await
             }
             Change::Purge(deleted, precondition) => {
+                // A purge has the same body as a restore. `OriginalName` sets none of the fields
+                // that only a restore uses.
                 let mut request = restore_request(*deleted, &RestoreMode::OriginalName);
                 request.skip_member_check = *precondition == PurgePrecondition::Skipped;
                 self.send_change("purge", name, to_go_json(&request)).await
@@ -83,8 +87,8 @@ impl KesStore {
     }
 
     async fn send_create(&self, name: &str) -> Result<ChangeOutcome, StoreError> {
-        // Don't retry a create after a lost response: this server couldn't tell whether its own
-        // first attempt created the key.
+        // This request is not retried after a lost response: if the retry found the key, this
+        // server couldn't tell whether its own first attempt had created it.
         let request = Request::new(Method::POST, path("create", name));
         self.send_expecting_ok(request, "create a key").await?;
         Ok(ChangeOutcome::default())
@@ -139,7 +143,8 @@ impl KesStore {
             .with_long_timeout();
         let response = self.send_if_supported(request, "change a key").await?;
 
-        // Only the response to a purge has a body.
+        // Only the response to a purge has a body. For other operations, parsing fails and the list
+        // of nodes stays empty.
         let purge = key::parse_key_purge(&response.body).unwrap_or_default();
         Ok(ChangeOutcome {
             unwiped_nodes: purge.pending,
@@ -147,6 +152,7 @@ impl KesStore {
         })
     }
 
+    /// Deletes the key `name` on the central server.
     async fn remove(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
         let request = Request::new(Method::DELETE, path("delete", name.as_str()));
         let response = self.send(&request).await?;
@@ -155,6 +161,7 @@ impl KesStore {
                 warning: key::KeyDeletionResponse::warning_in(&response.body),
                 ..ChangeOutcome::default()
             }),
+            // The state of the key doesn't allow the deletion. The client gets the reason.
             409 => Err(StoreError::Refused(message(&response))),
             _ => match self.store_error("delete a key", &response) {
                 // An earlier attempt of this request deleted the key.
@@ -186,6 +193,7 @@ fn restore_request(deleted: Deleted, mode: &RestoreMode) -> RestoreOrPurgeReques
     }
 
     match mode {
+        // The request has no field for `Disabled`, so the key gets its former state back.
         RestoreMode::OriginalName | RestoreMode::Disabled => {}
         RestoreMode::As(to) => request.to = Some(to.clone()),
         RestoreMode::AddToKey { gives_hmac } => {

@@ -4,6 +4,9 @@
 //! A cluster that stores its keys itself reports its ID in response to the readiness check. This
 //! server names that ID in each request, and a server of another cluster rejects the request
 //! instead of reporting the key as absent.
+//!
+//! The *central servers* are the KES servers that hold the keys. A *sidecar* is a server that
+//! forwards the requests of one application to them, with that application's identity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +38,8 @@ impl KesStore {
     }
 
     /// Adds the ID of the central cluster to `request`. While the ID is unknown, the header is
-    /// empty.
+    /// empty. Every cluster accepts an empty header, and a readiness check needs the header to get
+    /// the ID in its response.
     pub(super) fn for_cluster(&self, request: Request) -> Result<Request, StoreError> {
         with_cluster_id(request, self.shared.cluster_id.load().as_deref())
     }
@@ -50,13 +54,14 @@ impl KesStore {
         with_cluster_id(self.health_check(routes::READY), None)
     }
 
-    /// Returns the check that also passes at a central server that only decrypts
-    /// (`cluster.without_quorum`).
+    /// Returns a readiness check that also passes at a central server that has lost its quorum and
+    /// only decrypts (`cluster.without_quorum`).
     pub(super) fn decrypt_readiness_request(&self) -> Result<Request, StoreError> {
         self.for_cluster(self.health_check(&format!("{}?decrypt", routes::READY)))
     }
 
-    /// Returns a request for `path`, or for the status at a sidecar, which may not call `path`.
+    /// Returns a request for `path`, which is a form of `/v1/ready`. A sidecar requests
+    /// `/v1/status` instead, because the identity of its application may not call `/v1/ready`.
     fn health_check(&self, path: &str) -> Request {
         let path = if self.shared.is_sidecar {
             routes::STATUS
@@ -75,7 +80,8 @@ impl KesStore {
     }
 
     /// Tests in the background whether a central server that is configured before the one in use
-    /// has recovered.
+    /// has recovered. If so, later requests go to that server. Does nothing until
+    /// `fail_back_interval` has passed.
     pub(super) fn start_fail_back_if_due(&self) {
         if self
             .shared
@@ -91,12 +97,14 @@ impl KesStore {
     }
 }
 
+/// Returns whether the response to a readiness check shows a ready server. `/v1/status` can respond
+/// with 200 while the server is not ready, so the phase in its body is checked too.
 pub(super) fn is_ready(response: &RemoteResponse) -> bool {
     response.status == 200 && unready_phase(response).is_none()
 }
 
-/// Returns the phase in a response of `/v1/status`. Returns `None` if the server is ready, and for
-/// any other response.
+/// Returns the phase in a response of `/v1/status`, which says why the server is not ready. Returns
+/// `None` if the server is ready or reports no phase, and for any other response.
 pub(super) fn unready_phase(response: &RemoteResponse) -> Option<String> {
     let phase = parse_status(&response.body).ok()?.phase;
     (!phase.is_empty() && phase != Phase::Ready.as_str()).then_some(phase)

@@ -1,4 +1,8 @@
 //! Maps central server responses to keystore errors. Does no I/O.
+//!
+//! The central server is the KES server that holds the keys. The HTTP client applies [`status_of`]
+//! to each of its responses, so the other functions see [`CENTRAL_KEYSTORE_FAILED`] instead of a
+//! 502 that the central server itself has sent.
 
 use http::header::CONTENT_TYPE;
 use keswick_base::identity::Identity;
@@ -34,14 +38,15 @@ pub(super) fn status_of(response: &RemoteResponse) -> u16 {
     }
 }
 
-/// Classifies a response as a failure of the request or of the whole server. Returns `None` if all
-/// central servers would respond the same.
+/// Classifies a response as a failure of the request or of the whole server. In both cases, another
+/// central server may succeed. Returns `None` if all central servers would respond the same, as
+/// after a success or for an unknown key.
 pub(super) fn failure_of(response: &RemoteResponse) -> Option<FailureScope> {
     let is_failure = match response.status {
         // Without a JSON body, the response is from a proxy that can't reach the central server.
         502..=504 if !is_json(response) => return Some(FailureScope::Service),
-        // A central server without a quorum rejects changes and unknown names, but serves the keys
-        // that it has.
+        // These statuses don't show that the whole server has failed. For example, a central server
+        // without a quorum rejects changes and unknown names, but serves the keys that it has.
         500 | 502..=504 | CENTRAL_KEYSTORE_FAILED | MISDIRECTED => true,
         status => status >= 400 && is_denial(status, &message(response)),
     };
@@ -51,6 +56,7 @@ pub(super) fn failure_of(response: &RemoteResponse) -> Option<FailureScope> {
 /// Returns whether the central server has rejected this server, as opposed to the client's request.
 fn is_denial(status: u16, message: &str) -> bool {
     match status {
+        // A disabled key also yields 403, but that concerns the key and not this server.
         401 | 403 => message != KEY_DISABLED,
         // The central server received no client certificate, for example because of a proxy.
         400 => is_about_certificate(message),
@@ -70,6 +76,8 @@ pub(super) fn refusal(
     identity: &Identity,
 ) -> StoreError {
     let message = message(response);
+    // The central server may append a remark that the result of a change is unknown. Remove it, so
+    // that the message can be compared with the known texts.
     let reason = strip_unknown_result(&message).unwrap_or(&message);
     match (response.status, reason) {
         (404, KEY_NOT_FOUND) => StoreError::NotFound,
@@ -77,6 +85,7 @@ pub(super) fn refusal(
         (status, message) if is_denial(status, message) => {
             not_allowed(operation, response, identity)
         }
+        // The client's input or the state of the key is the cause, so the client gets the response.
         (400 | 403 | 406 | 409 | 413, _) => StoreError::RejectedByCentral {
             status: response.status,
             message,
@@ -104,6 +113,7 @@ pub(super) fn refusal_or_unsupported(
 ) -> StoreError {
     let message = match (response.status, message(response)) {
         (501, message) => message,
+        // Any other 404 means that the central server doesn't know the route.
         (404, message) if message != KEY_NOT_FOUND => {
             "the central server is too old for this operation".to_owned()
         }
@@ -131,8 +141,9 @@ pub(super) fn store_error(
     }
 }
 
-/// Converts a failed readiness check into a `StoreError`. A status below 500 may mean that this
-/// server's credentials are wrong.
+/// Converts a failed readiness check into a `StoreError`. A phase or a server error means that the
+/// central server is not ready. Any other response is handled like a rejected request, because this
+/// server's credentials may be wrong.
 pub(super) fn not_ready(response: &RemoteResponse, identity: &Identity) -> StoreError {
     let reason = match unready_phase(response) {
         Some(phase) => phase,

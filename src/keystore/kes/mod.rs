@@ -1,4 +1,6 @@
 //! Keystore backed by a *central server*: another Keswick or MinIO KES server that holds the keys.
+//! A server that uses this keystore is an *edge server*. A *sidecar* is an edge server that serves
+//! one application, and authenticates with that application's identity.
 //!
 //! The KES API doesn't export key material, so keys can't be read, cached or copied from this
 //! keystore. Instead of reading values through [`KeyStore`], the edge server forwards encryption
@@ -57,8 +59,9 @@ pub struct KesConfig {
     pub login: KesAuthMethod,
     /// File or directory with CA certificates, used instead of the system's.
     pub ca: Option<PathBuf>,
-    /// Whether this server has the identity of its application. That identity may call `/v1/status`
-    /// but not `/v1/ready`, and its access may be interrupted, as during a restore.
+    /// Whether this server is a sidecar, and so has the identity of its application. That identity
+    /// may call `/v1/status` but not `/v1/ready`. The central server may also deny it for a while,
+    /// such as during a restore.
     pub is_sidecar: bool,
 }
 
@@ -80,13 +83,15 @@ pub enum KesAuthMethod {
 #[derive(Clone)]
 pub struct KesStore {
     shared: Arc<KesStoreInner>,
-    /// Query for all requests, if this handle forwards a request of the transit API.
+    /// Query string that is added to all requests, if this handle forwards a request of the Vault
+    /// transit API. `None` otherwise.
     transit: Option<TransitQuery>,
 }
 
 struct KesStoreInner {
     /// Name of the setting with the credentials, for error messages.
     credentials_setting: &'static str,
+    /// The configured endpoints, for messages.
     location: String,
     client: HttpClient,
     /// Identity that this server presents to the central server.
@@ -95,8 +100,10 @@ struct KesStoreInner {
     is_sidecar: bool,
     /// ID of the central cluster. `None` until a central server reports one.
     cluster_id: Published<Option<String>>,
+    /// Result of the latest health check of each central server.
     checks: server_checks::ServerChecks,
-    /// Time between two tests of the central servers that are configured before the one in use.
+    /// Time between two attempts to return to a preferred central server after a failover. A server
+    /// is preferred if it is configured before the one in use.
     fail_back_interval: Duration,
     /// Aliases whose lookup the central server has denied, each with the time of the denial.
     denied_aliases: Published<HashMap<String, Instant>>,
@@ -109,8 +116,8 @@ impl KeyStore for KesStore {
 
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
-            // The central server doesn't report whether its keystore ignores case, so assume that
-            // it does.
+            // The central server doesn't report whether its keystore ignores case. Assume that it
+            // does, so that another spelling of a name can't bypass a `deny` rule.
             ignores_case: true,
             ..KeystoreGuarantees::STRICT
         }

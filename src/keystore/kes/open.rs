@@ -1,5 +1,8 @@
 //! Connects to the central server and validates the settings, so that configuration errors surface
 //! at startup.
+//!
+//! The central server is the KES server that holds the keys. A *sidecar* forwards the requests of
+//! one application to it, with that application's identity.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -41,7 +44,8 @@ impl KesStore {
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         self.check().await?;
 
-        // Don't delay the start, because some central servers may not respond.
+        // Check the other central servers in the background. Waiting for one that doesn't respond
+        // would delay the start.
         self.start_server_checks_if_due();
         Ok(())
     }
@@ -90,7 +94,8 @@ impl KesStore {
         })
     }
 
-    /// Checks that the central server is ready, and returns the latency of the check.
+    /// Checks that the central server is ready, and returns the latency of the check. Also records
+    /// the ID of the central cluster, and may start a background check of all central servers.
     pub(super) async fn probe(&self) -> Result<Duration, StoreError> {
         self.start_server_checks_if_due();
 
@@ -105,8 +110,9 @@ impl KesStore {
         };
 
         let mut response = probe().await?;
-        // The server belongs to another cluster. If all servers do, `compare_clusters` switches to
-        // that cluster, and a second probe can succeed.
+        // This status means that the server belongs to another cluster than the known one. If all
+        // servers do, `compare_clusters` switches to that cluster and returns true, so a second
+        // probe can succeed.
         if response.status == error_mapping::MISDIRECTED && self.compare_clusters().await {
             response = probe().await?;
         }
@@ -119,7 +125,8 @@ impl KesStore {
         }
     }
 
-    /// Checks at startup that a central server can at least decrypt.
+    /// Checks at startup that a central server can at least decrypt, which a server without a
+    /// quorum may still do. Records the ID of the central cluster.
     async fn check(&self) -> Result<(), RestOpenError> {
         let client = &self.shared.client;
         let endpoint_error = |error: StoreError| setting_error("endpoint", error.to_string());
@@ -147,6 +154,8 @@ impl KesStore {
                 error_mapping::message(&response)
             );
             let error = setting_error(self.shared.credentials_setting, problem);
+            // The identity of a sidecar's application may be denied only for a while, such as
+            // during a restore of the central cluster.
             return Err(error.transient_if(self.shared.is_sidecar));
         }
 
@@ -160,6 +169,7 @@ impl KesStore {
         let _ = tokio::time::timeout(Duration::from_secs(1), self.check_servers()).await;
 
         let text = match &self.server_problems()[..] {
+            // Unless several servers have a problem, `last_error` is enough.
             [] | [_] => last_error.to_string(),
             problems => problems.join("; "),
         };
@@ -213,12 +223,15 @@ fn client(
         KesAuthMethod::Certificate { certificate, key } => Credentials::Files {
             chain: certificate,
             key,
+            // New connections read the files again if they have changed. A sidecar acts for its
+            // application, so its files must keep the same identity.
             identity: config.is_sidecar.then(|| identity.clone()),
         },
     };
     let settings = ClientSettings {
         tls: TlsOptions {
             roots: config.ca.clone().map_or(Roots::System, Roots::Only),
+            // The client certificate comes from `credentials` instead.
             client_certificate: None,
         },
         status_of: error_mapping::status_of,
@@ -239,8 +252,8 @@ fn identity_of(path: &Path) -> Result<Identity, RestOpenError> {
     let chain = pem::certificates(&text)
         .map_err(|error| certificate_error(format!("'{}': {error}", path.display())))?;
 
-    let first = chain.first().map(|first| certificate::identity_of(first));
-    match first {
+    let leaf_identity = chain.first().map(|leaf| certificate::identity_of(leaf));
+    match leaf_identity {
         Some(Ok(identity)) => Ok(identity),
         Some(Err(error)) => Err(certificate_error(format!("'{}': {error}", path.display()))),
         None => Err(certificate_error(format!(

@@ -1,4 +1,5 @@
-//! Checks each central server, including those that are not in use, and keeps the latest results.
+//! Checks each configured central server (a KES server that holds the keys), including those that
+//! are not in use, and keeps the latest results.
 //!
 //! A check shows whether a server is ready, and which cluster it belongs to. A server of another
 //! cluster is reported as a problem, unless all servers have moved to the same new cluster.
@@ -33,6 +34,7 @@ struct Results {
 
 /// Result of a health check of one server.
 struct Check {
+    /// When the request was sent, to tell which of two overlapping checks is newer.
     began: Instant,
     /// Cluster of the server. `None` if the request has failed, or the server reports no cluster.
     cluster_id: Option<String>,
@@ -59,8 +61,10 @@ impl Check {
 }
 
 impl KesStore {
-    /// Returns whether each server is checked. Otherwise the keystore's health is that of its only
-    /// server.
+    /// Returns whether each server is checked separately. With only one server that is unnecessary,
+    /// because the keystore's health is that of its server. The exception is a sidecar, which
+    /// passes a denial on to its application only if a check has shown that the server belongs to
+    /// the right cluster (see [`Self::readiness_of_member`]).
     fn checks_each_server(&self) -> bool {
         self.is_sidecar() || self.shared.client.addresses().len() > 1
     }
@@ -83,6 +87,7 @@ impl KesStore {
     /// Checks all central servers. Records each result as it arrives, so the caller may cancel.
     pub async fn check_servers(&self) {
         if self.checks_each_server() {
+            // The comparison runs the checks. Whether it has switched clusters doesn't matter here.
             self.compare_clusters().await;
         }
     }
@@ -113,7 +118,8 @@ impl KesStore {
         is_replaced
     }
 
-    /// Checks the server at `index`, and logs a change. Returns its cluster ID, if it reports one.
+    /// Checks the server at `index`, records the result, and logs it if it differs from the
+    /// previous one. Returns the server's cluster ID, if it reports one.
     async fn check_server(&self, index: usize) -> Option<String> {
         let began = Instant::now();
         let address = &self.shared.client.addresses()[index];
@@ -126,7 +132,8 @@ impl KesStore {
 
         let latest = &mut self.results().latest;
         let previous = latest.get(&index);
-        // A check that has timed out can end after a later one.
+        // Keep the result of the check that began last. A check that has timed out can end after a
+        // later one.
         if previous.is_none_or(|previous| previous.began <= began) {
             self.log_change(&server, previous, &check);
             latest.insert(index, check);
@@ -191,7 +198,7 @@ impl KesStore {
     }
 
     /// Returns whether the server at `index` was ready at its latest check. Returns `None` unless
-    /// that check has succeeded with the known cluster ID.
+    /// that check has shown that the server is a member of the known cluster.
     pub(super) fn readiness_of_member(&self, index: usize) -> Option<bool> {
         let latest = &self.results().latest;
         let check = latest.get(&index)?;

@@ -1,4 +1,5 @@
-//! Wraps this server's secrets with a key on another KES server.
+//! Wraps (encrypts) this server's secrets with a key on another KES server. An example is the *root
+//! key*, which encrypts a cluster's data on disk.
 
 use http::Method;
 use keswick_base::name::is_valid_name;
@@ -18,7 +19,10 @@ use crate::{StoreError, StoreFuture};
 /// A wrapping key on a KES server.
 pub struct KesWrappingKey {
     server: KesStore,
+    /// Name of the key on `server`.
     key: String,
+    /// IDs of the root keys that the other server needs for its own start. They show whether that
+    /// server in turn depends on this cluster.
     required: RequiredRootKeys,
 }
 
@@ -43,6 +47,8 @@ impl KesWrappingKey {
         })
     }
 
+    /// Decrypts `wrapped` like `KesStore::decrypt`, but also asks the server which root keys it
+    /// needs, and records them in `required`.
     async fn decrypt(&self, wrapped: &[u8]) -> Result<SecretBytes, StoreError> {
         let request = json(
             Method::POST,

@@ -25,7 +25,7 @@ pub enum ReconcileStep {
     None(ReconcileOutcome),
     /// Copy this value to the new keystore.
     Copy(SecretBytes),
-    /// Remove the key from the new keystore.
+    /// Remove the key from the new keystore, where it has this value.
     Remove(SecretBytes),
 }
 
@@ -42,6 +42,7 @@ impl ReconcileStep {
         is_own_copy: impl FnOnce(&SecretBytes) -> bool,
     ) -> Result<Self, StoreError> {
         match comparison {
+            // The name was listed, but neither keystore has it now, so it counts as deleted.
             KeyComparison::Absent => Ok(Self::None(ReconcileOutcome::Skipped(SkipReason::Deleted))),
             KeyComparison::Skipped(reason) => Ok(Self::None(ReconcileOutcome::Skipped(reason))),
             KeyComparison::Same => Ok(Self::None(ReconcileOutcome::Same)),
@@ -49,6 +50,8 @@ impl ReconcileStep {
                 Err(Conflict::Damaged.error())
             }
             KeyComparison::OnlyInOld(value) => Ok(Self::Copy(value)),
+            // If the migration wrote this value, it is the copy of a key that the old keystore no
+            // longer has.
             KeyComparison::OnlyInNew(value) => {
                 if is_own_copy(&value) {
                     Ok(Self::Remove(value))
@@ -81,7 +84,7 @@ pub enum Conflict {
 }
 
 impl Conflict {
-    /// Wraps the conflict in a keystore error.
+    /// Wraps the conflict in a keystore error, from which [`Self::of`] recovers it.
     pub fn error(self) -> StoreError {
         StoreError::Failed {
             store: CLUSTER_STORE,

@@ -22,8 +22,9 @@ use crate::{
 };
 
 /// Checks that a migration has not marked `store` as incomplete or moved, and returns the keystore
-/// to serve. If `store` denies access, the returned keystore makes the check later.
-/// `allows_missing_keys` skips the check.
+/// to serve. If `store` denies access, the returned keystore makes the check later. With
+/// `allows_missing_keys`, a marked keystore is accepted too. The markers of an accepted keystore
+/// are removed.
 ///
 /// # Errors
 ///
@@ -56,12 +57,14 @@ pub fn checked_at_first_use(
 struct UncheckedKeyStore {
     store: Arc<dyn KeyStore>,
     allows_missing_keys: bool,
+    /// Set once a check has passed. After a failed check, the next call checks again.
     checked: OnceCell<()>,
 }
 
 impl UncheckedKeyStore {
-    /// Checks the markers unless a check has passed. `requested_key` is the key that a client has
-    /// asked for, if any.
+    /// Checks the markers unless a check has passed, and returns the wrapped keystore.
+    /// `requested_key` is the key that a client has asked for, if any. If the markers are denied,
+    /// reading that key shows whether the credentials work at all.
     async fn check(&self, requested_key: Option<KeyName<'_>>) -> Result<&dyn KeyStore, StoreError> {
         let check = || ensure_in_use_with(&*self.store, self.allows_missing_keys, requested_key);
         match self.checked.get_or_try_init(check).await {
@@ -92,7 +95,8 @@ impl KeyStore for UncheckedKeyStore {
         Box::pin(async {
             match self.check(None).await {
                 Err(error) if !error.is_access_denied() => Err(error),
-                // Stay ready after a denial, because the check needs a request for a key.
+                // Don't report a denial of the markers as a failure. Only a client's request for a
+                // key can complete the check, so the server must stay ready to receive one.
                 _ => self.store.status().await,
             }
         })

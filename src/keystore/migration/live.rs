@@ -1,9 +1,13 @@
 //! Migrates keys from one external keystore to another while the server keeps serving them.
 //!
-//! The old keystore is authoritative until the cut-over. The new keystore never has a key that the
-//! old one lacks: a key is created in the old keystore first, and deleted from the new keystore
-//! first. An interrupted change thus leaves a key to copy, never one to remove. Aborting the
-//! migration therefore loses nothing, and a killed process resumes by comparing the keystores.
+//! The old keystore is authoritative until the *cut-over*, which switches to the new one. Until
+//! then, a background task runs *rounds*, each of which compares all keys and copies the missing
+//! ones.
+//!
+//! The new keystore never has a key that the old one lacks: a key is created in the old keystore
+//! first, and deleted from the new keystore first. An interrupted change thus leaves a key to copy,
+//! never one to remove. Aborting the migration therefore loses nothing, and a killed process
+//! resumes by comparing the keystores.
 //!
 //! This holds only for calls that finish in time. A keystore may still execute a call that was
 //! abandoned, so the key name becomes a *suspect* and is compared again once the call can no longer
@@ -88,15 +92,16 @@ pub struct LiveMigration {
     /// Keys with a change that is in progress or has an unknown outcome.
     suspects: UnsettledKeys,
     progress: CopyProgress,
-    /// Whether the last full comparison found both keystores equal, and nothing has put that in
-    /// doubt since.
+    /// Whether the last full comparison found both keystores equal, and `mark_incomplete` has not
+    /// been called since. The method of the same name also considers the suspects.
     is_complete: AtomicBool,
     /// Whether the current comparison round may have missed a key.
     may_have_missed_key: AtomicBool,
     /// Contents of the "incomplete" marker in the new keystore. `None` if the marker is not written
     /// yet or the keystore rejects it.
     incomplete_marker: Mutex<Option<SecretBytes>>,
-    /// Whether the "incomplete" marker has been written, or the keystore has rejected it for good.
+    /// Whether no further attempt to write the "incomplete" marker is needed: it has been written,
+    /// or the keystore has rejected it for good.
     is_marker_written: AtomicBool,
     /// Tracks keys that clients use, because a listing of the old keystore may omit them.
     uses: Arc<KeyUseTracker>,
@@ -147,6 +152,8 @@ impl LiveMigration {
         }
 
         let mut state = self.progress.get().unwrap_or_default();
+        // If only a suspect keeps the migration from being complete, no round has recorded a
+        // problem, so explain the delay here.
         if state.problem.is_empty()
             && self.is_complete.load(Ordering::Acquire)
             && self.suspects.has_abandoned_calls()
@@ -216,6 +223,7 @@ impl LiveMigration {
         let value = self.read(|store| store.get(name)).await?;
         if !self.is_cut_over() {
             let needs_comparison = self.uses.record_use(name);
+            // The finished round has missed this key, so another round is needed.
             if needs_comparison && self.is_complete() {
                 self.mark_incomplete();
             }
@@ -231,6 +239,8 @@ impl LiveMigration {
         }
     }
 
+    /// Creates a key in the old keystore, and then tries to copy it to the new one. After the
+    /// cut-over, creates it only in the new keystore.
     async fn create_in_both(
         &self,
         name: KeyName<'_>,
@@ -280,6 +290,7 @@ impl LiveMigration {
         self.ensure_incomplete_marker().await?;
 
         match self.to.create(name, value.clone()).await {
+            // An existing key may be an earlier copy. The read below compares its value.
             Ok(()) | Err(StoreError::Exists) => {}
             Err(error) => return Err(error),
         }
@@ -291,6 +302,8 @@ impl LiveMigration {
         }
     }
 
+    /// Deletes a key's copies from the new keystore, and then the key from the old one. After the
+    /// cut-over, deletes it only from the new keystore.
     async fn delete_in_both(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let _gate = self.change_gate.read().await;
         if self.is_cut_over() {
@@ -299,6 +312,7 @@ impl LiveMigration {
         self.ensure_running()?;
 
         let _name_lock = self.locks.lock(name).await;
+        // Read the value first, so that only a true copy is deleted from the new keystore.
         let value = match self.from.get_newest(name).await {
             Ok(value) => value,
             // The old value is unreadable, so there is no way to tell whether a key in the new
@@ -338,6 +352,7 @@ impl LiveMigration {
                 Err(StoreError::NotFound) => Ok(()),
                 result => result,
             },
+            // The new keystore has no copy: the name is free, or holds something else.
             Ok(_)
             | Err(
                 StoreError::NotFound | StoreError::Deleted { .. } | StoreError::NotAuthentic { .. },
@@ -352,6 +367,7 @@ impl LiveMigration {
     /// in the new keystore.
     fn begin_change(&self, name: KeyName<'_>, value: &SecretBytes) -> suspects::ChangeGuard<'_> {
         let (guard, is_tracked) = self.suspects.begin_change(name, Fingerprint::of(value));
+        // There are too many suspects to remember this name, so compare all keys again instead.
         if !is_tracked {
             self.mark_incomplete();
         }
@@ -374,7 +390,8 @@ impl KeyStore for LiveMigration {
     }
 
     fn files(&self) -> Option<&AsyncDirectory> {
-        // The cut-over reopens the new keystore, which then watches its own files.
+        // After the cut-over, the server uses a newly opened handle to the new keystore instead of
+        // this one, and watches the key files through that handle.
         if self.is_cut_over() {
             None
         } else {
@@ -415,6 +432,7 @@ impl KeyStore for LiveMigration {
     fn close(&self) -> StoreFuture<'_, ()> {
         self.is_closed.store(true, Ordering::Release);
         Box::pin(async {
+            // The fallback still reads the old keystore, and closes it later.
             if self.is_source_in_fallback.load(Ordering::Acquire) {
                 return self.to.close().await;
             }
@@ -429,8 +447,8 @@ impl KeyStore for LiveMigration {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only requests read from this keystore, and `get` reads the newest value where they need
-        // it.
+        // This doesn't force a read from the primary server. Client requests only need `get`, and
+        // the migration itself calls `get_newest` directly on the old and the new keystore.
         self.get(name)
     }
 }

@@ -119,12 +119,14 @@ pub(super) enum SuccessorStatus {
     Either,
 }
 
-/// Returns the text of a marker that refers to `other`. A random ID makes the text unique.
+/// Returns the text of a marker that refers to `other`. The first line describes `other`, the
+/// second is a random ID that makes the text unique, and any further lines express `successor`.
 pub(super) fn marker_text(
     other: &dyn KeyStore,
     successor: SuccessorStatus,
 ) -> Result<SecretBytes, StoreError> {
     let id = random::array::<16>().map_err(|source| StoreError::Failed {
+        // This label stands for the marker in the error message.
         store: "note",
         source: source.into(),
     })?;
@@ -156,13 +158,15 @@ async fn read_once(
     store: &dyn KeyStore,
     name: KeyName<'static>,
 ) -> Result<Option<SecretBytes>, StoreError> {
-    // The keystore of a central KES server is not checked for markers.
+    // A central server (another KES server that holds the keys) never returns stored values, so no
+    // marker can be read from it.
     if store.central().is_some() {
         return Ok(None);
     }
 
     match within_timeout(store.get(name)).await {
         Ok(text) => Ok(Some(text)),
+        // A keystore that rejects the marker's name can't have the marker.
         Err(StoreError::NotFound | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
             Ok(None)
         }
@@ -201,6 +205,7 @@ async fn read_with(
         None => within_timeout(store.sample(1)).await.map(drop),
     };
     match other_call {
+        // A report that the key is missing also shows that the credentials work.
         Ok(()) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
         Err(error) => return Err(error),
     }
@@ -296,7 +301,8 @@ fn check_markers(store: &dyn KeyStore, marker_texts: &MarkerTexts) -> Result<(),
             store: describe_store(store),
             to: marker.other,
         }),
-        // A plain "perhaps moved", as in the new keystore after such a stop, allows serving.
+        // A "perhaps moved" marker without the line "both" allows serving. The new keystore has
+        // such a marker after that stop.
         Some(_) | None => Ok(()),
     }
 }
@@ -311,7 +317,8 @@ pub async fn check_in_use(store: &dyn KeyStore) -> Result<(), KeystoreUnusable> 
 }
 
 /// Checks that a migration has not marked `store` as incomplete or moved. Then removes any leftover
-/// markers, because the keystore is about to be served. `allows_missing_keys` skips the check.
+/// markers, because the keystore is about to be served. `allows_missing_keys` skips the check, but
+/// not the removal.
 ///
 /// # Errors
 ///
@@ -330,6 +337,8 @@ pub(super) async fn ensure_in_use_with(
     allows_missing_keys: bool,
     readable: Option<KeyName<'_>>,
 ) -> Result<(), KeystoreUnusable> {
+    // With `allows_missing_keys`, a marker that can't be read counts as absent. An outage or a
+    // denial is still an error.
     let read_marker = async |name| match read_with(store, name, readable).await {
         Err(StoreError::Unavailable { source, .. })
             if allows_missing_keys && source.is::<UnreadableMarker>() =>
@@ -400,6 +409,7 @@ pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Resul
     };
 
     match result {
+        // The marker exists already, or the keystore doesn't accept its name.
         Err(StoreError::Exists | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
             Ok(())
         }

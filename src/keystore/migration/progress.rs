@@ -92,8 +92,8 @@ impl CopyProgress {
         }
     }
 
-    /// Records that the key `name` can't be copied. Returns false if the list of reported names is
-    /// full.
+    /// Counts the key `name` as seen, and records that it can't be copied. Returns false if the
+    /// name is left out, because the list of reported names is full.
     pub(crate) fn record_conflict(&self, name: &str) -> bool {
         let mut state = self.state();
         state.seen += 1;
@@ -105,7 +105,7 @@ impl CopyProgress {
         has_room
     }
 
-    /// Records why a copying round didn't finish.
+    /// Records why a copying round didn't finish. An empty string clears the problem.
     pub fn record_problem(&self, problem: String) {
         self.state().problem = problem;
     }

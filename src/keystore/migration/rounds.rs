@@ -72,7 +72,8 @@ impl Conflicts {
 }
 
 /// Compares all keys once, copies the missing ones and returns statistics. On success the keystores
-/// match, unless something else modifies them.
+/// match, unless something else modifies them. Keys that can't be copied don't stop the round, but
+/// make it end with a [`Conflicts`] error.
 pub async fn compare_all(
     copier: &impl KeyCopier,
     progress: &CopyProgress,
@@ -89,8 +90,9 @@ pub async fn compare_all(
     }
     round.copy(listing.names.clone()).await?;
 
-    // Also check keys that only the new keystore has, because clients would see them after the
-    // cut-over.
+    // Also compare the names that the old keystore has not listed: keys that it has but omits, and
+    // keys that only the new keystore has, which clients would see after the switch to it. The
+    // listing is sorted, so a binary search finds the names that are already compared.
     let mut extra = copier.unlisted();
     extra.extend(all_names(copier.target()).await?);
     extra.retain(|name| listing.names.binary_search(name).is_err());
@@ -196,7 +198,9 @@ impl<C: KeyCopier> Round<'_, C> {
                 }
             }
 
-            // Once the list of reported names is full, only a conflict lets the round continue.
+            // Either the whole keystore has failed, or the list of reported names is full. So many
+            // errors may have a common cause, so only a `Conflict`, which certainly concerns a
+            // single key, lets the round continue.
             if Conflict::of(&error).is_some() {
                 Ok(())
             } else {

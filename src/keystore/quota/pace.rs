@@ -58,6 +58,7 @@ impl Pace {
                 self.restart_measurement();
             }
         } else if elapsed >= RECOVERY_PERIOD {
+            // The pace has not been lowered for a long time, so try a faster one.
             self.set_interval(self.interval * 3 / 4);
         }
 
@@ -73,6 +74,8 @@ impl Pace {
     /// Halves the rate, because a call whose turn was reserved at `reserved_at` got a 429.
     pub(super) fn slow_down(&mut self, reserved_at: Instant) {
         if self.interval.is_zero() {
+            // This is the first 429. Compute the average time between the successful calls so far,
+            // and double it.
             let measured_interval =
                 self.since.elapsed().max(MEASUREMENT_MIN) / self.successes.max(1);
             self.set_interval((2 * measured_interval).min(FIRST_INTERVAL_MAX));
@@ -88,6 +91,7 @@ impl Pace {
         }
     }
 
+    /// Sets the time between two calls, and resets `since` and `successes`.
     fn set_interval(&mut self, interval: Duration) {
         self.interval = interval;
         self.restart_measurement();

@@ -74,7 +74,7 @@ pub enum MigrationStartError {
 }
 
 /// Checks that the two keystores of a migration are not the same. The cut-over would mark that
-/// keystore as moved.
+/// keystore as moved. The check writes a temporary entry to `to`, and looks for it in `from`.
 ///
 /// # Errors
 ///
@@ -87,6 +87,8 @@ pub async fn ensure_distinct(
         Ok(false) => Ok(()),
         Ok(true) => Err(MigrationStartError::SameKeystore(describe_store(from))),
         Err(error) if error.is_transient() => Err(error.into()),
+        // A retry would not help, and a test that can't run doesn't show that the keystores are the
+        // same. Start the migration anyway.
         Err(problem) => {
             tracing::warn!(%problem, "failed to verify that `keystore` and 'migrate: from:' are \
                                       different keystores");
@@ -107,8 +109,8 @@ pub async fn can_serve_alone(from: &dyn KeyStore) -> Result<bool, StoreError> {
     Ok(!has_marker && matches!(sample_names(from).await, LookupResult::There(_)))
 }
 
-/// Runs [`check_pair`], and removes the markers of an earlier shutdown, because the old keystore is
-/// about to be served.
+/// Runs [`check_pair`] unless `allows_missing_keys` is set. Then removes the markers of an earlier
+/// shutdown, because the old keystore is about to be served.
 ///
 /// # Errors
 ///
@@ -161,6 +163,7 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
             .into());
         }
     } else {
+        // Any other marker means that the old keystore is incomplete or has been replaced.
         markers::check_in_use(from).await?;
     }
 
@@ -177,7 +180,8 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
         });
     }
 
-    // Without the marker, keys that only the old keystore has have just not been copied yet.
+    // Without a "perhaps moved" marker, keys that only the old keystore has have just not been
+    // copied yet.
     if perhaps_moved.is_none() {
         return Ok(());
     }
@@ -196,8 +200,8 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
     Ok(())
 }
 
-/// Returns the marker that a server leaves if it stops while both keystores are equal, so that
-/// either can be served next.
+/// Returns the "perhaps moved" marker of `from`, or `None` if it has no such marker. A server
+/// leaves it if it stops while both keystores are equal, so that either can be served next.
 async fn perhaps_moved_marker(from: &dyn KeyStore) -> Result<Option<MigrationMarker>, StoreError> {
     let text = markers::read(from, KeyName::MOVED).await?;
     Ok(text
@@ -226,7 +230,9 @@ async fn find_names(
 }
 
 impl LiveMigration {
-    /// Marks the new keystore as incomplete. Must be called before a key is copied to it.
+    /// Marks the new keystore as incomplete. Must be called before a key is copied to it. Also
+    /// removes a "moved" marker from that keystore. Does nothing once it has succeeded, or the
+    /// migration has ended.
     pub(super) async fn ensure_incomplete_marker(&self) -> Result<(), StoreError> {
         if self.is_marker_written.load(Ordering::Acquire) {
             return Ok(());
@@ -240,6 +246,7 @@ impl LiveMigration {
             return Ok(());
         }
 
+        // The marker names the old keystore, which is certainly the one in use.
         let text = markers::marker_text(&*self.from, SuccessorStatus::Certain)?;
         match self.to.create(KeyName::INCOMPLETE, text.clone()).await {
             Ok(()) => *incomplete_marker = Some(text),
@@ -255,6 +262,8 @@ impl LiveMigration {
                 },
             ) => return Err(cluster_unavailable(error)),
             Err(error) if error.is_transient() => return Err(error),
+            // The keystore rejects the marker for good, so migrate without it. `is_marker_written`
+            // is set all the same, to prevent further attempts.
             Err(problem) => tracing::warn!(
                 %problem,
                 "failed to create the entry '{}' that marks the new keystore as incomplete; do not \
@@ -263,7 +272,8 @@ impl LiveMigration {
             ),
         }
 
-        // The new keystore is marked as moved if the keys are migrating back to it.
+        // If the keys are migrating back to a keystore that they once left, it still has the
+        // "moved" marker of that earlier migration.
         markers::remove(&*self.to, KeyName::MOVED).await?;
         self.is_marker_written.store(true, Ordering::Release);
         Ok(())

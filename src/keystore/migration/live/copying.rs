@@ -24,7 +24,8 @@ use crate::migration::rounds::{KeyCopier, compare_all, log_skipped, report_listi
 use crate::unavailable::cluster_unavailable;
 use crate::{KeyStore, StoreError};
 
-/// ID under which progress is recorded. Only a cluster has to tell several migrations apart.
+/// ID under which progress is recorded. Its value is arbitrary, because only a cluster has to tell
+/// several migrations apart.
 const MIGRATION_ID: RequestId = 0;
 
 /// How often the background task looks for work.
@@ -40,6 +41,7 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
     // By this time, the old keystore lists all keys created before the migration. Later keys are
     // created in both keystores.
     let listed_at = settled_at + lag;
+    // The first round waits until `settled_at`.
     let mut schedule = RetrySchedule::new(settled_at, COPY_PAUSE_MAX);
 
     loop {
@@ -55,6 +57,8 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
         }
         migration.recheck_suspects().await;
 
+        // Read the flag instead of calling `is_complete()`: a suspect is rechecked on its own
+        // above, and needs no full round.
         if !migration.is_complete.load(Ordering::Acquire) && schedule.is_due() {
             let is_listing_complete = Instant::now() >= listed_at;
             match migration.copy_all(is_listing_complete).await {
@@ -89,6 +93,8 @@ impl LiveMigration {
         );
 
         self.progress.begin(MIGRATION_ID);
+        // This round covers all earlier doubts. `mark_incomplete` sets the flag again if a new one
+        // arises during the round.
         self.may_have_missed_key.store(false, Ordering::Release);
         let state = compare_all(self, &self.progress).await?;
 
@@ -125,6 +131,7 @@ impl LiveMigration {
     /// flight.
     async fn recheck_suspects(&self) {
         for name in self.suspects.due_for_recheck() {
+            // Suspects are recorded from valid key names, so parsing is not expected to fail.
             let Some(parsed) = KeyName::parse(&name) else {
                 self.suspects.clear(&name);
                 continue;
@@ -139,7 +146,9 @@ impl LiveMigration {
                         "failed to copy a key to the target keystore; will retry"
                     );
                     if Conflict::of(&problem).is_some() {
-                        // Ignore the conflict here. The next comparison round reports it.
+                        // A retry can't resolve a conflict, which is a difference that the
+                        // migration must not overwrite. Request a full round instead, which reports
+                        // it. After other errors, the name stays a suspect.
                         self.suspects.clear(&name);
                         self.mark_incomplete();
                     }
@@ -155,6 +164,8 @@ impl LiveMigration {
         value: &SecretBytes,
     ) -> Result<ReconcileOutcome, StoreError> {
         let (guard, is_tracked) = self.suspects.begin_change(name, Fingerprint::of(value));
+        // There are too many suspects to remember another name. Don't start a write that could not
+        // be rechecked if it were abandoned.
         if !is_tracked {
             return Err(StoreError::Overloaded { store: "migration" });
         }
@@ -200,6 +211,7 @@ impl LiveMigration {
             ReconcileStep::Copy(value) => self.copy(name, &value).await,
             ReconcileStep::Remove(value) => {
                 self.remove_copy(name, |current| *current == value).await?;
+                // `Copied` stands for any update of the new keystore, including a removal.
                 Ok(ReconcileOutcome::Copied)
             }
         }

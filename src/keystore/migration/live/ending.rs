@@ -59,11 +59,13 @@ pub enum CutOverError {
     Store(#[from] StoreError),
 }
 
-/// Maximum number of differing keys that are compared again while key changes wait. Changes in
-/// progress explain only a few.
+/// Maximum number of differing keys that one comparison collects, to be compared again while key
+/// changes wait. Changes in progress explain only a few differences, so with this many, the second
+/// comparison is expected to find a real one.
 const RECHECKED_KEYS_MAX: usize = 1000;
 
-/// Removes the "incomplete" marker from `store`. A permanent failure is only logged.
+/// Removes the "incomplete" marker from `store`. Returns only transient errors, after which a retry
+/// may succeed. A permanent failure is only logged.
 async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError> {
     match markers::erase(store, KeyName::INCOMPLETE).await {
         Err(error) if !error.is_transient() => {
@@ -79,8 +81,9 @@ async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError
     }
 }
 
-/// Writes a marker to `store` saying that its keys have moved to `other`. Returns whether the write
-/// succeeded. A failure is only logged, because `store` is no longer served.
+/// Writes a marker to `store` saying that its keys have moved to `other`. `successor` selects
+/// "moved" or "perhaps moved". Returns whether `store` has a marker afterwards. A failure is only
+/// logged, because `store` is no longer served.
 async fn mark_moved(
     store: &dyn KeyStore,
     other: &dyn KeyStore,
@@ -116,8 +119,8 @@ async fn mark_moved(
     false
 }
 
-/// Runs a `step` of the cut-over, which blocks key changes, with a timeout. If a quota is used up,
-/// the step is repeated later.
+/// Runs a `step` of the cut-over with a timeout, because a step may block key changes. If a
+/// keystore's request quota is used up, the step is repeated later.
 async fn run_step<F>(step: impl Fn() -> F) -> Result<(), CutOverError>
 where
     F: Future<Output = Result<(), CutOverError>>,
@@ -147,6 +150,7 @@ impl LiveMigration {
     /// [`CutOverError`] if the cut-over is not possible now. The old keystore then stays
     /// authoritative.
     pub async fn cut_over(&self, next: &dyn KeyStore) -> Result<(), CutOverError> {
+        // Fail early, before the slow comparison of all keys. `switch_to` repeats this check.
         run_step(|| async move {
             self.check_cut_over(next, self.incomplete_marker.lock().await.as_ref())
                 .await
@@ -231,7 +235,8 @@ impl LiveMigration {
             return Err(CutOverError::Differs(name));
         }
 
-        // If the cut-over is interrupted from here on, the marker must be written again.
+        // The "incomplete" marker is about to be removed. If the cut-over is interrupted from here
+        // on, clearing this flag makes the background task write the marker again.
         self.is_marker_written.store(false, Ordering::Release);
         if incomplete_marker.is_some() {
             remove_incomplete_marker(next).await?;
@@ -243,6 +248,7 @@ impl LiveMigration {
     /// Returns the keystore to serve after the cut-over. This is `next`, with the old keystore as a
     /// fallback for missing keys if its listings may be incomplete.
     pub fn store_after_cut_over(&self, next: Arc<dyn KeyStore>) -> Arc<dyn KeyStore> {
+        // Key uses are tracked only if the old keystore's listings may omit keys.
         if !self.uses.is_enabled() {
             return next;
         }
@@ -264,6 +270,7 @@ impl LiveMigration {
         self.is_stopped.store(true, Ordering::Release);
         self.stop_copying();
 
+        // If the migration is not complete, the new keystore keeps its "incomplete" marker.
         let incomplete_marker = self.incomplete_marker.lock().await;
         if !self.is_complete() {
             return;
@@ -281,7 +288,7 @@ impl LiveMigration {
         }
 
         // Mark the new keystore first, because the old keystore's marker records whether both
-        // keystores are marked.
+        // keystores are marked. `Either` says that they are, and `Perhaps` doesn't.
         let is_new_marked = mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await;
         let successor = if is_new_marked {
             SuccessorStatus::Either

@@ -1,6 +1,9 @@
 //! Fallback after a migration from a keystore whose listings may omit keys. A key that the new
 //! keystore lacks is looked up in the old keystore and copied. The fallback lasts until the process
 //! exits or reloads its configuration.
+//!
+//! A listing omits keys if it shows new keys late, or if the keystore ignores case and lists only
+//! one spelling of each name.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -56,10 +59,12 @@ impl FallbackKeyStore {
                             "key missing from all listings copied after the migration"
                         );
                     }
+                    // The new keystore is authoritative, so its key stays.
                     Err(StoreError::Exists) => {}
                     Err(error) => return Err(error),
                 }
             }
+            // The old keystore has no valid key with this name, so there is nothing to copy.
             Ok(_)
             | Err(
                 StoreError::NotFound | StoreError::Deleted { .. } | StoreError::InvalidName { .. },
@@ -109,12 +114,15 @@ impl KeyStore for FallbackKeyStore {
     }
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        // Copy an unlisted key before a change. A create then fails because the key exists, instead
+        // of hiding the old key, and a delete finds the key.
         let create = |name, value| async move {
             self.copy_if_unlisted(name).await?;
             self.new.create(name, value).await
         };
         let delete = |name| async move {
             self.copy_if_unlisted(name).await?;
+            // The old keystore keeps the key, so prevent a later read from copying it again.
             self.uses.record_deleted(name);
             self.new.delete(name).await
         };
@@ -159,8 +167,8 @@ impl KeyStore for FallbackKeyStore {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only requests read from this keystore, and `get` reads the newest value where they need
-        // it.
+        // This doesn't force a read from the primary server. Client requests only need `get`, and
+        // `copy_if_unlisted` calls `get_newest` directly on the old keystore.
         self.get(name)
     }
 }

@@ -35,7 +35,8 @@ impl Fingerprint {
     }
 }
 
-/// A key name for which an abandoned call may still take effect.
+/// State of a key name whose change is in progress, or for which an abandoned call may still take
+/// effect.
 #[derive(Clone, Copy)]
 struct UnsettledKey {
     /// Hash of the value that this process may have written to the new keystore.
@@ -47,7 +48,7 @@ struct UnsettledKey {
     is_abandoned: bool,
 }
 
-/// All key names for which an abandoned call may still take effect.
+/// All key names whose change is in progress, or for which an abandoned call may still take effect.
 #[derive(Default)]
 pub(super) struct UnsettledKeys(Mutex<HashMap<String, UnsettledKey>>);
 
@@ -72,13 +73,16 @@ impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         let mut map = self.suspects.map();
         if self.has_ended {
-            // An earlier call may still take effect, however this change has ended.
+            // Keep a name that was a suspect before this change. The call that was abandoned
+            // earlier may still take effect, although this change has finished.
             if !self.was_suspect {
                 map.remove(&self.name);
             }
             return;
         }
 
+        // The change was abandoned. Its name is missing from the map if the limit of names was
+        // reached.
         if let Some(suspect) = map.get_mut(&self.name) {
             suspect.since = Instant::now();
             suspect.is_abandoned = true;
@@ -145,6 +149,7 @@ impl UnsettledKeys {
     /// meantime.
     pub(super) fn clear(&self, name: &str) {
         let mut map = self.map();
+        // A new call resets `since`, so its name doesn't count as settled.
         let is_settled = |suspect: &UnsettledKey| suspect.since.elapsed() >= RECHECK_DELAY;
         if map.get(name).is_some_and(is_settled) {
             map.remove(name);

@@ -1,5 +1,8 @@
 //! Tracks the keys that clients use during a migration, in case the old keystore's listing omits
-//! them.
+//! them. The migration compares these keys in addition to the listed ones. After the switch to the
+//! new keystore, a key that was never compared is still looked up in the old one.
+//!
+//! A listing can omit a key that was created recently, or another spelling of a listed name.
 //!
 //! If only the old keystore ignores case, its listing has one spelling of each name. Every other
 //! spelling that clients use becomes a separate key in the new keystore.
@@ -29,7 +32,8 @@ struct State {
     compared: HashSet<u64>,
     /// Names that were used but not compared yet.
     waiting: HashSet<String>,
-    /// Hashed lowercase names of keys deleted from the new keystore.
+    /// Hashed lowercase names of keys deleted from the new keystore. Lowercase covers all
+    /// spellings, under each of which the old keystore may still return the key.
     deleted: HashSet<u64>,
 }
 
@@ -57,6 +61,7 @@ impl KeyUseTracker {
         }
 
         let mut state = self.state();
+        // The limit bounds the memory. A name that doesn't fit can be recorded at a later use.
         if state.waiting.len() < LIVE_UNCONFIRMED_KEYS_MAX {
             state.waiting.insert(name.as_str().to_owned());
         }
@@ -71,6 +76,7 @@ impl KeyUseTracker {
 
         let mut state = self.state();
         state.waiting.remove(name.as_str());
+        // The limit bounds the memory. A name that doesn't fit keeps counting as not compared.
         if state.compared.len() < CLUSTER_KEYS_MAX {
             let hash = state.hasher.hash_one(name.as_str());
             state.compared.insert(hash);
@@ -85,6 +91,7 @@ impl KeyUseTracker {
             return true;
         }
 
+        // The first condition only avoids allocating the lowercase name.
         !state.deleted.is_empty()
             && state
                 .deleted
