@@ -6,6 +6,9 @@
 //! [`ensure_can_replace`] compares a sample of the keys, and [`ensure_same_or_complete`] compares
 //! all of them. A keystore can also be a *central* server, which is another KES server or cluster.
 //! A central server never exports key values, so only its cluster ID and key names are compared.
+//!
+//! *Predefined* keys are those that the configuration lists under `keys`. The server creates them
+//! if they are missing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +27,8 @@ use crate::{KeyStore, StoreError};
 /// unknown.
 const STORE_COMPARE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Error returned if a newly configured keystore lacks keys that the current one has.
+/// Error returned if a newly configured keystore lacks keys that the current one has, or if the
+/// comparison cannot rule that out.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{next} {problem}; check its settings and whether its volume is mounted, then keep the \
@@ -44,6 +48,8 @@ impl KeystoreMismatch {
     }
 }
 
+/// Reason why the new keystore is rejected. Each message continues a sentence that begins with the
+/// description of that keystore.
 #[derive(Debug, thiserror::Error)]
 enum Problem {
     #[error("is empty, and the keystore in use has keys")]
@@ -89,8 +95,10 @@ impl<T> LookupResult<T> {
 /// because a listing can be slow.
 pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
     if let Some(central) = store.central() {
-        // A sidecar has the rights of its application, which may not be allowed to list keys. The
-        // central server would report the denied request, so don't send it.
+        // A central server exports no key values, so only a listing can show that it is empty. A
+        // sidecar, which runs beside one application, has only that application's rights, and may
+        // not be allowed to list keys. The central server would report the denied request, so don't
+        // send it.
         if central.is_sidecar() {
             return false;
         }
@@ -146,6 +154,8 @@ pub async fn ensure_can_replace(
     }
 
     // The predefined keys have not decided the question, so use the keys that the keystores list.
+    // `cluster_of` returns `None` unless the keystore is a central server with a known cluster ID.
+    // Two servers of the same cluster have the same keys.
     let cluster_of = |store: &dyn KeyStore| store.central()?.cluster_id();
     let problem = match (cluster_of(current), cluster_of(next), next.central()) {
         (Some(old), Some(new), _) if old == new => None,
@@ -202,6 +212,8 @@ async fn check_listed_keys(
         LookupResult::There(names) => names,
         // No key is in use, so none can be lost.
         LookupResult::Absent => return None,
+        // `current` can't be listed, so there are no names to compare. Reject only an empty `next`,
+        // which is what a wrong path or prefix looks like.
         LookupResult::Unknown(reason) => return is_next_empty.then_some(Problem::Unknown(reason)),
     };
     if !has_values {
@@ -249,10 +261,12 @@ pub async fn ensure_same_or_complete(
     }
 
     let first_lost_key = async {
+        // Write a temporary entry to `next`. If `current` shows it too, both are the same keystore.
         match is_same_keystore(next, current).await {
             Ok(true) => return Ok(None),
             Err(error) if error.is_transient() => return Err(error),
-            // The keystores differ, or `next` rejects the test entry. Compare all keys instead.
+            // The keystores differ, or `next` rejects the temporary entry. Compare all keys
+            // instead.
             Ok(false) | Err(_) => {}
         }
 
@@ -267,6 +281,8 @@ pub async fn ensure_same_or_complete(
         Ok(None) => return Ok(()),
         Ok(Some((name, KeyComparison::Differs))) => Problem::Differs(name),
         Ok(Some((name, _))) => Problem::Missing(name),
+        // The comparison has failed. Find out whether `current` is the cause: its outage must not
+        // block the new settings, but a failure of `next` must.
         Err(problem) => match sample_names(current).await {
             LookupResult::Unknown(_) => {
                 tracing::warn!(%problem, "failed to verify that the new keystore has all keys of \
@@ -301,9 +317,12 @@ fn parse_names(names: &[String]) -> Vec<KeyName<'_>> {
         .collect()
 }
 
+/// Result of comparing a few keys in two keystores.
 #[derive(Default)]
 struct SampleComparison {
+    /// Whether at least one key has the same value in both keystores.
     is_any_same: bool,
+    /// One entry for each key that the new keystore lacks, or has with another value.
     problems: Vec<Problem>,
     /// Number of names that neither keystore has as a key, such as listed entries of other
     /// programs.

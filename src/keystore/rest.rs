@@ -115,6 +115,9 @@ fn is_proxy_error(status: u16) -> bool {
 }
 
 /// Outcome of a create request at a service that refuses existing names.
+///
+/// The HTTP client may send a request several times. An attempt whose response was lost may have
+/// created the entry, even if the last attempt reports a conflict or an error.
 pub enum CreateOutcome {
     /// The entry was created.
     Created,
@@ -151,6 +154,8 @@ impl CreateOutcome {
                 error: response.refused("create a key", explain),
                 may_have_been_done: response.may_have_been_done,
             },
+            // Without a response, the error itself records whether an attempt may have taken
+            // effect. `into_final_result` checks that as well as this flag.
             Err(error) => Self::Failed {
                 error,
                 may_have_been_done: false,

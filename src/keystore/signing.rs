@@ -46,6 +46,7 @@ pub async fn generate(
     key_type: SigningKeyType,
     creator: String,
 ) -> Result<SecretBytes, StoreError> {
+    // No keystore is involved yet, so errors name this step instead of a keystore.
     let store = "key generation";
     let pool = if key_type.is_rsa() {
         &RSA_GENERATION_THREAD
@@ -61,6 +62,7 @@ pub async fn generate(
             store,
             source: error.into(),
         }),
+        // `None` means that the queue is full, and `Err` that the time limit has passed.
         Ok(None) | Err(_) => Err(StoreError::Overloaded { store }),
     }
 }
@@ -82,6 +84,7 @@ impl StoredKey {
     /// [`DecodeError`] if a stored value is not a valid key, or has another purpose than the first
     /// version.
     pub fn decode_any(&self) -> Result<AnyKey, DecodeError> {
+        // Try an encryption key first. That decoder reports a signing key with a specific error.
         match self.decode() {
             Err(DecodeError::SigningKey) => decode(self).map(AnyKey::Signing),
             decoded => decoded.map(AnyKey::Encryption),
@@ -89,10 +92,12 @@ impl StoredKey {
     }
 }
 
+/// Decodes all versions of a signing key.
 fn decode(stored: &StoredKey) -> Result<VersionedSigningKey, DecodeError> {
     let decode_version = |value: &SecretBytes| SigningKeyVersion::decode(value.expose());
     let allowed_use = |state| match state {
         VersionState::Enabled => VersionUse::SignAndVerify,
+        // Other nodes may not have this version yet, and couldn't verify its signatures.
         VersionState::Added => VersionUse::Verify,
         VersionState::Disabled | VersionState::Removed { .. } | VersionState::Erased => {
             VersionUse::Nothing
@@ -109,6 +114,8 @@ fn decode(stored: &StoredKey) -> Result<VersionedSigningKey, DecodeError> {
         );
     }
 
+    // `added` holds the removed keys that were merged into this key. The ignored flag selects an
+    // HMAC key, which only matters for encryption keys.
     for (added, _) in &stored.added {
         key.added.push(decode(added)?);
     }

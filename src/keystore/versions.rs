@@ -2,6 +2,10 @@
 //!
 //! Most keystores hold one value per key, as MinIO KES does. Those that support versions report
 //! this through [`VersionedStore::has_versions`](crate::VersionedStore::has_versions).
+//!
+//! A *removed* key can still be restored, until it is *purged* for good. If a new key has taken its
+//! name in the meantime, the removed key can be *merged* into the new one, which then also decrypts
+//! the removed key's ciphertexts.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -107,8 +111,8 @@ pub struct StoredVersion {
 /// A stored key with all its versions and settings.
 #[derive(Clone)]
 pub struct StoredKey {
-    /// Encoded first version. Always present, even if that version is unusable, because parts of it
-    /// apply to the whole key.
+    /// Encoded first version. Always present, even if that version is unusable, because parts of
+    /// it, such as the HMAC key, apply to the whole key.
     pub value: SecretBytes,
     /// State of the first version.
     pub first: VersionState,
@@ -129,11 +133,13 @@ pub struct StoredKey {
     pub attributes: KeyAttributes,
 }
 
-/// A key as a node without a quorum has it. The cluster may have changed it since.
+/// A key that a node has read from its local state while it had no quorum. The cluster may have
+/// changed the key since.
 pub struct UnconfirmedKey {
     /// The key with all its versions.
     pub key: StoredKey,
-    /// Whether the key is essential, so that it may also encrypt, and generate data keys and HMACs.
+    /// Whether an operator has marked the key as *essential*. Without a quorum, an ordinary key may
+    /// at most decrypt. An essential key may also encrypt, and generate data keys and HMACs.
     pub is_essential: bool,
 }
 
@@ -195,6 +201,7 @@ impl StoredKey {
                         may_encrypt,
                     );
                 }
+                // The version is disabled, removed or erased. Record only its number.
                 _ => key.add_disabled(version.number),
             }
         }
@@ -217,7 +224,8 @@ pub struct RemovedKeySummary {
     pub name: String,
     /// ID that distinguishes this key from other removed keys with the same name.
     pub id: u128,
-    /// When the key was created. A central server doesn't report this.
+    /// When the key was created. A central server, which is another KES server that this server
+    /// uses as its keystore, doesn't report this.
     pub created_at: Timestamp,
     /// Description, tags and aliases. A central server doesn't report them.
     pub attributes: KeyAttributes,

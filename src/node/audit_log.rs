@@ -47,14 +47,15 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
         file: audit.file,
         syslog: audit.syslog,
         node,
+        // `start` fills in these two fields from the files that the previous run has left.
         previous_chain: None,
         has_worked: false,
     })
 }
 
 /// Checks that the audit log can be opened, without changing anything. `created` lists the
-/// directories that the server creates first at startup. Returns the transient error that would
-/// delay the startup, if any.
+/// directories that a starting server creates before it opens the audit log, so they may still be
+/// missing. Returns the error, if any, that the server would retry instead of failing.
 ///
 /// # Errors
 ///
@@ -83,6 +84,8 @@ pub(crate) fn check(
         })
     };
 
+    // `settings.key` is the path of the audit log's key file, which a start creates if it is
+    // missing.
     if !settings.key.exists() {
         check_creatable("create", &settings.key)?;
     }
@@ -119,13 +122,14 @@ pub(crate) async fn start(
         return Ok(sink.with_audit_log(None));
     };
 
+    // While this guard exists, it logs a notice if the step takes long.
     let _notice = data.map(SlowStepNotice::for_data_directory);
     let data = data.map(Path::to_owned);
     let audit_metrics = metrics.enable_audit_metrics();
     let exit_guard = watch("audit log");
     let start_task = task::spawn_blocking(move || {
-        // Read what the last run has recorded in the data directory now. The log may open only
-        // later, when `begin_run` has already overwritten these files.
+        // Read now what the last run has recorded in the data directory. If the folder of the audit
+        // log hangs, the log opens only later, after `begin_run` has overwritten these files.
         if let Some(data) = &data {
             settings.previous_chain = AuditedRun::in_data_directory(data).previous_chain();
             settings.has_worked = audited_run::is_working_path(data, &settings.file.path);
@@ -150,7 +154,8 @@ fn locate(settings: &mut AuditLogSettings, data: Option<&Path>) -> LogLocation {
     }
 
     match data {
-        // If the log shares a disk with the data directory, it must leave free space for that.
+        // If the audit log shares a disk with the data directory, it must leave free space for the
+        // cluster's data. `neighbor` makes it do so.
         Some(data) => {
             let is_same_disk = device_of(data) == device_of(&location.path);
             settings.file.neighbor = is_same_disk.then(|| data.to_owned());
@@ -167,7 +172,9 @@ pub(crate) fn path(audit: &AuditSink) -> Option<&Path> {
     Some(&audit.audit_log()?.location()?.path)
 }
 
-/// Records that the node is about to serve keys, whether or not it has an audit log.
+/// Records that the node is about to serve keys, by emptying the run marker. A cluster node does so
+/// even without an audit log, so that a later run with a log can report the gap. If the audit log
+/// works, also records its path in the data directory `data`.
 pub(crate) async fn begin_run(audit: &AuditSink, data: Option<&Path>) {
     if let Some(run) = AuditedRun::locate(data, path(audit)) {
         run.begin().await;
@@ -199,6 +206,8 @@ pub(crate) async fn close(audit: &AuditSink, data: Option<&Path>) {
     }
 
     log.close(SHUTDOWN_GRACE).await;
+    // Store the end of the hash chain, which links the records of the log, in the run marker. The
+    // next start concludes from it that no record is missing.
     if let Some(chain) = log.closed_chain()
         && let Some(run) = AuditedRun::locate(data, path(audit))
     {

@@ -7,6 +7,8 @@
 //!
 //! The file `audit-path` has the path at which the log was last opened successfully. If that path
 //! is missing at a start, the cause is an unmounted disk and not a typo in the configuration.
+//!
+//! The *hash chain* links each record of the audit log to the record before it.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -42,7 +44,8 @@ pub(crate) async fn record_working_path(data_directory: &Path, path: &Path) {
         )
     });
 
-    // Ignore the error of a full or failing disk: the next start then needs the log's folder.
+    // Ignore the error of a full or failing disk. The only consequence is that the next start
+    // treats a missing folder of the audit log as a wrong setting, not as an outage.
     let _ = tokio::time::timeout(SHUTDOWN_GRACE, write).await;
 }
 

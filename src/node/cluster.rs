@@ -4,6 +4,10 @@
 //! is sealed until it has the *root keys*, which encrypt the stored keys. It gets them from its
 //! configuration, from an unseal service, from other members, or from *key shares* that operators
 //! enter. The submodules add the key cache, the keystore, snapshots and reloads.
+//!
+//! The *founders* are the nodes listed in `cluster.members`, which together *bootstrap* (create) a
+//! new cluster. *Join secrets* are the secrets with which nodes authenticate each other. A
+//! *migration* moves the keys between the cluster and an external keystore.
 
 mod cache;
 mod certificate_issuer;
@@ -60,8 +64,9 @@ fn root_key_ids(keyring: &Keyring) -> Vec<RootKeyId> {
     keyring.keys().iter().map(RootKey::id).collect()
 }
 
-/// Converts the error from checking the root keys at startup. A missing key may be a former one,
-/// because the node only knows the state from before it stopped.
+/// Converts the error from checking the root keys at startup. The node only knows the state from
+/// before it stopped, so it may need a root key that the cluster has since replaced. The message
+/// explains what to do in that case.
 fn root_key_error(error: SealError) -> NodeError {
     NodeError::Cluster(match error {
         SealError::UnknownRootKey { .. } => format!(
@@ -72,7 +77,9 @@ fn root_key_error(error: SealError) -> NodeError {
     })
 }
 
-/// Opens the data directory. Also returns for how long this node has supported its feature level.
+/// Opens the data directory. Also returns for how long this node has supported its *feature level*,
+/// the numbered set of features of its release. The cluster raises its own level only after a
+/// minimum time.
 async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     let _notice = SlowStepNotice::for_data_directory(&path);
     let open_task = task::spawn_blocking(move || {
@@ -94,7 +101,8 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
         })
 }
 
-/// Opens the data directory like [`open_storage`], but waits while its disk is full.
+/// Opens the data directory like [`open_storage`], but waits while its disk is full. Records the
+/// wait in `key_holders`, which also tracks why a start is blocked.
 async fn wait_for_storage(
     path: &Path,
     key_holders: &KeyShareCollector,
@@ -104,7 +112,7 @@ async fn wait_for_storage(
 }
 
 /// Waits for the root keys that `state` uses, and checks them. In the meantime,
-/// `fetch_from_members` requests them from other members.
+/// `fetch_from_members` requests them from other members, and delivers them through `key_holders`.
 async fn unseal(
     configured_keys: &ConfiguredRootKeys,
     state: &State,
@@ -137,7 +145,9 @@ pub(crate) struct RunningCluster {
     /// The data directory.
     path: PathBuf,
     node: ClusterNode,
+    /// Replaces this node's certificate for the other nodes after a reload.
     issuer: Arc<CertificateIssuer>,
+    /// Encrypts and decrypts the stored records with the root keys.
     seals: Arc<RecordSealer>,
     /// IDs of the root keys that this node has loaded.
     root_keys: Published<Vec<RootKeyId>>,
@@ -155,6 +165,7 @@ pub(crate) struct RunningCluster {
     key_holders: KeyShareCollector,
     /// The external keystore, if there is one.
     external: Published<Option<Arc<SharedKeyStore>>>,
+    /// How long removed keys are kept, and how often keys are rotated.
     rules: KeyLifecycleSettings,
     snapshots: SnapshotTask,
 }
@@ -214,7 +225,8 @@ impl RunningCluster {
         .await?;
 
         settings.former_directory = super::startup::former_directory::find_any(&path);
-        // A node that expects an existing cluster, but has no data, doesn't bootstrap a new one.
+        // A former data directory, or a configured cluster ID, shows that a cluster exists already.
+        // If the node has no data despite that, it doesn't bootstrap a new cluster.
         let lacks_expected_data = settings.expects_cluster() && state.cluster_id().is_none();
         let has_external_keystore = external.is_some();
         check_key_location(&state, has_external_keystore, can_migrate)?;
@@ -224,7 +236,11 @@ impl RunningCluster {
         let root_keys = Published::new(root_key_ids(&seals.keyring()));
         let published_can_migrate = Published::new(can_migrate);
 
+        // Each seed yields a certificate authority for the connections between nodes. The first one
+        // issues this node's certificate.
         let authority_seeds = join_secrets.authority_seeds(&seals.keyring());
+        // If an operator has prepared this node to continue without a lost site, carry that out
+        // before Raft starts.
         let storage = Box::pin(takeover::take_over_if_prepared(
             storage,
             &settings,
@@ -310,7 +326,8 @@ impl RunningCluster {
         self.offer_key_shares();
     }
 
-    /// Spawns the tasks that correct the members' wildcard addresses and compare their clocks.
+    /// Spawns two tasks. One corrects the recorded addresses of members that stand for all
+    /// interfaces, such as `0.0.0.0`. The other compares the members' clocks.
     fn monitor_members(&self) {
         let membership = self.node.handle().membership().clone();
         drop(task::spawn(membership.correct_wildcard_addresses()));

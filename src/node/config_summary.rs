@@ -53,6 +53,8 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
 /// Returns the summary of a node that has reloaded its configuration. Settings that need a restart
 /// keep their values.
 pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> ConfigSummary {
+    // Append the running values of the settings that need a restart. They come last, and so replace
+    // the new values of the same names.
     let startup_values = running
         .shared
         .clone()
@@ -60,6 +62,7 @@ pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> 
         .filter(|(name, _)| name.starts_with("cluster.") || name == "audit");
     next.shared.extend(startup_values);
 
+    // The audit log also stays in its folder until a restart.
     let is_audit = |folder: &Folder| folder.kind == FolderFacts::AUDIT;
     next.resources.folders.retain(|folder| !is_audit(folder));
     next.resources.folders.extend(
@@ -244,6 +247,7 @@ fn policy_digest(policies: &[PolicyConfig]) -> String {
     let mut hash = Sha256::new();
     for text in policy_entries(policies).into_iter().flatten() {
         hash.update(text);
+        // Separate the texts, so that "ab", "c" and "a", "bc" have different digests.
         hash.update([0]);
     }
     let [a, b, c, d, ..]: [u8; 32] = hash.finalize().into();

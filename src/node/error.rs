@@ -24,7 +24,7 @@ use keswick_telemetry::otlp::ExportSettingsError;
 /// Reason why a node can't start or can't reload its configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The configuration needs a function that this system lacks.
+    /// The configuration needs a feature that only Unix systems have.
     #[error(transparent)]
     NeedsUnix(#[from] NeedsUnix),
     /// The threads do not fit the limits of the process.
@@ -65,7 +65,8 @@ pub enum NodeError {
     /// them and the remedy.
     #[error("{0}; {1}")]
     InaccessibleFiles(Box<Self>, String),
-    /// The configuration of a sidecar and its client certificate have different identities.
+    /// The configuration of a sidecar and its client certificate have different identities. A
+    /// sidecar is a server that runs beside one application, and forwards to a central server.
     #[error(
         "sidecar.yml and client.crt belong to different identities; install all files from one \
          directory of 'kes access grant'"
@@ -90,7 +91,8 @@ pub enum NodeError {
     /// The data directory can't be opened, because its disk is full.
     #[error("cluster: {0}")]
     DiskFull(Box<OpenError>),
-    /// A migration has marked the keystore as incomplete or moved.
+    /// A migration has marked the keystore as unusable: it has not received all keys yet, or its
+    /// keys have moved to another keystore.
     #[error("keystore: {0}")]
     OutOfUse(#[from] KeystoreUnusable),
     /// Keys cannot migrate between the configured keystores.
@@ -205,6 +207,8 @@ impl NodeError {
     }
 
     /// Adds the name of a configuration `section` to an error from opening a keystore.
+    /// `KeystoreUnavailable` keeps its variant, so that it is still retried. Every other error
+    /// becomes `OpenStore`.
     pub(crate) fn in_section(self, section: &str) -> Self {
         match self {
             Self::KeystoreUnavailable(text) => {

@@ -42,6 +42,7 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
 /// Returns the wildcard address for all interfaces. It covers IPv4 and IPv6 if the host supports
 /// IPv6.
 fn wildcard_ip() -> IpAddr {
+    // Bind a temporary socket to find out whether the host supports IPv6.
     match TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)) {
         Ok(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         Err(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -52,6 +53,8 @@ fn listen_port(port: &str) -> Result<u16, NodeError> {
     if let Ok(number) = port.parse() {
         return Ok(number);
     }
+    // Digits that didn't parse are a number out of range, not a service name. An empty port is
+    // rejected here too.
     if port.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(NodeError::Address(format!(
             "listen tcp: address {port}: invalid port"

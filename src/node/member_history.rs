@@ -5,7 +5,8 @@
 //! member can leave.
 //!
 //! The history is not replicated. If all nodes that saw a member leave have left too, that member
-//! is forgotten. An audit search then still reports a gap, because those nodes left later.
+//! is forgotten. An audit search for that time still reports a gap: those nodes left later, so they
+//! are in the history, and their logs are missing too.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -51,8 +52,10 @@ pub(crate) async fn follow(cluster: Option<&RunningCluster>) -> Published<Member
                 publisher.publish(history.clone());
             }
 
-            // The storage reports a full or failing disk, and the next round retries the write.
-            if history != stored_history && store(&path, &history).await {
+            // A failed write is not logged, because the cluster's storage already reports a full or
+            // failing disk. The next round retries the write.
+            let has_stored_change = history != stored_history && store(&path, &history).await;
+            if has_stored_change {
                 stored_history.clone_from(&history);
             }
 
@@ -66,6 +69,8 @@ pub(crate) async fn follow(cluster: Option<&RunningCluster>) -> Published<Member
     published
 }
 
+/// Reads the history at `path`, or begins an empty one. The new history is marked as `was_lost` if
+/// the file exists, but is unreadable or invalid.
 async fn load(path: &Path) -> MemberHistory {
     let empty_history = |was_lost| MemberHistory {
         since: Timestamp::now().seconds,

@@ -42,6 +42,8 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
     let policies = PolicySet::new(config.admin.clone(), started_at, policies)?
         .with_login_roles(logins::roles(config));
 
+    // Only a standalone server fails here. In a cluster, the policy of a login role may be a
+    // replicated one, which the configuration doesn't show.
     if let (None, Some(policy)) = (&config.cluster, policies.missing_login_policies().next()) {
         return Err(NodeError::Login(format!(
             "{policy} is not defined in the section 'policy'"
@@ -57,6 +59,8 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
 
 /// Returns whether a configured policy has a rule that can match requests for keys or KV secrets.
 pub(crate) fn grants_key_access(config: &Config) -> bool {
+    // A rule matches if it names a path below one of the two prefixes, or if it is a wildcard that
+    // covers a whole prefix.
     let matches_keys = |rule: &String| {
         [routes::KEY_PREFIX, SECRET_RIGHTS_PATH].iter().any(|path| {
             rule.starts_with(path)
@@ -72,8 +76,8 @@ pub(crate) fn grants_key_access(config: &Config) -> bool {
         .any(matches_keys)
 }
 
-/// Returns a warning for each permission that the policies grant implicitly in a cluster, but not
-/// on a standalone server.
+/// Returns a warning for each wildcard rule that also allows routes that only a cluster has. Such a
+/// rule grants more in a cluster than it did on a standalone server.
 pub(crate) fn implied_rights_warnings<'a>(
     policies: impl Iterator<Item = (&'a str, &'a Policy)>,
 ) -> Vec<String> {
@@ -118,8 +122,8 @@ fn log_implied_rights(raft: &RaftHandle) {
 /// Applies the cluster's policies, now and after each change. Returns a receiver for the revision
 /// in force.
 ///
-/// `watch` reports if the background task ends before the cluster does, because revoked rights must
-/// not stay in force.
+/// `watch` stops the node if the background task ends before the cluster does, because revoked
+/// rights must not stay in force.
 ///
 /// # Errors
 ///
@@ -164,6 +168,7 @@ pub(crate) async fn follow(
             };
             revision_sender.send_replace(revision);
         }
+        // This is a regular end, so the guard must not stop the node.
         watch.disarm();
     });
 

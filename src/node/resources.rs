@@ -33,7 +33,7 @@ const SECONDS_PER_DAY: i64 = 86_400;
 
 /// Returns the resources of a server with `config`. Accesses no folder, because it may hang.
 pub(crate) fn from_config(config: &Config) -> Resources {
-    // The audit log reserves 24 MiB at a time.
+    // The audit log reserves 24 MiB at a time, so the minimum is enough for three reservations.
     let audit = config.audit.as_ref().map(|audit| Folder {
         kind: FolderFacts::AUDIT,
         path: parent_of(&audit.file.path).to_owned(),
@@ -128,6 +128,7 @@ pub(crate) async fn monitor(
         }
 
         results.update(|current| *current = facts);
+        // Wait for the interval to pass, or for a diagnosis to request a check.
         let _ = tokio::time::timeout(CHECK_INTERVAL, results.until_check_is_requested()).await;
     }
 }

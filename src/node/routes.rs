@@ -61,11 +61,11 @@ pub(crate) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis
     }
 
     let transit = config.transit.as_ref();
-    let transit = transit.and_then(|transit| transit.address.as_ref());
+    let transit_address = transit.and_then(|transit| transit.address.as_ref());
     let with_apis = others.into_iter().map(|address| {
         let apis = PortApis {
             kes: false,
-            transit: transit == Some(&address),
+            transit: transit_address == Some(&address),
             aws: config.aws_kms.address.as_ref() == Some(&address),
         };
         (address, apis)

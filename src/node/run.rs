@@ -76,6 +76,7 @@ pub enum ReloadOutcome {
 pub struct Node {
     address: SocketAddr,
     telemetry: Telemetry,
+    /// Settings for the audit events on the console, which a reload can change.
     audit_settings: AuditConsoleSettings,
     routes: Published<RouteSettingsTable>,
     gateway: KeystoreHandle,
@@ -92,6 +93,7 @@ pub struct Node {
     /// Name of the first actor that has died, if any.
     deaths: watch::Receiver<Option<&'static str>>,
     audit: AuditSink,
+    /// Settings with which the audit log was started, or `None` without one.
     audit_log_settings: Option<AuditLogSettings>,
     cluster: Option<RunningCluster>,
     startup_settings: StartupSettings,
@@ -119,6 +121,8 @@ struct StartupSettings {
 impl StartupSettings {
     fn new(prepared: &PreparedConfig, address: SocketAddr) -> Self {
         let configured = configured_address(prepared);
+        // `address` is the one that the node binds. It differs from the configured one only if the
+        // command line overrides that.
         let is_in_use = listen_address(configured).is_ok_and(|listen| listen == address);
         Self {
             cluster: prepared.keystore.store.startup_settings(),
@@ -219,6 +223,8 @@ impl Node {
                 cut_over_warning = self.migration.cut_over_warning();
                 self.migration.set_current(migration, fingerprints);
             }
+            // The settings of the keystore are unchanged. Keep the keystore in use, and apply the
+            // rest of the configuration.
             Err(error) if applied.keystore == fingerprints => {
                 keystore_error = Some(NodeError::KeystoreNotReloaded(Box::new(error)));
             }
@@ -239,8 +245,10 @@ impl Node {
             &routes,
         ));
 
-        // Publish the login roles before the policies, so that the token of a changed role never
-        // gets its new policy.
+        // Keep the cached keys of the token issuers, so that logins survive a reload during an
+        // issuer's outage. Then publish the routes, which include the login roles, before the
+        // policies. Otherwise a token that was issued for a role before its change could get the
+        // new policy.
         routes.logins.inherit(&self.routes.load().logins);
         self.routes.publish(routes);
 
@@ -298,6 +306,8 @@ impl Node {
         chains: &[CertificateChain],
     ) -> Result<(), NodeError> {
         let is_accepted = |chain: &CertificateChain| prepared.tls.accepts(chain);
+        // If `tls.auth` is on already, this reload doesn't turn it on, and there is nothing to
+        // check.
         if self.tls.load().verifies_clients() || chains.iter().all(is_accepted) {
             Ok(())
         } else {
@@ -340,6 +350,7 @@ impl Node {
             .prepare_reload(&self.migration, self.cluster.as_ref())
             .await?;
 
+        // Make the keys that are created below appear in the audit log.
         creator.recorder.connect(self.audit.audit_log());
         match (&self.cluster, &next.secrets) {
             (Some(cluster), Some(secrets)) => {
@@ -369,7 +380,8 @@ impl Node {
         let failure = tokio::select! {
             biased;
             () = supervision::until_panic() => FatalFailure::Panic,
-            // Each actor holds a sender, so the channel closes only when all actors are gone.
+            // Each actor holds a sender, so the channel closes only when all actors are gone. No
+            // name is known in that case, and "last" takes its place.
             dead_actor = deaths.wait_for(Option::is_some) => {
                 FatalFailure::Actor(dead_actor.ok().and_then(|name| *name).unwrap_or("last"))
             }
@@ -405,6 +417,7 @@ impl Node {
         let close_keystore = gateway::actor::close(&self.gateway_actor, &self.gateway);
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, close_keystore).await;
 
+        // Record only a shutdown on request, so that the next start can tell it from a failure.
         if !has_failed && let Some(restarts) = self.restarts {
             restarts.record_shutdown().await;
         }

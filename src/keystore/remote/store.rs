@@ -1,4 +1,7 @@
 //! Trait for keystores on a remote service that stores one value per name.
+//!
+//! The service stores a key under its *entry name*, in which the dots are encoded. The
+//! implementation of `KeyStore` in this file converts between key names and entry names.
 
 use std::future::ready;
 use std::time::Duration;
@@ -93,7 +96,8 @@ pub trait RemoteStore: Send + Sync + 'static {
     }
 }
 
-/// Converts the names of entries to key names.
+/// Converts the names of entries to key names. A key name without dots is its own entry name, and
+/// passes through unchanged.
 fn key_names(entries: Vec<String>) -> impl Iterator<Item = String> {
     entries
         .into_iter()
@@ -148,6 +152,8 @@ impl<S: RemoteStore> KeyStore for S {
             let prefix = prefix.to_owned();
             let start = start.map(str::to_owned);
             let count = names.len() + expired.len();
+            // Only the usable names are split into pages. Every page reports all expired names that
+            // have the prefix.
             let select = move || Page {
                 expired: listing::page(key_names(expired), &prefix, None, usize::MAX).names,
                 ..listing::page(key_names(names), &prefix, start.as_deref(), limit)

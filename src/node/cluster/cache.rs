@@ -25,7 +25,8 @@ impl RunningCluster {
     /// rotates one. If this node has had no contact with a quorum for too long, keys stored in the
     /// cluster are reloaded on every use.
     ///
-    /// Also starts key maintenance, whose changes `recorder` writes to the audit log.
+    /// Also starts key maintenance, which rotates and purges keys on schedule. `recorder` writes
+    /// these changes to the audit log.
     pub(crate) fn cache(&self, gateway: KeystoreHandle, recorder: OwnChangeRecorder) -> KeyCache {
         let raft = self.node.handle().clone();
         let node = raft.clone();
@@ -78,6 +79,8 @@ impl RunningCluster {
 ///
 /// `progress_sender` receives the index of the last log entry that the cache reflects.
 async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watch::Sender<u64>) {
+    // `index` counts all log entries. `revision` is the position in a separate list of the keys
+    // that have changed.
     let mut index = raft.local().applied_index();
     let mut deletions = raft.local().with_state(Deletions::of);
     let mut revision = raft.local().version_changes().revision();
@@ -108,7 +111,7 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watc
 /// What one version of the cluster's state shows about deleted keys.
 #[derive(Clone, Copy)]
 struct Deletions {
-    /// Counter that each deletion increments.
+    /// Counter in the replicated state that each deletion of a key increments.
     epoch: u64,
     /// Whether the keys are in an external keystore.
     is_external: bool,
@@ -131,7 +134,8 @@ impl Deletions {
         }
 
         // In an external keystore, a deletion takes and releases a cluster-wide lock on the name,
-        // which counts as a change of that key.
+        // which counts as a change of that key. If the cluster stores the keys itself, or there are
+        // more deletions than changed keys, the names of the deleted keys are treated as unknown.
         earlier.is_external && self.is_external && deleted_count <= changed_count as u64
     }
 }
@@ -151,8 +155,9 @@ fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
         return;
     }
 
-    // Log at the second check, because the first can be a false alarm: until a read barrier has
-    // confirmed a leader's quorum, the age of its last contact is counted from its start.
+    // Log at the second check, because the first can be a false alarm. A leader knows of its quorum
+    // only after a read barrier, a round of requests to the members, has confirmed it. Until then,
+    // the age of its last contact is counted from its start.
     *checks = checks.saturating_add(1);
     if *checks == 2 {
         tracing::warn!("{warning}; run 'kes cluster diagnose'");
@@ -161,8 +166,10 @@ fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
 
 /// Invalidates the cache while this node can't reach a quorum, because it would miss key deletions.
 ///
-/// Keys stored in the cluster can't be reloaded during that time. Keys from an external keystore
-/// are reloaded periodically. A node that rejects its leader loads no keys.
+/// A node is *stale* once it has had no contact with a quorum for longer than
+/// `cluster.stale_reads`. Keys stored in the cluster can't be reloaded during that time. Keys from
+/// an external keystore are reloaded periodically. A node *refuses* its leader if their logs
+/// conflict, or if a recovery has excluded the node. Such a node loads no keys at all.
 async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
     let reload_interval = raft
         .local()
@@ -181,6 +188,7 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
         let is_stale = raft.reads().is_stale();
         let is_refusing = raft.recovery().refuses_leader();
         let has_become_stale = is_stale && !was_stale;
+        // A node that refuses its leader becomes stale too, but not because the quorum is lost.
         let has_just_lost_quorum = has_become_stale && !is_refusing;
         if has_just_lost_quorum && !raft.local().settings().decrypts_without_quorum {
             tracing::error!(

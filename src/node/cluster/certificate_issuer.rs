@@ -1,9 +1,13 @@
 //! Selects the certificate authority (CA) that issues this node's certificate for the other nodes,
 //! after a reload.
 //!
-//! Without a join secret, the CA is derived from the first root key. A member that lacks this key
-//! would reject the certificate, so the node keeps its previous CA until those members have loaded
-//! the key.
+//! Every node derives the CAs from *seeds*, which come from the join secrets (the secrets with
+//! which nodes authenticate each other) or from the root keys. A node trusts all its CAs, and the
+//! first, *preferred* one issues its certificate.
+//!
+//! Without a join secret, the preferred CA is derived from the first root key. If a reload puts a
+//! new root key first, a member that lacks this key would reject the certificate. The node
+//! therefore keeps its previous CA until those members have loaded the key.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -100,6 +104,8 @@ impl CertificateIssuer {
             // The plan prefers a CA that some member would reject, but still has the current one.
             // The first CA issues the certificate, so move the current one to the front for now.
             Some(position) if position > 0 && !is_accepted_by_all => seeds.swap(0, position),
+            // Nothing is gained by waiting: all members accept the preferred CA, or it is in use
+            // already, or the plan no longer has the current one.
             _ => return self.use_preferred(&mut current, plan),
         }
 
@@ -174,8 +180,9 @@ impl CertificateIssuer {
 
     /// Returns the names of the other members that lack `root_key`.
     ///
-    /// A member that doesn't respond counts only if it is in `known_to_lack`. Any other silent
-    /// member may be rejecting this node's current certificate, so that only the new one helps.
+    /// A member that doesn't respond counts only if it is in `known_to_lack`. Any other member may
+    /// be silent because it rejects this node's current certificate. Waiting for it would then
+    /// postpone the very switch that restores the connection.
     async fn members_without(&self, root_key: RootKeyId, known_to_lack: &[String]) -> Vec<String> {
         let lacks_key = |member: &MemberRootKeys| match &member.loaded {
             Some(loaded) => !loaded.contains(&root_key),

@@ -27,8 +27,8 @@ use crate::startup::former_directory;
 /// Pause between two searches for former data.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Ratio of the pause after a comparison to its duration. It bounds the load in a large cluster
-/// that keeps changing.
+/// A pause lasts at least this many times as long as the preceding comparison. This bounds the load
+/// in a large cluster that keeps changing.
 const PAUSE_FACTOR: u32 = 10;
 
 /// Keeps `published` up to date for the node with the data directory `data`. Returns at once if the
@@ -58,11 +58,13 @@ pub(super) async fn watch(
         // `overview` is `None` until the scheduler has first tried to list its snapshots.
         let listing = overview.load_full();
         let awaits_listing = listing.is_none() && schedule.load().is_some();
+        // `awaits_merge` is true until the takeover is ended.
         let newest = match &*listing {
             Some(snapshots) if state.awaits_merge() => newest_file(snapshots),
             _ => None,
         };
 
+        // Without a cluster ID, this node has no cluster state to compare with yet.
         if state.cluster_id().is_some()
             && let Ok(former_data) = spawn_blocking(move || {
                 inspect(&data, &name, newest, (applied, &state), &seals, &previous)
@@ -96,6 +98,7 @@ fn inspect(
     previous: &FormerData,
 ) -> FormerData {
     let files = former_directory::snapshots(data, name);
+    // A data directory that was moved aside counts as saved if the snapshot for its node ID exists.
     let is_saved = |directory: &Path| {
         DataDir::node_id_in(directory)
             .is_some_and(|id| files.contains(&former_directory::snapshot_path(data, name, id)))
@@ -115,8 +118,8 @@ fn inspect(
     };
 
     // A scheduled snapshot in a bucket is no local file, and is skipped. Of a local one, report
-    // only the missing keys and errors: if this site has written it, later changes explain the
-    // conflicts and differences.
+    // only the missing keys and errors. This site may have written that snapshot itself, and every
+    // ordinary change since then would show up as a conflict or a difference.
     let scheduled = newest_scheduled
         .filter(|file| file.is_file())
         .map(|file| FormerSnapshot {

@@ -36,6 +36,7 @@ impl RunningCluster {
     pub(super) fn offer_key_shares(&self) {
         let seals = Arc::clone(&self.seals);
         let holders = self.key_holders.clone();
+        // A transport key, derived from a root key, encrypts the shares of that key between nodes.
         let transport_key_of = move |id| {
             seals
                 .keyring()
@@ -54,6 +55,7 @@ impl RunningCluster {
             let mut quorum_since = None::<Instant>;
             loop {
                 tokio::time::sleep(STALENESS_INTERVAL).await;
+                // A read barrier succeeds only while the cluster has a quorum.
                 if !holders.has_spent_shares() || raft.reads().read_barrier().await.is_err() {
                     quorum_since = None;
                     continue;
@@ -70,8 +72,9 @@ impl RunningCluster {
     /// Writes or removes the `node.key` file, which lets this node fetch its root keys from other
     /// members after a restart.
     ///
-    /// The file is only kept if a root key has key shares and the nodes authenticate with a join
-    /// secret.
+    /// The file is only kept if a root key has key shares, because it exists to spare operators
+    /// from entering them. The nodes must also authenticate with a join secret: a sealed node has
+    /// no root key with which it could connect to the other members.
     pub(super) async fn update_node_key_file(
         &self,
         configured_keys: &ConfiguredRootKeys,

@@ -56,8 +56,10 @@ pub(crate) struct ClusterStartupSettings {
 
 impl ClusterStartupSettings {
     /// Returns whether `other` differs at most in `cluster.members` and `cluster.id`. These
-    /// settings decide whether a cluster is bootstrapped, so a member needs no restart for them.
+    /// settings only decide whether a new cluster is bootstrapped. A node that is already a member
+    /// needs no restart if they change.
     pub(crate) fn is_same_for_member(&self, other: &Self) -> bool {
+        // Copy those two settings from `self` into a copy of `other`, and compare the result.
         let settings = Settings {
             founders: self.settings.founders.clone(),
             cluster_id: self.settings.cluster_id,
@@ -130,8 +132,9 @@ impl PreparedCluster {
         }
     }
 
-    /// Lets the node take corrected unseal services from the configuration `file` while it waits
-    /// for its root key.
+    /// Lets the node reread the configuration `file` while it waits for its root key. An operator
+    /// can then correct the settings of the unseal services, which decrypt that key, without a
+    /// restart.
     pub(crate) fn with_config_file(mut self, file: ConfigFile) -> Self {
         self.root_keys.set_config_file(file);
         self
@@ -235,6 +238,7 @@ fn settings(cluster: &ClusterConfig) -> Settings {
         routes: routes.clone(),
         heartbeat: *heartbeat,
         election_timeout: *election,
+        // The node looks for a former data directory when it starts.
         former_directory: None,
         stale_reads_max: *stale_reads,
         decrypts_without_quorum: *decrypts_without_quorum,

@@ -1,5 +1,9 @@
 //! Applies a new configuration to a running node: root keys, join secrets and the external
 //! keystore.
+//!
+//! A reload has two steps. `prepare_reload` checks the new configuration and builds the keystore.
+//! `use_secrets` then switches to the new root keys, which encrypt the stored keys, and to the new
+//! join secrets, with which nodes authenticate each other.
 
 use std::sync::Arc;
 
@@ -32,6 +36,7 @@ impl RunningCluster {
     ) -> Result<(Arc<dyn KeyStore>, ReloadedClusterSecrets), NodeError> {
         let configured_keys = &prepared.root_keys;
         let current_keyring = self.seals.keyring();
+        // The empty list of used keys makes every configured root key a required one.
         let keyring = configured_keys
             .keyring(
                 Some(&current_keyring),
@@ -125,6 +130,8 @@ impl RunningCluster {
             return Ok(());
         };
 
+        // A rotation has replaced `former_key`. A member that has not learned of that may still use
+        // it.
         let names = raft
             .members()
             .members_unaware_of(Withdrawal::OfRootKey)
@@ -153,6 +160,8 @@ impl RunningCluster {
             && self.node.handle().local().with_state(State::keys_elsewhere);
 
         let next = self.shared_keystore(next);
+        // With unchanged settings, `next` inherits the proof that all nodes see the same keystore.
+        // A reload during an outage then doesn't stop this node from serving keys.
         if let Some(current) = &*self.external.load_full()
             && opening == KeystoreOpening::Reload
         {
@@ -163,6 +172,8 @@ impl RunningCluster {
             return Ok(next);
         }
 
+        // Fail only if other nodes are known to see a different keystore. If too few nodes respond
+        // to tell, the reload continues.
         if let Err(problem @ NotShared::Apart { .. }) = next.verify_shared().await {
             return Err(NodeError::Cluster(problem.to_string()));
         }
@@ -204,6 +215,7 @@ impl RunningCluster {
 
         self.seals.replace(&next.seals);
         let ids = root_key_ids(&next.seals.keyring());
+        // Forget the key shares of root keys that are no longer configured with shares.
         self.key_holders.retain(|id| next.with_shares.contains(&id));
         self.root_key_availability
             .record_join_secrets(next.join_secrets.clone());

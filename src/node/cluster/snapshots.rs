@@ -1,6 +1,8 @@
 //! Runs a node's background work on snapshots in one task: writes the scheduled snapshots, counts
 //! the keys in them, compares former data with the cluster, and lists other copies of keys on the
 //! disk.
+//!
+//! *Former data* is what this node held before it rejoined the cluster after the loss of its site.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,7 +44,9 @@ pub(super) struct SnapshotTask {
     schedule: Published<Option<SnapshotSchedule>>,
     /// Results of the task, or `None` without a schedule.
     pub(super) overview: Published<Option<ScheduledSnapshots>>,
+    /// Which keys this node's latest snapshot files contain.
     pub(super) coverage: BackupCoverage,
+    /// Result of comparing the former data with the cluster.
     pub(super) former_data: Published<FormerData>,
     task: JoinHandle<()>,
 }
@@ -79,6 +83,7 @@ impl SnapshotTask {
             overview.clone(),
             coverage.clone(),
         );
+        // Let backup jobs fetch this node's snapshot files.
         raft.members().set_snapshot_files(scheduler.offered());
         let write_snapshots = scheduler.run(schedule.clone());
         let count_keys = coverage.clone().run(raft);

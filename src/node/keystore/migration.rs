@@ -1,5 +1,9 @@
 //! Tracks a migration between two external keystores across reloads (configuration section
 //! `migrate`).
+//!
+//! A migration copies the keys from an old keystore to a new one, its *target*. The old keystore
+//! stays *authoritative* until the *cut-over*, which compares all keys and switches to the target.
+//! A reload starts the cut-over by naming the target as the keystore to serve.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +16,13 @@ use tokio::runtime::Handle;
 
 use crate::error::NodeError;
 
-/// Time limit at shutdown for a migration to write the markers that say that both keystores match.
-/// Azure takes two seconds for each of the three changes.
+/// Time limit at shutdown for a migration to write its markers, which are keystore entries that
+/// tell the next start that both keystores match. That needs three changes, and Azure takes two
+/// seconds for each.
 const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Fingerprints of the configured keystores, used to recognize them after a reload.
+/// Fingerprints of the keystores' configuration sections, used to recognize the keystores after a
+/// reload. A fingerprint is `None` if its section is missing or too large.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct StoreFingerprints {
     /// Fingerprint of the authoritative keystore.
@@ -98,6 +104,8 @@ impl CurrentMigration {
             return Ok(running);
         }
 
+        // Another migration may still be running. End it first, with `from` as the keystore to
+        // serve.
         let from = self.cut_over_to(from, fingerprints).await?;
         ensure_distinct(&*from, &to).await?;
         ensure_pair(&*from, &*to, allows_missing_keys).await?;
@@ -181,6 +189,7 @@ impl CurrentMigration {
     /// Stops the running migration at shutdown.
     pub(crate) async fn stop(&self) {
         if let Some(running) = &*self.0.load_full() {
+            // Ignore a timeout: the shutdown continues, and the markers may then be missing.
             let _ = tokio::time::timeout(LIVE_STOP_TIMEOUT, running.store.stop()).await;
         }
     }

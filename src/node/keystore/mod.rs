@@ -3,6 +3,11 @@
 //! [`PreparedKeyLocation::open`] creates the configured keystores. A starting node then calls
 //! [`PreparedKeystore::start`]. A reload instead calls [`PreparedKeystore::ensure_no_keys_lost`]
 //! and [`PreparedKeystore::prepare_reload`].
+//!
+//! A *migration* copies the keys from an old keystore to a new one. The old keystore stays
+//! *authoritative* until the *cut-over*, which switches to the new one. *Markers* are entries in
+//! the keystores that record the state of a migration. *Predefined* keys are those that the
+//! configuration lists under `keys`; the server creates them if they are missing.
 
 pub(crate) mod migration;
 pub mod open;
@@ -74,7 +79,8 @@ pub(crate) enum PreparedKeyLocation {
     },
     /// The cluster, which a node opens only once, at startup.
     Cluster(Box<PreparedCluster>),
-    /// The keystore that the node is using, which couldn't be opened again because of this error.
+    /// A reload has failed with this error to reopen the keystore that the node is already using.
+    /// The error is kept for later, so that the reload can still apply the other settings.
     Unavailable(Box<NodeError>),
 }
 
@@ -114,8 +120,9 @@ impl PreparedKeyLocation {
         let connect = move || connect_for_use(keystore.clone(), allow_missing_keys);
         let store = match connect().await {
             Ok(store) => store,
-            // Start the node anyway: the other nodes may need its vote, and the keys may be in the
-            // cluster.
+            // Start the node anyway: the other nodes may need its vote, and during a migration the
+            // keys may be in the cluster. The migration markers can't be read now, so check them at
+            // the first use.
             Err(error) if error.is_transient() && opening == KeystoreOpening::Start => {
                 let store = checked_at_first_use(store, allow_missing_keys);
                 connect_in_background(store, error, move || connect().map_ok(drop))
@@ -178,6 +185,7 @@ async fn open_standalone(
 ) -> Result<PreparedKeyLocation, NodeError> {
     // A starting node connects later, when it can respond to health checks while it waits.
     let connects_now = opening != KeystoreOpening::Start;
+    // `to` is the only keystore, or the new keystore of a migration.
     let to = UnconnectedKeystore::new(keystore).await?;
     if connects_now {
         to.connect().await?;
@@ -226,6 +234,8 @@ impl PairCheck {
     async fn run(self) -> Result<(), NodeError> {
         let result = self.connect_and_compare().await;
 
+        // Only a permanent refusal of the migration stops the old keystore. An outage of the new
+        // keystore doesn't.
         let is_invalid_pair =
             matches!(&result, Err(error @ NodeError::NotBegun(_)) if !error.is_transient());
         if is_invalid_pair {
@@ -291,6 +301,8 @@ pub(crate) async fn ensure_has_keys_of(
 ) -> Result<(), KeystoreMismatch> {
     ensure_can_replace(current, &**next, &parse_key_names(names)).await?;
     match opening {
+        // `ensure_can_replace` only compares a sample. Changed settings call for a comparison of
+        // all keys.
         KeystoreOpening::Replacement => ensure_same_or_complete(current, next).await,
         KeystoreOpening::Start | KeystoreOpening::Reload => Ok(()),
     }
@@ -420,6 +432,8 @@ impl PreparedKeystore {
     ) -> Result<NextKeystore, NodeError> {
         match (self.store, cluster) {
             (PreparedKeyLocation::Open(keystore), None) => {
+                // Removing the section `migrate` ends a running migration. Without one, this call
+                // returns the keystore unchanged.
                 let store = migration
                     .cut_over_to(keystore.store, &self.fingerprints)
                     .await?;

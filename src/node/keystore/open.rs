@@ -41,6 +41,7 @@ type Connect = dyn Fn() -> BoxFuture<'static, Result<(), RestOpenError>> + Send 
 pub(crate) struct UnconnectedKeystore {
     /// The keystore. It must not be used before [`Self::connect`] has succeeded.
     pub(crate) store: Arc<dyn KeyStore>,
+    /// `None` if the keystore needs no separate login.
     connect: Option<Arc<Connect>>,
 }
 
@@ -110,7 +111,8 @@ impl UnconnectedKeystore {
             KeystoreConfig::Gcp(gcp) => Self::remote(GcpStore::new(gcp::settings(gcp)), |store| {
                 Box::pin(store.connect())
             }),
-            // This keystore also opens while its service is unavailable.
+            // This keystore opens even while its service is unavailable, so it needs no separate
+            // step to connect.
             KeystoreConfig::Azure(azure) => {
                 let environment = AzureEnvironment::read(process_variable);
                 AzureStore::open(azure, environment)
@@ -190,8 +192,8 @@ pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError
         .await
 }
 
-/// Creates a client for an external service that wraps root keys. `section` names its configuration
-/// section. No request is sent yet. The client runs its tasks on the current runtime.
+/// Creates a client for an external service that *wraps* (encrypts) root keys. `section` names its
+/// configuration section. No request is sent yet. The client runs its tasks on the current runtime.
 ///
 /// # Errors
 ///

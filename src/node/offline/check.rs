@@ -36,7 +36,7 @@ const ABSENT_KEY: &str = "kes-server-check";
 pub struct Findings {
     /// Problems that the operator should look at.
     pub warnings: Vec<String>,
-    /// What opens each root key.
+    /// For each root key, a description of how it is protected, such as by a service or key shares.
     pub root_keys: Vec<String>,
     /// Things that can't be checked without starting the server or making a change.
     pub unchecked: Vec<String>,
@@ -72,7 +72,8 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
     Ok(findings)
 }
 
-/// Returns a warning if a file beside the root key file has a protected root key in plain text.
+/// Returns a warning if a root key is protected in the root key file, but another file beside it
+/// has the same key in plain text.
 fn plain_root_key_warning(config: &Config) -> Option<String> {
     let source = &config.cluster.as_ref()?.root_keys;
     let file = source.file()?;
@@ -130,6 +131,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
             .push(format!("that the cluster has {policy}"));
     }
 
+    // Build the settings only to validate them.
     export::settings(config.telemetry, None)?;
     let data = match parts.cluster {
         Some(cluster) => {
@@ -222,6 +224,7 @@ async fn check_migration_state(
             ),
             result => result?,
         },
+        // No keystore is open: the cluster stores the keys, or the directory doesn't exist yet.
         _ => {}
     }
     Ok(())
@@ -236,6 +239,7 @@ async fn check_snapshot_destination(destination: SnapshotDestination, findings: 
             format!("this user cannot write to directory '{path}': {reason}")
         }),
         SnapshotDestination::Bucket(bucket) => {
+            // Only a listing can be tested without a change. Snapshot names begin with `kes-`.
             let url = bucket.url();
             let unchecked = format!("permission to write, read and delete objects in '{url}'");
             findings.unchecked.push(unchecked);
@@ -272,7 +276,8 @@ fn check_data_directory(path: &Path) -> Result<(), DirError> {
 /// Opens the keystore configured in `section`, and checks this server's permissions on it.
 ///
 /// Adds the keystore to `open_stores`, unless a start would have to create it. With `creator`, also
-/// checks the predefined key that is used for AWS KMS clients.
+/// warns if an ordinary client has created the key from which the secrets of AWS KMS clients are
+/// derived.
 async fn check_keystore(
     section: &str,
     config: KeystoreConfig,
@@ -342,10 +347,12 @@ async fn check_keystore_access(
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
     let mut warn = |text: String| findings.warnings.push(format!("{section}: {text}"));
+    // A central server is another KES server that this server uses as its keystore.
     if let Some(central) = store.central() {
         central.check_servers().await;
         central.server_problems().into_iter().for_each(&mut warn);
-        // A sidecar has the rights of its application, which may not need those checked below.
+        // A sidecar runs beside one application and has only its rights, which need not include
+        // those checked below.
         if central.is_sidecar() {
             return Ok(());
         }
@@ -356,9 +363,11 @@ async fn check_keystore_access(
         return Ok(());
     }
 
+    // The constant is a valid name, so this never returns.
     let Some(name) = KeyName::parse(ABSENT_KEY) else {
         return Ok(());
     };
+    // A central server never exports key values, so there is no read to test.
     if store.central().is_none() {
         match store.get(name).await {
             Ok(_) | Err(StoreError::NotFound) => {}
@@ -370,6 +379,8 @@ async fn check_keystore_access(
         warn(format!("failed to list keys: {error}"));
     }
 
+    // Ask the service for the permissions, if it reports them. For a keystore in a directory,
+    // `check_keystore` has already checked that it is writable.
     if let Extension::PermissionCheck(service) = store.extension() {
         match service.missing_permissions(name).await {
             Ok(missing) => missing.into_iter().for_each(warn),

@@ -107,13 +107,16 @@ pub fn is_in_use(path: &Path) -> bool {
     )
 }
 
-/// Returns the ID of the node at `path` if it has rejected its leader, and otherwise `None`.
+/// Returns the ID of the node at `path` if it has rejected a leader whose log diverges from its
+/// own, and has not followed a leader since. Returns `None` otherwise.
 pub fn node_that_rejected_leader(path: &Path) -> Option<u64> {
     DataDir::node_id_in(path).filter(|_| Departure::RejectedLeader.is_stored_in(path))
 }
 
-/// Cancels the takeover that is prepared at `path`. Returns `false` if there is none.
+/// Cancels the takeover that is prepared at `path`, with which the node would continue without a
+/// lost site at its next start. Returns `false` if there is none.
 pub fn cancel_takeover(path: &Path) -> Result<bool, DataDirectoryError> {
+    // A record that is unreadable is removed like a valid one.
     if matches!(PreparedTakeover::read(path), Ok(None)) {
         return Ok(false);
     }
@@ -127,8 +130,8 @@ pub fn cancel_takeover(path: &Path) -> Result<bool, DataDirectoryError> {
 async fn check_cluster(path: &Path, cluster_id: &str) -> Result<(), ForeignData> {
     let storage = match Storage::open(path, Arc::new(NoopDiskHooks)) {
         Ok(storage) => storage,
-        // No node can start with a damaged database. It is only renamed, so `kes cluster recover`
-        // can still read it.
+        // A damaged database can't show its cluster. Allow the move anyway: no node can start with
+        // it, and it is only renamed, so `kes cluster recover` can still read it.
         Err(OpenError::Unusable { .. } | OpenError::Untrustworthy { .. }) => return Ok(()),
         Err(error) => return Err(ForeignData::Open(error)),
     };
@@ -144,14 +147,14 @@ async fn check_cluster(path: &Path, cluster_id: &str) -> Result<(), ForeignData>
     }
 }
 
-/// Returns the paths to which earlier resets have moved the data directory at the absolute `path`,
-/// by their numbers.
+/// Returns the paths to which the data directory at the absolute `path` was moved earlier, by their
+/// numbers. `data.removed` has the number 1.
 fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
     let mut paths = BTreeMap::new();
     for entry in std::fs::read_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)? {
         let other = entry?.path();
-        // Guess the number from the end of the name, where the first path has none. Then rebuild
-        // the path from that number, to rule out unrelated entries.
+        // Guess the number from the end of the name, or 1 if it ends in no number. Then rebuild the
+        // path from that number, to rule out unrelated entries.
         let number = other
             .to_string_lossy()
             .rsplit('-')

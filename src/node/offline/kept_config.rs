@@ -1,4 +1,5 @@
-//! Predicts what a node would report, from a copy of its files on another machine.
+//! Predicts what a node would report in a diagnosis, from a copy of its configuration and secret
+//! files that is kept on another machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use crate::secrets::join_secrets::JoinSecrets;
 use crate::secrets::protection::KeyProtection;
 use crate::secrets::root_key_file::read_protections;
 
-/// Sections that no report covers, and that often need the variables or files of the node's host.
+/// Sections that don't affect the report, and that often need the environment variables or files of
+/// the node's host. Each entry has the path of the parent section, and the name.
 const IGNORED_SECTIONS: [(&[&str], &str); 5] = [
     (&[], "keystore"),
     (&[], "telemetry"),
@@ -34,7 +36,8 @@ pub struct KeptConfig {
     pub policy_entries: BTreeSet<[String; 3]>,
     /// The known identities of `tls.proxy`, each of which can act as any client.
     pub proxies: BTreeSet<String>,
-    /// What opens each root key, or `None` if that is unknown.
+    /// How each root key is protected, such as by a service or key shares. `None` if that is
+    /// unknown.
     pub root_keys: Option<Vec<KeyProtection>>,
     /// IDs of the join secrets, or `None` if they are unknown.
     pub join_secrets: Option<Vec<String>>,
@@ -53,6 +56,7 @@ impl KeptConfig {
         // different invented values, and keep only the results that are equal, and so depend on no
         // variable.
         let [first, second] = ["a", "b"].map(|salt| {
+            // Invent 64 hexadecimal digits, which also have the form of an identity.
             let invent_value = |name: &str| {
                 let digest = Sha256::digest([salt, name].concat());
                 Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())

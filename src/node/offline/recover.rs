@@ -2,6 +2,9 @@
 //!
 //! Every mode copies the data directory, and recovers the copy. The modes differ in their safety
 //! checks, and in what happens to the copy afterwards, see [`CopyOutcome`].
+//!
+//! A *site* is a group of nodes that may be lost together. In a *takeover*, one site continues
+//! without the other, lost site. A *renewal* rewrites a node's database into a second one.
 
 use std::collections::BTreeSet;
 use std::io::BufWriter;
@@ -31,8 +34,8 @@ pub enum RecoveryMode {
     /// Inspect the node without changing it.
     Inspect,
     /// Make the node the only member of its cluster. Fails if a majority of the cluster still
-    /// responds, or if a responding member has newer data or objects. Does nothing if the node is
-    /// already the result of a recovery, and has no other members.
+    /// responds, or if a responding member has newer data or raises another objection. Does nothing
+    /// if the node is already the result of a recovery, and has no other members.
     SingleNode,
     /// Make the node the only member, even if other members respond.
     ForceSingleNode,
@@ -156,6 +159,7 @@ pub async fn recover(
         cluster.ok_or_else(no_cluster_error)?.into_recovery_parts();
     let data_directory = data.map_or(data_directory, Path::to_owned);
 
+    // This command can't receive key shares, so a root key that needs them causes an error.
     let no_key_shares = KeyShareCollector::default();
     let keyring = root_keys
         .keyring(None, &[], &no_key_shares, UnwrapRetry::Once)
@@ -177,6 +181,7 @@ pub async fn recover(
 
     let copy_path = copy.path().to_owned();
     let other_database = copy.renewal_database();
+    // The checks below use this to ask the other members whether they are still running.
     let access = MemberAccess {
         authority_seeds: &seeds,
         settings: &settings,
@@ -214,7 +219,8 @@ pub async fn recover(
                 .await
                 .map_err(recovery_error)?
                 .map_err(recovery_error)?;
-            // A node with a damaged database can't wait for its next start, and takes over now.
+            // A node with a damaged database can't start, so it can't take over at its next start.
+            // Leaving this `None` makes the recovered copy replace its data now.
             prepared_takeover = damage.is_empty().then_some(takeover);
         }
 
@@ -231,7 +237,9 @@ pub async fn recover(
     }
     let written = copy.original_modified_time().map(Timestamp::from);
 
-    // A recovery leaves a node without other members, which has excluded the former ones.
+    // Recognize an earlier recovery by its result: the node has no other members, and its state
+    // permanently excludes the former ones. The recovery is not repeated then, unless the node has
+    // since left its cluster or its files are damaged.
     let is_already_recovered = recovery_result
         .as_ref()
         .is_ok_and(|(_, remains, state)| remains.others.is_empty() && state.excludes_any());

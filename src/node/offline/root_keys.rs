@@ -1,4 +1,8 @@
 //! Opens and wraps root keys for commands, with the unseal services of a node's configuration.
+//!
+//! A root key file has one line for each key. A line holds the key in plain text, or *wrapped*:
+//! encrypted by one or more external *unseal services*. A wrapped key may also have *key shares*,
+//! from which operators can rebuild it. To *open* a key is to get its plain text.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -80,6 +84,7 @@ impl RootKeySettings {
             match line {
                 RootKeyLine::Plain(key) => opened.push(Ok(key.clone().into())),
                 RootKeyLine::Wrapped(wrapped) => opened.push(self.unwrap(wrapped).await),
+                // This placeholder stands for keys that only the running node has.
                 RootKeyLine::InMemory => {}
             }
         }
@@ -92,10 +97,12 @@ impl RootKeySettings {
         Ok(opened)
     }
 
+    /// Decrypts `wrapped` with an unseal service. The error says how else the key can be opened.
     async fn unwrap(&self, wrapped: &WrappedRootKey) -> Result<OpenedRootKey, NodeError> {
         let protection = KeyProtection::Wrapped(wrapped.clone());
         let mut problem = match self.services.unwrap(wrapped).await {
             Ok(key) => return Ok(OpenedRootKey { key, protection }),
+            // No service has wrapped this key, so describe its protection instead of the error.
             Err(_) if wrapped.services().next().is_none() => protection.to_string(),
             Err(_) if self.source.is_none() => {
                 format!("{protection}; to use a service, add '--config'")
@@ -111,8 +118,8 @@ impl RootKeySettings {
     }
 
     /// Wraps a key with the services in `chosen`, or with all if that is empty. The key keeps its
-    /// shares, unless it gets `new_shares`. Also returns warnings about each way to open the node's
-    /// root key that the result lacks.
+    /// shares, unless it gets `new_shares`. Also returns warnings, such as about a service or key
+    /// shares that open the node's root key now, but can't open the result.
     ///
     /// # Errors
     ///
@@ -176,6 +183,8 @@ impl RootKeySettings {
             ));
         }
 
+        // Warn of a service that itself needs one of these root keys to start. After a power
+        // failure, the service and this cluster would wait for each other.
         let own_key_ids = installed_keys
             .iter()
             .map(KeyProtection::id)

@@ -59,7 +59,8 @@ use crate::startup::restarts::RestartRecord;
 use crate::startup::server::{BlockedStartup, StartupServer};
 use crate::{audit_log, member_history, pulse};
 
-/// Maximum number of HTTP workers of a sidecar. A MinIO process usually has one connection.
+/// Maximum number of HTTP workers of a sidecar, which serves only the application beside it. That
+/// is typically a MinIO process, which usually has one connection.
 const SIDECAR_WORKERS: usize = 2;
 
 /// The parts of a node that need no keystore. A node whose startup is blocked has them too.
@@ -68,6 +69,7 @@ struct CommonParts {
     audit: AuditSink,
     metrics: Arc<Metrics>,
     routes: Published<RouteSettingsTable>,
+    /// Heartbeats that show whether the node's threads are still running.
     pulses: Vec<ThreadHeartbeat>,
     summary: Published<ConfigSummary>,
 }
@@ -93,7 +95,8 @@ impl CommonParts {
         )
     }
 
-    /// Returns the context of an API without a cluster.
+    /// Returns a basic context for the API, without a cluster, reloads or periodic checks. The
+    /// temporary server starts from it, and the full server overrides those fields.
     fn context(
         &self,
         authorizer: Authorizer,
@@ -128,6 +131,8 @@ impl CommonParts {
 
 /// Tracks what the start of the keystore is waiting for.
 struct StartupWait {
+    /// Receives key shares, and also records whether and why the start of a cluster node is
+    /// blocked.
     key_holders: KeyShareCollector,
     /// Last error of an unavailable keystore.
     problem: Published<Option<String>>,
@@ -160,7 +165,8 @@ impl StartupWait {
         self.is_waiting.notify_one();
     }
 
-    /// Runs `keystore_start` to its end. Returns `None` as soon as the start is blocked.
+    /// Returns the result of `keystore_start`, or `None` as soon as the start is blocked. The
+    /// caller passes the future by reference, so that it can continue to wait for it.
     async fn unless_blocked<T>(&self, keystore_start: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             started = keystore_start => Some(started),
@@ -250,6 +256,8 @@ impl Node {
             pulses: pulse::start(),
             summary: Published::new(prepared.summary),
         };
+        // The keystore may already have created predefined keys. Write the records that have waited
+        // for the audit log, and all later ones.
         creator.recorder.connect(common.audit.audit_log());
 
         let tls = Published::new(prepared.tls);
@@ -268,6 +276,8 @@ impl Node {
                 started
             }
         };
+        // End the borrows of the finished future, so that `migration` and `wait` can be moved
+        // below.
         drop(keystore_start);
         audit_log::begin_run(&common.audit, data.as_deref()).await;
 
@@ -461,6 +471,8 @@ fn create_cache(
     cache
 }
 
+/// Binds the separate addresses of the Vault transit and AWS KMS APIs, and returns their sockets
+/// together with `main`.
 fn bind_other_addresses(
     main: TcpListener,
     others: &[(String, PortApis)],
@@ -502,6 +514,7 @@ fn export_metrics(
     )?)
 }
 
+/// Starts the HTTPS server for `api` on `listeners`.
 pub(crate) fn serve(
     listeners: Listeners,
     api: Api,
@@ -522,6 +535,7 @@ pub(crate) fn serve(
     })
 }
 
+/// Returns a guard that sends the name `actor` to `deaths` if that component dies.
 fn death_watch(
     actor: &'static str,
     deaths: &watch::Sender<Option<&'static str>>,

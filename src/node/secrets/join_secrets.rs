@@ -1,5 +1,8 @@
 //! Secrets that cluster nodes use to authenticate each other. These are the join secrets if
 //! configured, and otherwise the root keys.
+//!
+//! Each secret yields a *seed*, from which every node derives the same certificate authority for
+//! the connections between nodes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +28,7 @@ pub(crate) struct JoinSecrets {
 /// One line in a join secret file.
 enum Entry {
     Secret(JoinSecret),
-    /// Placeholder that stands for the root keys.
+    /// Placeholder that stands for the root keys. It yields one seed for each of them.
     RootKeys,
 }
 
@@ -134,7 +137,8 @@ pub(crate) async fn monitor(
             return;
         };
 
-        // Report only the second failure, because the file may be in the middle of being rewritten.
+        // Report a failure only if the previous check has failed too, because the file may be in
+        // the middle of being rewritten.
         let has_failed = problem.is_some();
         let reported_problem = if has_failed_before { problem } else { None };
         availability.record_join_secret_problem(reported_problem);

@@ -1,8 +1,13 @@
 //! Lets a restarted node fetch its root keys from other members instead of waiting for key shares.
 //!
-//! The first line of the file `node.key` in the data directory is the node's key. Each further line
-//! describes a root key that the node has had: its ID, a proof (*mark*) that ties the node's key to
-//! that root key, and the secret that encrypts its key shares between nodes.
+//! A node is *sealed* until it has its root keys, which encrypt the stored keys. Operators can
+//! unseal it by entering enough *key shares*, from which a root key is rebuilt.
+//!
+//! The first line of the file `node.key` in the data directory is the node's own key pair. Each
+//! further line describes a root key that the node has had: its ID, a proof (*mark*) that ties the
+//! node's public key to that root key, and the secret that encrypts its key shares between nodes. A
+//! member that has the root key verifies the mark, and responds with the root key, encrypted to
+//! that public key.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -167,7 +172,8 @@ pub(crate) fn key_share_handler(
     holders: KeyShareCollector,
     transport_key_of: impl Fn(RootKeyId) -> Option<ShareTransportKey> + Send + Sync + 'static,
 ) -> KeyShareRequestHandler {
-    // Members ask repeatedly. Remember each member's last request, to avoid logging every one.
+    // Members ask repeatedly. Log a request only if the member has not asked for a while, or if the
+    // number of shares has changed.
     let last_requests = Mutex::new(BTreeMap::new());
     Arc::new(move |member, id| {
         let shares = holders.shares(id);
@@ -186,6 +192,8 @@ pub(crate) fn key_share_handler(
     })
 }
 
+/// Requests each root key that `holders` lacks, and its key shares, from the other members, and
+/// passes what arrives to `holders`. Repeats with growing pauses, and never returns.
 async fn poll_members_for_root_keys(
     key_file: &NodeKeyFile,
     node: NodeId,
@@ -218,8 +226,8 @@ async fn poll_members_for_root_keys(
             }
         }
 
-        // Deliver all root keys together, because startup expects the other keys as soon as it has
-        // the first.
+        // Deliver the root keys only after all have been requested. The waiting start resumes at
+        // the first key, and then expects the others to be available too.
         received.iter().for_each(|key| holders.mark_available(key));
 
         tokio::time::sleep(pause).await;
