@@ -3,6 +3,9 @@
 //!
 //! After that, no node can be downgraded to a release without that level. The leader therefore
 //! first waits for `cluster.raise_level_after`, during which an upgrade can be rolled back.
+//!
+//! A new cluster starts at level 0. Its *founders*, the nodes that have bootstrapped it, have no
+//! upgrade to roll back, so the cluster gets its *first level* without that delay.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -32,8 +35,9 @@ const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
 /// have to wait.
 const LEVEL_INTERVAL_AT_FIRST: Duration = Duration::from_millis(200);
 
-/// How long changes wait for the first feature level of a new cluster. A founder that has stopped
-/// prevents the level.
+/// How long changes wait for the first feature level of a new cluster. The wait is limited because
+/// the level is raised only when all members respond, which doesn't happen while a founder is
+/// stopped.
 const FIRST_LEVEL_WAIT: Duration = Duration::from_secs(5);
 
 /// The delay that a node reports if only an operator may raise the level.
@@ -77,13 +81,16 @@ pub enum LevelWaitReason {
 /// level.
 #[derive(Debug)]
 pub(crate) struct FeatureLevelTracker {
+    /// When this tracker was created.
     since: Instant,
+    /// How long this node had supported its level at `since`. `Duration::MAX` for a founder that
+    /// has restarted.
     age_at_start: Duration,
     /// How long all members must support a feature level before it is raised automatically. `None`
     /// disables automatic raising.
     delay: Option<Duration>,
     /// Whether this process took part in founding the cluster. If so, there is no upgrade that
-    /// could be rolled back.
+    /// could be rolled back. False after a restart.
     is_new: AtomicBool,
     /// End of the wait for the first feature level. Not set until this node knows its cluster.
     first_level_deadline: OnceLock<Instant>,
@@ -126,6 +133,8 @@ impl FeatureLevelTracker {
     /// feature level begins.
     pub(crate) fn record_cluster_known(&self) {
         let own = self.support();
+        // Test the age instead of `is_new`, because the age also identifies a founder that has
+        // restarted.
         let is_founder = own.age == Duration::MAX;
         let raises_automatically = own.level > 0 && self.delay.is_some();
         let wait = if is_founder && raises_automatically {
@@ -214,6 +223,8 @@ fn next_level(
     }
 }
 
+/// Returns each member's name and supported level. The level is `None` if the member didn't
+/// respond.
 fn supported_levels(
     statuses: &[(MemberView, Option<NodeDescription>)],
 ) -> Vec<(String, Option<LevelSupport>)> {
@@ -309,6 +320,7 @@ impl FeatureLevels {
         let next = match next {
             NextLevel::Unsupported => None,
             NextLevel::Waiting(next, reason) => Some((next, reason)),
+            // The leader raises a due level at its next check, so report that no time remains.
             NextLevel::Due(next) => Some((next, LevelWaitReason::Time(Duration::ZERO))),
         };
         FeatureLevelStatus { level, next }
@@ -345,14 +357,18 @@ impl FeatureLevels {
             NextLevel::Waiting(_, LevelWaitReason::Members(lacking)) => {
                 return Err(lacking_members_error(level, &lacking));
             }
+            // A command has no delay, so only the members, handled above, can make the level wait.
             NextLevel::Waiting(next, _) | NextLevel::Due(next) => next,
         };
 
+        // Raising the level can't be undone, so stop if a member knows another history of the
+        // cluster.
         self.recovery.check_objections().await?;
         let mut ops = vec![Op::RaiseLevel { level: next }];
         if next >= MEMBER_RECORDS_LEVEL {
-            // Write the records in the same log entry, because a member without one stops serving
-            // soon after it loses the quorum.
+            // From this level on, the log has a record of each member's settings. Write the records
+            // in the same log entry, because a member without one stops serving soon after it loses
+            // the quorum.
             let statuses = self
                 .members
                 .query_members()
@@ -363,6 +379,8 @@ impl FeatureLevels {
         }
 
         match self.writes.propose_batch(ops).await {
+            // The state machine rejects `RaiseLevel` if the cluster is not bootstrapped yet, in
+            // which case this node belongs to no cluster.
             Ok(outcomes) if outcomes.first() != Some(&Outcome::Done) => {
                 return Err(ClusterError::NotMember.into());
             }

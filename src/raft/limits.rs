@@ -51,8 +51,9 @@ pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum HTTP/2 header list size for calls between nodes.
 pub(crate) const CLUSTER_HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 
-/// HTTP/2 per-stream flow-control window for calls between nodes. A ping waits behind this much
-/// data of a Raft snapshot, which at 5 Mbit/s must take less than [`CLUSTER_PING_TIMEOUT`].
+/// HTTP/2 per-stream flow-control window for calls between nodes. A ping may have to wait behind
+/// this much data of a Raft snapshot. The window is small enough that a link of 5 Mbit/s sends it
+/// within [`CLUSTER_PING_TIMEOUT`].
 pub(crate) const CLUSTER_STREAM_WINDOW_BYTES: u32 = 512 << 10;
 
 /// HTTP/2 per-connection flow-control window for calls between nodes.

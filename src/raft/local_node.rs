@@ -22,7 +22,9 @@ pub struct LocalNode {
     pub(crate) raft: Raft,
     pub(crate) storage: StorageHandle,
     pub(crate) settings: Settings,
+    /// The members, the leader and the term, as this node currently knows them.
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
+    /// When this node was last in contact with a quorum.
     pub(crate) contact: Arc<QuorumContactTracker>,
 }
 
@@ -79,7 +81,8 @@ impl LocalNode {
         self.storage.has_space_for(purpose)
     }
 
-    /// Returns the budget of this node's disk, according to the last measurement.
+    /// Returns the budget of this node's disk, which decides for which purposes there is still
+    /// space, according to the last measurement.
     pub fn disk_budget(&self) -> DiskBudget {
         self.storage.disk_budget()
     }

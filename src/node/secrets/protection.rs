@@ -1,4 +1,9 @@
 //! Describes what opens a root key: the file alone, unseal services, or key shares.
+//!
+//! A root key file has one root key on each line. A line is either the plain key or a *wrapped*
+//! key. An *unseal service* is an external service that has encrypted (wrapped) the key, and can
+//! decrypt it. *Key shares* are parts of a secret that operators hold, of which a minimum number
+//! opens the key.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -78,7 +83,8 @@ impl KeyProtection {
         })
     }
 
-    /// Describes the ways to open the key on a node with the `configured` services.
+    /// Describes the ways to open the key, and names the services among them that are missing from
+    /// the `configured` ones.
     pub(crate) fn describe_for(&self, configured: &[String]) -> String {
         match service_list(self.unconfigured_services(configured)) {
             Some(missing) => format!("{self}, but `cluster.root_key.unseal` lacks {missing}"),

@@ -1,4 +1,7 @@
 //! Parses root key files, without opening wrapped keys.
+//!
+//! Each line is a plain root key, a *wrapped* one, which only an external unseal service or key
+//! shares can open, or the placeholder `in-memory`.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -13,10 +16,11 @@ use keswick_crypto::at_rest::{
 use super::protection::KeyProtection;
 use crate::error::NodeError;
 
-/// Placeholder in the root key list for lost keys that the running node still has in memory.
+/// Line that stands for the root keys that the running node has loaded, but that no other line
+/// names. An operator who has lost a root key writes it, so that a reload keeps that key.
 pub(crate) const IN_MEMORY: &str = "in-memory";
 
-/// Maximum number of files that are searched for a plain root key.
+/// Maximum number of files next to the root key file that are searched for a plain root key.
 const NEIGHBOURS_MAX: usize = 200;
 
 /// One line in a root key file.
@@ -49,6 +53,7 @@ impl RootKeyLine {
         }
     }
 
+    /// Returns the ID of the root key, or `None` for the placeholder.
     pub(super) fn id(&self) -> Option<RootKeyId> {
         match self {
             Self::Plain(key) => Some(key.id()),
@@ -82,6 +87,7 @@ pub(crate) fn read_protections(source: &KeySource) -> Result<Vec<KeyProtection>,
         .collect())
 }
 
+/// Returns the error for a root key in `place`. `number` is the key's position, starting at 1.
 pub(super) fn invalid_key_error(place: &str, number: usize, error: impl Display) -> NodeError {
     NodeError::Cluster(format!("{place}: root key {number}: {error}"))
 }
@@ -153,8 +159,8 @@ impl RootKeyFile {
     }
 }
 
-/// Returns a warning if a file beside the root key file `path` has one of the protected `keys` in
-/// plain text, such as the backup of an editor. Blocks.
+/// Returns a warning if a file beside the root key file `path`, such as the backup of an editor,
+/// has one of the wrapped `keys` in plain text. Skips what can't be read. Blocks.
 pub(crate) fn plain_copy_warning(path: &Path, keys: &[KeyProtection]) -> Option<String> {
     let ids = keys
         .iter()

@@ -1,5 +1,9 @@
 //! Checks periodically that a running node could open its root keys at a restart, with the root key
 //! file as it is now.
+//!
+//! Two checks run side by side. One rereads the file, to find root keys that the cluster uses but
+//! the file lacks. The other tests the *unseal services*: external services that have encrypted
+//! (*wrapped*) a root key, and must decrypt it at each start.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -38,8 +42,8 @@ pub(crate) struct RootKeySource {
 }
 
 impl RootKeySource {
-    /// Reads the root key file again. Returns `None` if none is configured, if it is a pipe, or if
-    /// the runtime shuts down.
+    /// Reads the root key file again. Returns `None` if none is configured, if it is a pipe, whose
+    /// read could block forever, or if the runtime shuts down.
     async fn read_file(&self) -> Option<(&Path, Result<Vec<KeyProtection>, String>)> {
         let path = self.file.as_deref()?;
         let source = KeySource::root_keys_from_file(path);
@@ -78,7 +82,9 @@ struct LastTest {
 pub(crate) struct RootKeyMonitor {
     pub(crate) raft: RaftHandle,
     pub(crate) source: Published<RootKeySource>,
+    /// Has the root keys that this node has loaded.
     pub(crate) seals: Arc<RecordSealer>,
+    /// Receives the key shares that operators enter with `kes cluster unseal`.
     pub(crate) shares: KeyShareCollector,
     pub(crate) results: Arc<RootKeyAvailability>,
 }
@@ -89,6 +95,8 @@ impl RootKeyMonitor {
         tokio::join!(self.watch_file(), self.watch_services());
     }
 
+    /// Rereads the root key file periodically, and records which root keys it has. Also updates
+    /// which key shares this node accepts.
     async fn watch_file(&self) {
         loop {
             sleep(ROOT_KEY_CHECK_INTERVAL).await;
@@ -97,7 +105,8 @@ impl RootKeyMonitor {
                 continue;
             };
 
-            // After a reload in the meantime, the content may be outdated.
+            // If a reload has replaced the source during the read, the content may be outdated, and
+            // must not change which shares are accepted.
             if let Ok(lines) = &content
                 && Arc::ptr_eq(&source, &self.source.load_full())
             {
@@ -112,14 +121,17 @@ impl RootKeyMonitor {
         }
     }
 
-    /// Makes a practice run of `kes cluster unseal` accept exactly the shares that a restart with
-    /// `lines` would accept.
+    /// Makes this node accept exactly the key shares that a restart with `lines` would accept.
+    /// Holders of key shares can run `kes cluster unseal` on a running node, to practise and to
+    /// check their share.
     fn accept_only_shares_of(&self, lines: &[KeyProtection]) {
         for key in self.seals.keyring().keys() {
             let lines_of_key = lines.iter().filter(|line| line.id() == key.id());
+            // If a key has several lines with key shares, a start accepts only the last set.
             match lines_of_key.rev().find_map(KeyProtection::shares) {
                 Some(set) => {
                     self.shares.accept_shares_of(key.id(), set);
+                    // The node has this key already, so it doesn't wait for the shares.
                     self.shares.mark_available(key);
                 }
                 None => self.shares.retain(|id| id != key.id()),
@@ -132,6 +144,7 @@ impl RootKeyMonitor {
         let mut last_test = None::<LastTest>;
         loop {
             let source = self.source.load_full();
+            // Without a readable file, test the keys of the start or of the last reload.
             let keys = source
                 .read_file()
                 .await
@@ -156,10 +169,12 @@ impl RootKeyMonitor {
         }
     }
 
-    /// Lets each service unwrap the `keys`, and returns the time until the next test.
+    /// Lets each service unwrap the `keys`, logs warnings and records the results. Returns the time
+    /// until the next test.
     async fn test(&self, services: &UnsealServices, keys: &[KeyProtection]) -> Duration {
         let mut can_start = true;
         let mut problems = Vec::new();
+        // A service can itself be a Keswick cluster, which needs its own root keys to start.
         let mut required = BTreeSet::new();
         for wrapped in keys.iter().filter_map(KeyProtection::wrapped) {
             let (can_open, key_problems) = services.test(wrapped).await;
@@ -181,6 +196,8 @@ impl RootKeyMonitor {
             tracing::warn!("{problem}; {WRAP_OR_REMOVE_SERVICE}");
         }
 
+        // Record only the keys of other clusters. A service that needs one of this cluster's own
+        // keys was reported above as a cycle.
         required.retain(|id| !own_ids.contains(id));
         self.results
             .record_required_by_services(Vec::from_iter(required));

@@ -54,7 +54,11 @@ impl ConfiguredRootKeys {
     ///
     /// Keys that are already in memory (`in_memory`, which is `None` at startup) or were rebuilt
     /// from key shares need no unwrapping. The first key is required, as are the keys that the
-    /// cluster uses (`used`). If `used` is empty, all keys are required.
+    /// cluster uses (`used`). If `used` is empty, all keys are required. Any other key that can't
+    /// be opened is left out with a warning.
+    ///
+    /// `holders` collects the key shares that operators enter. This function makes it accept the
+    /// shares of the configured keys, and notifies it of the keys that are open already.
     ///
     /// # Errors
     ///
@@ -115,6 +119,7 @@ impl ConfiguredRootKeys {
             }
         }
 
+        // An empty keyring is reported as a missing first key.
         Keyring::new(keys).map_err(|error| invalid_key_error(self.key_path, 1, error))
     }
 
@@ -152,7 +157,7 @@ impl ConfiguredRootKeys {
     }
 
     /// Unlocks a wrapped root key with an unseal service or with key shares, whichever succeeds
-    /// first.
+    /// first. With `UnwrapRetry::Once`, returns [`NodeError::SharesNeeded`] instead of waiting.
     async fn unlock(
         &self,
         wrapped: &WrappedRootKey,
@@ -190,6 +195,7 @@ impl ConfiguredRootKeys {
             "{problem}; the node is sealed until they are entered with 'kes cluster unseal'"
         );
 
+        // Keep trying the services during the wait. Without a service, only the shares can end it.
         let unwrap_with_service = async {
             if has_service {
                 self.services.unwrap_with_retries(wrapped, || {}).await

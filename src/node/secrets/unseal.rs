@@ -1,4 +1,8 @@
 //! Unseal services: external services that wrap and unwrap root keys.
+//!
+//! To *wrap* a root key is to have a service encrypt it, so that the node's disk doesn't hold the
+//! plain key. A wrapped key has one ciphertext for each service, and any one of these services can
+//! unwrap it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +27,8 @@ use crate::startup::waiting::{NODE_WAITS, WaitLog};
 /// `UNSEAL_PAUSE_MIN`.
 const UNSEAL_PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// The configuration file of a starting node.
+/// The configuration file of a starting node. It is watched so that an operator can correct the
+/// unseal services while the node waits for its root key.
 #[derive(Clone)]
 pub(crate) struct ConfigFile {
     path: PathBuf,
@@ -31,7 +36,8 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// Starts watching the file at `path`. Must be called before the file is read.
+    /// Starts watching the file at `path`. Must be called before the file is read, or a change in
+    /// between would be missed.
     pub(crate) fn watch(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
@@ -177,6 +183,8 @@ impl UnsealServices {
         wrapped: &WrappedRootKey,
         on_wait: impl Fn(),
     ) -> Result<RootKey, NodeError> {
+        // Retry only if a configured service has wrapped the key. Return a success, or any other
+        // failure, immediately.
         let mut error = match self.unwrap(wrapped).await {
             Err(error) if self.has_service_for(wrapped) => error,
             result => return result,
@@ -201,6 +209,7 @@ impl UnsealServices {
                 && file.watched.take_change()
             {
                 self.reload(&file.path);
+                // Start a new log, so that an error of the changed services is logged immediately.
                 log = WaitLog::default();
             }
 
@@ -234,9 +243,12 @@ impl UnsealServices {
         }
     }
 
-    /// Returns a warning for each service that can't start without one of the root keys `own_ids`.
-    /// After a power failure, the service and this cluster would wait for each other. Only covers
-    /// services that have unwrapped a key.
+    /// Returns a warning for each service that can't start without one of this cluster's root keys,
+    /// `own_ids`. That can happen if the service is itself a Keswick cluster. After a power
+    /// failure, the service and this cluster would wait for each other.
+    ///
+    /// A service reports the root keys that it needs when it unwraps a key, so only services that
+    /// have done so are covered.
     pub(crate) fn cycle_warnings(&self, own_ids: &[RootKeyId]) -> Vec<String> {
         let warning = |(name, service): &NamedService| {
             let id = service

@@ -1,11 +1,13 @@
 //! Finds former data directories and their snapshots, which may have the only copy of some keys.
 //!
-//! The procedures of the manual move a data directory to `<path>.old`, and end with a merge of its
-//! keys. If the merge is forgotten, the cluster is healthy, but reports these keys as not found.
+//! Repair procedures in the manual move a data directory to `<path>.old`, and `kes cluster reset`
+//! moves it to a name that begins with `<path>.removed`. As a last step, the operator saves its
+//! keys as a snapshot file and merges that into the cluster. If the merge is forgotten, the cluster
+//! is healthy, but reports these keys as not found.
 
 use std::path::{Path, PathBuf};
 
-/// Logs a warning if there is a former data directory next to `data_directory`.
+/// Logs a warning if `<data_directory>.old` exists.
 pub(crate) fn warn_if_present(data_directory: &Path) {
     if let Some(former) = find_old_directory(data_directory) {
         tracing::warn!(
@@ -27,6 +29,7 @@ pub(crate) fn find_any(data_directory: &Path) -> Option<PathBuf> {
 /// Returns the former data directories next to `data_directory` that a node has used.
 pub fn with_data(data_directory: &Path) -> Vec<PathBuf> {
     let mut paths = all(data_directory);
+    // Every initialized data directory has this file. If the check fails, assume that it exists.
     paths.retain(|directory| directory.join("node.json").try_exists().unwrap_or(true));
     paths
 }
@@ -50,7 +53,7 @@ pub fn snapshot_path(data_directory: &Path, name: &str, id: u64) -> PathBuf {
     absolute(data_directory).with_file_name(format!("{name}-{id:016x}.snapshot"))
 }
 
-/// Returns the existing files that have a [`snapshot_path`].
+/// Returns the existing files that have the [`snapshot_path`] of the node `name`, with any ID.
 pub fn snapshots(data_directory: &Path, name: &str) -> Vec<PathBuf> {
     siblings(data_directory, |file| {
         let parts = file
@@ -62,7 +65,8 @@ pub fn snapshots(data_directory: &Path, name: &str) -> Vec<PathBuf> {
     })
 }
 
-/// Returns the sorted paths of the entries next to `path` whose names satisfy `is_wanted`.
+/// Returns the sorted paths of the entries next to `path` whose names satisfy `is_wanted`. Skips
+/// what can't be read.
 fn siblings(path: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let mut paths = std::fs::read_dir(absolute(path).with_file_name(""))
         .into_iter()

@@ -45,8 +45,8 @@ impl WrittenFiles {
         data.into_iter().chain(self.audit_log_warning()).collect()
     }
 
-    /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely
-    /// cause. Returns the error alone if a folder hangs.
+    /// Adds the [warnings](Self::warnings) to the `error` of a failed start, because they are its
+    /// likely cause. Returns the error alone if there are none, or if the search hangs on a disk.
     pub(crate) async fn explain(self, error: NodeError) -> NodeError {
         let mut search = DetachedWork::start("folder-check", move || self.warnings());
         match search.result_by(HUNG_DISK_TIME).await {
@@ -103,6 +103,7 @@ fn denied_files(
         for entry in entries.take_while(|_| Instant::now() < deadline) {
             let path = entry.path();
             let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            // `lost+found` belongs to root at the top of a volume, and the server never uses it.
             if is_directory && (depth == 0 || entry.file_name() == "lost+found") {
                 continue;
             }
@@ -120,11 +121,12 @@ fn denied_files(
 
 /// Returns a warning about the `denied` files of `directory`, or `None` if there are none.
 fn denied_files_warning(directory: &Path, denied: &[PathBuf], verb: &str) -> Option<String> {
+    let example = denied.first()?;
     Some(format!(
         "this user cannot {verb} {} of the files in '{directory}', such as '{}'. If they were \
          created by another user, run as root: chown -R {} '{directory}'",
         denied.len(),
-        denied.first()?.display(),
+        example.display(),
         system::user_and_group(),
         directory = directory.display()
     ))

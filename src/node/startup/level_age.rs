@@ -58,18 +58,21 @@ fn read_at(path: &Path, now: SystemTime, directory: DirectoryState) -> Result<Du
     let has_current_level = is_since_creation || stored.as_ref() == Some(&level);
 
     if has_current_level && !directory.was_downgraded {
+        // The node has founded the cluster with this level, so there is no upgrade to roll back.
         if is_since_creation && directory.is_initial_member {
             return Ok(Duration::MAX);
         }
 
-        // An unknown modification time, or one in the future, only delays raising the level.
+        // Treat an unknown modification time, or one in the future, as an age of zero. That is
+        // safe, because it only delays raising the level.
         let since = path.metadata().and_then(|file| file.modified());
         let age = since.ok().and_then(|since| now.duration_since(since).ok());
         return Ok(age.unwrap_or_default());
     }
 
-    // An empty database alone doesn't prove a new directory, because it may have been rebuilt after
-    // an upgrade. The file must also show no earlier use.
+    // The file must be rewritten. Mark it with `SINCE_CREATION` only in a new directory. An empty
+    // database alone doesn't prove that, because it may have been rebuilt after an upgrade, so the
+    // file must also show no earlier use.
     let is_new_directory = directory.is_empty && (stored.is_none() || is_since_creation);
     let text = if is_new_directory {
         level_since_creation

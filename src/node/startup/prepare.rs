@@ -4,6 +4,10 @@
 //! [`PreparedConfig`] is the result. It is built in two steps: [`NonKeystoreConfig`] loads what
 //! needs only local files, and then the keystore is opened. For a reload, [`AppliedSettings`]
 //! describes the running node.
+//!
+//! A *development server* runs without a configuration file, and keeps its keys in memory. A
+//! *sidecar* is a server that runs next to one application, and uses a central server as its
+//! keystore.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -92,6 +96,7 @@ pub struct PreparedConfig {
 pub struct AppliedSettings {
     /// Start of the process, which is the creation time of the configured policies.
     pub(crate) started_at: Timestamp,
+    /// Fingerprints of the keystore settings, which show whether a reload changes them.
     pub(crate) keystore: StoreFingerprints,
     /// The identity that a sidecar serves. `None` for other servers.
     pub(crate) sidecar_identity: Option<Identity>,
@@ -144,7 +149,8 @@ impl NonKeystoreConfig {
         let sidecar_identity = sidecar::identity(config)?;
         if sidecar_identity.is_some() {
             require_unix("the sidecar")?;
-            // The running application trusts only the current certificate.
+            // Don't pick up a replaced certificate, because the application next to the sidecar
+            // trusts only the current one while it runs.
             tls.stop_watching_files();
         }
 
@@ -202,6 +208,7 @@ impl PreparedConfig {
     ///
     /// [`NodeError`] if the configuration is invalid or the keystore can't be opened.
     pub async fn load_to_start(path: &Path, telemetry: &Telemetry) -> Result<Self, NodeError> {
+        // The notice logs what the start is waiting for, unless it is dropped within a few seconds.
         let notice = SlowStepNotice::new(format!("the configuration file '{}'", path.display()));
         let file = ConfigFile::watch(path);
         let config = config::load(path)?;
@@ -236,15 +243,16 @@ impl PreparedConfig {
         started_at: Timestamp,
         applied: Option<&AppliedSettings>,
     ) -> Result<Self, NodeError> {
-        // At startup, a notice logs what the node waits for if the notice isn't dropped in time.
+        // A notice logs what the start is waiting for, unless it is dropped within a few seconds. A
+        // reload needs none.
         let notice_at_start = |awaited| applied.is_none().then(|| SlowStepNotice::new(awaited));
         let notice =
             notice_at_start("the TLS files, the root key or another file of the configuration");
 
         let mut tls_settings = TlsSettings::from_config(&config);
         let other_addresses = routes::checked_addresses(&config)?;
-        // A reload can't change the listen addresses. If they differ, the ports in use must keep
-        // admitting the clients without a certificate that they admit now.
+        // Changed listen addresses take effect only at the next start. Until then, clients without
+        // a certificate have no other port, so the ports in use must keep admitting them.
         if let Some(applied) = applied
             && applied.other_addresses != other_addresses
             && let Some(applied_tls) = &applied.tls
@@ -289,6 +297,8 @@ impl PreparedConfig {
         drop(notice);
 
         let _notice = notice_at_start("the keystore");
+        // During a key migration two keystores are configured. Only the authoritative one decides
+        // whether a reload replaces the keystore.
         let opening = match applied {
             None => KeystoreOpening::Start,
             Some(applied) if applied.keystore.has_same_authoritative_store(&fingerprints) => {
@@ -297,7 +307,7 @@ impl PreparedConfig {
             Some(_) => KeystoreOpening::Replacement,
         };
 
-        let store = PreparedKeyLocation::open(
+        let open_store = PreparedKeyLocation::open(
             cluster.map(|cluster| cluster.with_config_file(file)),
             config.keystore,
             config.migrate,
@@ -306,7 +316,7 @@ impl PreparedConfig {
             opening,
         );
         let is_keystore_unchanged = applied.is_some_and(|applied| applied.keystore == fingerprints);
-        let store = match store.await {
+        let store = match open_store.await {
             // The node already uses this keystore, so the error doesn't make the configuration
             // invalid. Keep the error for the step of the reload that switches the keystore.
             Err(error) if is_keystore_unchanged => {

@@ -1,7 +1,8 @@
 //! Checks whether a running server would start again with the files that it has now.
 //!
 //! Only local files are read, and only after one of them has changed. The results name settings but
-//! don't quote them, because they reach support bundles.
+//! don't quote their values, because the results end up in support bundles, which operators pass
+//! on.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +27,8 @@ use crate::{logins, policies, routes};
 /// How often a server looks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of checks between two searches for an unprotected (plain) copy of a protected root key.
+/// Number of checks between two searches for a plain copy of a protected root key, which is one
+/// that needs an external unseal service or key shares to be opened.
 const CHECKS_PER_SEARCH: u32 = 60;
 
 const INVALID_CONFIG: &str = "its configuration file is missing or invalid";
@@ -45,9 +47,11 @@ struct FileCheck {
     plain_copy: Option<String>,
     /// Names of the unseal services.
     services: Vec<String>,
-    /// IDs of the join secrets.
+    /// IDs of the secrets in `cluster.join_secret`.
     join_secrets: Vec<String>,
+    /// Value of `cluster.id`, if it is set.
     cluster_id: Option<String>,
+    /// Whether a configured policy has a rule that can match requests for keys or KV secrets.
     grants_key_access: bool,
 }
 
@@ -63,6 +67,7 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
 
         let path = path.clone();
         let run_check = move || {
+            // Reuse the previous result unless one of its files has changed.
             let still_valid = previous.take_if(FileCheck::is_current);
             let mut check = still_valid.unwrap_or_else(|| FileCheck::run(&path));
             if is_search_due {
@@ -110,7 +115,8 @@ impl FileCheck {
         check
     }
 
-    /// Returns whether no file has changed since the check. Blocks.
+    /// Returns whether no file has changed since the check. Blocks. A change is reported only once,
+    /// so the caller must discard the check if the result is false.
     fn is_current(&mut self) -> bool {
         !self.files.iter_mut().any(WatchedFiles::take_change)
     }
@@ -211,8 +217,8 @@ impl FileCheck {
         Some(unusable.describe_for(&self.services))
     }
 
-    /// Returns the secrets in the files, or `None` if they were not read. The last of `used_ids` is
-    /// the active root key.
+    /// Describes the root keys and join secrets in the files, without their values. Returns `None`
+    /// if they were not read. The last of `used_ids` is the active root key.
     fn secrets(&self, used_ids: &[RootKeyId]) -> Option<ConfiguredSecrets> {
         let keys = self.root_keys.as_ref()?;
         let active = keys.iter().find(|key| used_ids.last() == Some(&key.id()));
@@ -241,6 +247,7 @@ fn used_root_keys(raft: &RaftHandle) -> Vec<RootKeyId> {
     })
 }
 
+/// Returns the files that `config` names and that [`FileCheck::read_files`] loads.
 fn named_files(config: &Config) -> Vec<PathBuf> {
     let mut files = vec![config.tls.key.clone(), config.tls.cert.clone()];
     files.extend(config.tls.ca.clone());

@@ -1,6 +1,9 @@
-//! The server of a node whose startup is blocked, for example until key shares are entered or the
-//! keystore responds. It accepts key shares, reports its status, and responds to all other requests
-//! with 503.
+//! A temporary HTTPS server for a node that must wait before it can finish its startup, for example
+//! until key shares are entered or the keystore responds. It accepts key shares, reports its
+//! status, and responds to all other requests with 503.
+//!
+//! *Key shares* are parts of a secret that operators hold, of which a minimum number opens the root
+//! key. A cluster node is *sealed* while it waits, and can't read its data.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -52,7 +55,8 @@ pub(crate) struct StartupServer {
 
 impl StartupServer {
     /// Starts serving on a clone of `listener`, so that the started node can keep using the socket.
-    /// `context` builds the API context from an authorizer, a key cache and the drain signal.
+    /// `watch` stops the node if the server's actor dies. `context` builds the API context from an
+    /// authorizer, a key cache and the drain signal.
     ///
     /// # Errors
     ///
@@ -99,12 +103,14 @@ impl StartupServer {
         self.draining.begin();
         let (reply, drained) = oneshot::channel();
         if self.ingress.try_send(Drain { reply }).is_ok() {
+            // Ignore the result: the startup continues even if requests are still in flight.
             let _ = tokio::time::timeout(SHUTDOWN_GRACE, drained).await;
         }
     }
 }
 
-/// Stands in for the cluster's policies while this node is sealed.
+/// Stands in for the cluster's policies, which this node can't read while it is sealed. It reports
+/// them as outdated and never catches up, so only the configured policies can allow a request.
 struct SealedPolicyPlaceholder;
 
 impl ClusterPolicySource for SealedPolicyPlaceholder {

@@ -96,8 +96,9 @@ pub(crate) async fn retry_while_unavailable<T>(
 /// Returns a keystore that rejects all calls until `connect` has succeeded, and then forwards them
 /// to `store`. `error` is the result of the first attempt.
 ///
-/// A task repeats `connect` after any error, until the returned keystore is dropped. The node is
-/// running by then, and may be needed for other work.
+/// A task repeats `connect` after any error, until the returned keystore is dropped. Even an error
+/// that is not transient doesn't stop the node, because it is running by then, and may be needed
+/// for other work.
 pub(crate) fn connect_in_background<F>(
     store: Arc<dyn KeyStore>,
     mut error: NodeError,
@@ -106,10 +107,12 @@ pub(crate) fn connect_in_background<F>(
 where
     F: Future<Output = Result<(), NodeError>> + Send,
 {
+    // The keystore rejects calls with this text for as long as it is `Some`.
     let problem = Published::new(Some(error.to_string()));
     let store = Arc::new(ConnectingKeyStore::new(store, problem.clone()));
     let weak_store = Arc::downgrade(&store);
 
+    // Dropping the handle detaches the task.
     drop(task::spawn(async move {
         let mut log = WaitLog::default();
         loop {

@@ -2,9 +2,9 @@
 //! full.
 //!
 //! The leader picks the next leader (the *transferee*), pauses its writes until the transferee has
-//! the whole log, and stops its heartbeats. Voters refuse to vote during the leader's lease, so the
-//! leader asks them to forget it, or else waits for the lease to expire. Finally it asks the
-//! transferee to campaign.
+//! the whole log, and stops its heartbeats. Voters refuse to vote during the *lease*, a fixed time
+//! after the leader's last message. The leader therefore asks them to forget their leader, or else
+//! waits for the lease to expire. Finally it asks the transferee to campaign.
 
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use crate::view::MemberView;
 const TRANSFER_STEP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Transfers leadership to another voter, if this node is the leader and another voter can lead.
+/// Meant for a node that is stopping, because a transfer leaves the heartbeats disabled.
 pub(crate) async fn transfer_leadership(elections: &Elections) {
     let view = elections.local.view();
     if !view.is_leader() || view.voters().count() < 2 {
@@ -39,8 +40,9 @@ pub(crate) async fn transfer_leadership(elections: &Elections) {
     }
 }
 
-/// Transfers leadership to one of `voters`, if necessary to one that isn't ready. Returns false if
-/// none of them responds.
+/// Transfers leadership to one of `voters`. Prefers a voter that is ready to serve, but accepts any
+/// that supports the cluster's feature level. Returns false if no such voter responds. True doesn't
+/// mean that the transfer has succeeded.
 pub(crate) async fn give_up_leadership(elections: &Elections, voters: &[MemberView]) -> bool {
     let supports_level = |status: &NodeDescription, level| status.support.level >= level;
     let transferee = match choose_transferee(elections, voters.iter()).await {
@@ -75,7 +77,7 @@ pub(crate) async fn choose_transferee(
 }
 
 /// Picks the voter with the longest log, among the other `voters` that respond within `timeout` and
-/// are suitable.
+/// are suitable. `is_suitable` gets a voter's status and the cluster's feature level.
 async fn choose_voter(
     elections: &Elections,
     voters: impl Iterator<Item = &MemberView>,
@@ -124,8 +126,9 @@ fn matched_index(voter: Option<&MemberView>) -> Option<u64> {
 
 /// Transfers leadership to `transferee`, and leaves this node's heartbeats disabled.
 pub(crate) async fn transfer_leadership_to(elections: &Elections, transferee: &MemberView) {
-    // Write no further entries, or a transferee behind a slow link would always lack the last one.
-    // Limit the wait, because the entry in flight may never be committed.
+    // Write no further entries until this function returns, or a transferee behind a slow link
+    // would always lack the last one. The pause first waits for the entry in flight. Limit that
+    // wait, because the entry may never be committed.
     let _paused = tokio::time::timeout(TRANSFER_STEP_TIMEOUT, elections.proposer.pause()).await;
     until_caught_up(elections, transferee).await;
 
@@ -159,8 +162,9 @@ async fn until_caught_up(elections: &Elections, transferee: &MemberView) {
     }
 }
 
-/// Asks all voters to forget their leader, and then steps down. Returns whether `transferee` and a
-/// majority did so. Older releases don't support the request.
+/// Asks the other voters to forget their leader, so that they can vote immediately. If `transferee`
+/// and a majority have done so, this node steps down. Returns whether it has stepped down. Older
+/// releases don't support the request.
 async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool {
     let view = elections.local.view();
     let calls = view

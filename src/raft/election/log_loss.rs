@@ -81,9 +81,12 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
         let last_index = elections.local.view().last_log_index;
         let term = elections.local.view().term;
 
+        // Keep trying until the term in which the loss was detected has ended.
         while elections.local.view().is_leader() && elections.local.view().term == term {
             if elections.local.view().is_only_voter() {
-                // No other member can lead, so this node becomes the leader of a new term.
+                // The affected member is a learner, and no other member can lead. This node
+                // therefore becomes the leader of a new term, which also resets what it knows of
+                // that member's log.
                 if elections.campaigns.forget_leader().await.is_ok() {
                     elections.campaigns.campaign().await;
                 }
@@ -98,6 +101,7 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
                     transferee.member.name
                 );
                 transfer_leadership_to(&elections, &transferee).await;
+                // The transfer has disabled the heartbeats, which this node needs if it has failed.
                 elections.local.raft.runtime_config().heartbeat(true);
                 // Pause, so that a disk that keeps losing entries doesn't cause constant elections.
                 tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;

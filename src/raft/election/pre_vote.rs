@@ -1,5 +1,7 @@
 //! Pre-vote: before a node campaigns, it asks the voters whether they would vote for it and can
 //! reach it. The voters promise nothing, and no new term begins (Ongaro's thesis on Raft, 9.6).
+//!
+//! The *lease* is the time after a leader's last message in which a voter votes for no other node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,8 +35,9 @@ pub(crate) struct PreVoteReply {
     /// Whether the voter would vote for the candidate. It does if it has no active leader and the
     /// candidate's log is at least as recent as its own.
     pub(crate) is_granted: bool,
-    /// Whether the voter can connect to the candidate. Followers must call the leader for every
-    /// change.
+    /// Whether the voter has connected to the candidate. A leader must be reachable, because
+    /// followers forward every change to it. A voter that still has a leader, or has a more recent
+    /// log, reports false without trying.
     pub(crate) can_reach: bool,
 }
 
@@ -96,6 +99,7 @@ impl Electorate {
         let began = Instant::now();
         let timeout = pre_vote_timeout(lease);
         let mut deadline = None;
+        // This node counts as a voter that responds, grants its vote and can reach the candidate.
         let mut granted = BTreeSet::from([self.own_id]);
         let mut can_reach_us = granted.clone();
         let mut answering = granted.clone();
@@ -111,8 +115,8 @@ impl Electorate {
 
         loop {
             let is_reachable = self.is_majority(&can_reach_us);
-            let may_be_unreachable = refusals >= REFUSALS_MAX;
-            if self.is_majority(&granted) && (is_reachable || may_be_unreachable) {
+            let ignores_reachability = refusals >= REFUSALS_MAX;
+            if self.is_majority(&granted) && (is_reachable || ignores_reachability) {
                 return PreVoteOutcome::Won;
             }
 
@@ -154,6 +158,8 @@ impl Electorate {
         }
     }
 
+    /// Returns the outcome of a pre-vote that was not won. `answering` has the voters that have
+    /// responded, including this node.
     fn failure_outcome(&self, answering: &BTreeSet<NodeId>) -> PreVoteOutcome {
         if self.is_majority(answering) {
             return PreVoteOutcome::Refused;

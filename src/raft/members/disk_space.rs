@@ -24,7 +24,7 @@ impl Members {
         &self,
         is_revocation: bool,
     ) -> Result<(), ClusterError> {
-        // A revocation is rare and urgent, so one full disk is reason enough to ask.
+        // A revocation is rare and urgent, so one full disk is reason enough to query the members.
         let must_query = if is_revocation {
             self.local.is_disk_full() || self.count_full_voters() > 0
         } else {
@@ -40,6 +40,7 @@ impl Members {
             return Err(ClusterError::DiskFull(self.local.settings.name.clone()));
         }
 
+        // Query the members, and also refresh their last reports, which the next check starts from.
         let survey = self.survey_members().await;
         let (voters_with_space, full_voters): (Vec<_>, Vec<_>) = survey
             .present()
@@ -53,8 +54,8 @@ impl Members {
         if 2 * (voters_with_space.len() + 1) > self.local.view().voters().count() {
             return Ok(());
         }
-        // If no voter is full, the missing ones are unreachable. Let the proposal go on, so that it
-        // fails with the error for a lost quorum.
+        // Too few voters have confirmed their space. If none of them is full, the others are
+        // unreachable. Let the proposal go on, so that it fails with the error for a lost quorum.
         if full_voters.is_empty() {
             return Ok(());
         }
@@ -71,6 +72,7 @@ impl Members {
         2 * self.count_full_voters() < self.local.view().voters().count()
     }
 
+    /// Returns how many other voters had a full disk at their last report.
     fn count_full_voters(&self) -> usize {
         let view = self.local.view();
         view.voters()

@@ -1,6 +1,9 @@
 //! Periodically measures the round-trip time to each other member, records how long its process was
 //! paused, and logs if its clock differs. Also determines the time on which a majority of the
 //! members agrees.
+//!
+//! A *probe* is one call that requests a member's clock. A process is *paused* while it doesn't run
+//! at all, for example because its virtual machine is suspended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -109,6 +112,8 @@ impl Probe {
         let name = &self.member;
         let limit = CLOCK_DIFFERENCE_MAX.as_secs();
         let difference = self.member_time.abs_diff(self.own_time);
+        // `insert` and `remove` return whether they have changed the set, so each change is logged
+        // once. The lower limit for agreement keeps a clock near the limit from flooding the log.
         if difference > limit && differing.insert(name.clone()) {
             tracing::warn!(
                 "the clocks of {name} ({}) and of this node ({}) differ by {}; synchronize them \
@@ -157,10 +162,11 @@ impl MembersTime {
     /// Like [`Self::combine`], but allows for a jump of this node's clock. The first of the `times`
     /// is this node's.
     ///
-    /// A node whose clock has jumped can't open connections, so it may reach too few members to be
-    /// outvoted. If no majority agrees, this function therefore replaces the node's time with
-    /// `monotonic_time`, a Unix time from the monotonic clock, and tries again. It does so only in
-    /// a cluster of three or more members.
+    /// A node whose clock has jumped can't open connections, because certificates appear invalid to
+    /// it. It may then reach too few members for a majority that agrees without it. If no majority
+    /// agrees, this function therefore replaces the node's time with `monotonic_time`, the last
+    /// known Unix time advanced by the monotonic clock, and tries again. It does so only in a
+    /// cluster of three or more members.
     fn combine_despite_clock_jump(
         mut times: Vec<i64>,
         monotonic_time: Option<i64>,
@@ -225,8 +231,9 @@ impl Members {
         MembersTime::combine_despite_clock_jump(times, monotonic_time, view.members.len())
     }
 
-    /// Probes the other members again and again. `wall_clock` returns this node's time. Never
-    /// returns.
+    /// Probes the other members periodically. Publishes their round-trip times, their pauses and
+    /// the time on which a majority agrees, and logs clocks that differ. `wall_clock` returns this
+    /// node's time. Never returns.
     pub async fn watch_clocks_and_round_trips(self: Arc<Self>, wall_clock: fn() -> Timestamp) {
         let remember = |seconds| self.known_time.publish(Some(KnownTime::new(seconds)));
         remember(wall_clock().seconds);

@@ -1,8 +1,11 @@
 //! Keeps the replicated records of the members up to date, from feature level 4 on.
 //!
-//! The leader writes each member's `cluster.stale_reads` to the log, and no member serves keys
-//! without a quorum for longer than its record says. A removal leaves the record in place until the
-//! former member has certainly stopped serving.
+//! `cluster.stale_reads` is the time for which a member keeps serving keys after it has lost
+//! contact with a quorum. The leader writes each member's value to the log, and no member serves
+//! keys without a quorum for longer than its record says. A removal leaves the record in place
+//! until the former member has certainly stopped serving.
+//!
+//! The leader also records each member's *site*, which is the name of its location.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +28,9 @@ use crate::peers::{NodeDescription, PeerClient};
 use crate::requests::propose::{Writes, new_proposals};
 
 impl LocalNode {
-    /// Returns the records of the removed and excluded members that may still serve keys.
+    /// Returns the records of the former members that may still serve keys. A former member was
+    /// removed, or was excluded by a disaster recovery. The record of an excluded member remains
+    /// after it has stopped serving, but has no `stale_reads` then.
     pub fn serving_former_members(&self) -> Vec<MemberRecord> {
         let applied = self.storage.applied().load();
         let view = self.view();
@@ -79,6 +84,7 @@ impl LocalNode {
         for (node, site) in reported.chain([own]) {
             labels.insert(node, site.to_owned());
         }
+        // This also drops the members without a site, which report an empty name.
         labels.retain(|_, site| is_valid_name(site));
 
         if labels == state.sites().labels {
@@ -109,8 +115,10 @@ impl MemberRecorder {
         })
     }
 
-    /// Updates all records. `statuses` are current responses of members. `former_since` keeps,
-    /// between the calls, when this node first saw each removal.
+    /// Updates all records if this node is the leader, and ends those of the former members that
+    /// have stopped serving. `statuses` are current responses of members. `former_since` keeps,
+    /// between the calls, when this node first saw each removal. Followers track that too, because
+    /// they may become the leader.
     pub(super) async fn update(
         &self,
         statuses: &[NodeDescription],
@@ -217,7 +225,9 @@ impl MemberRecorder {
     }
 
     /// Appends `ops` to this leader's log. They are never forwarded or retried, because they may be
-    /// outdated by then.
+    /// outdated by then. Does nothing if the feature level has no records yet, or a majority lacks
+    /// the disk space. Failures are not returned, because the next periodic update builds the
+    /// operations again.
     async fn write(&self, ops: Vec<Op>) {
         if ops.is_empty()
             || self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL

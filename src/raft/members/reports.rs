@@ -1,5 +1,8 @@
 //! Collects facts about this node and the other members for a diagnosis. Needs no leader and no
 //! quorum.
+//!
+//! A member has two ways to describe itself: a detailed *report*, which older releases lack, and a
+//! short *status*, which all releases provide.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -23,7 +26,8 @@ impl Members {
     ) -> Vec<SurveyedMember> {
         let view = self.local.view();
         let queries = view.other_members().map(|member| async move {
-            // Also ask the member to connect back. It responds with its error if it can't.
+            // Also ask the member to connect back to this node. It responds with its error if it
+            // can't. The error text stays empty if it can, or if it doesn't respond.
             let call_back = self
                 .dialer
                 .request_call_back(NodeRef::new(member.id, &member.member), timeout);
@@ -74,6 +78,7 @@ impl Members {
                 .map_or("", |absence| absence.cause.as_str())
                 .to_owned(),
             report: report.ok(),
+            // `collect_reports` fills this in.
             call_back_error: String::new(),
         }
     }
@@ -81,6 +86,8 @@ impl Members {
 
 /// Converts the status of a member that provides no report.
 fn partial_report(status: NodeDescription) -> NodeReport {
+    // This maps each reason why the member is not ready to its details, which a status lacks. The
+    // phase is empty if the member's release doesn't report it.
     let mut not_ready = BTreeMap::new();
     if !status.phase.is_empty() && status.phase != Phase::Ready.as_str() {
         not_ready.insert(status.phase, String::new());

@@ -1,5 +1,9 @@
 //! Polls the other members, and keeps the last report of each. Logs if their cluster-wide settings
 //! differ from this node's.
+//!
+//! The settings are `cluster.stale_reads`, the time for which a member serves keys without a
+//! quorum, `cluster.keep_deleted`, the time for which a deleted key can be restored, and
+//! `cluster.rotate_keys`, the rotation interval of new keys.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -38,7 +42,8 @@ pub(crate) struct LastReport {
     pub(crate) settings: Option<MemberSettings>,
     /// Index of the last log entry that the member had applied.
     pub(crate) applied: Option<u64>,
-    /// Epoch of the root key, if the member's disk had no records of older root keys.
+    /// Epoch (generation number) of the root key if the member's disk had no records of older root
+    /// keys, 0 if it had some, or `None` if the member doesn't report this.
     pub(crate) clean_epoch: Option<Epoch>,
     /// Whether the member's disk was too full to accept changes.
     pub(crate) is_disk_full: bool,
@@ -73,7 +78,8 @@ impl LastReports {
 }
 
 impl Members {
-    /// Returns the longest `cluster.keep_deleted` that is known of another member, in hours.
+    /// Returns the longest `cluster.keep_deleted` that is known of another member, in hours, or 0
+    /// if none is known.
     pub fn longest_retention_hours(&self) -> u32 {
         let view = self.local.view();
         let state = self.local.state();
@@ -105,12 +111,15 @@ impl Members {
             .unwrap_or_default()
     }
 
-    /// Returns for how long `node` serves keys without a quorum, or `None` if that is unknown.
+    /// Returns for how long `node` serves keys without a quorum, or `None` if that is unknown. The
+    /// value in the replicated state takes precedence, because no member serves for longer than
+    /// that.
     pub(super) fn stale_reads_of(&self, node: NodeId) -> Option<Duration> {
         let reported = || Some(self.last_reports.of(node)?.settings?.stale_reads);
         self.local.recorded_stale_reads(node).or_else(reported)
     }
 
+    /// Returns the name and the settings of each other member that has reported them.
     fn named_settings(&self) -> Vec<(String, MemberSettings)> {
         let view = self.local.view();
         view.members
@@ -205,7 +214,10 @@ pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberReco
     let mut logged_difference = None;
     let mut former_since = BTreeMap::new();
     loop {
+        // Note how far this node's state is, for `super::withdrawals`.
         members.record_checkpoint();
+        // Read the index before the query. A member would otherwise appear to lag because of
+        // entries that this node has applied after the member's response.
         let applied = members.local.applied_index();
         let statuses = members.query_settings().await;
         members.record_site_progress(applied);

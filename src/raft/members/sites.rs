@@ -58,8 +58,9 @@ impl Members {
             .collect()
     }
 
-    /// Records which sites lack the entry `own_index`, which this node had applied before it last
-    /// queried the members.
+    /// Updates the missing entry of each site. `own_index` is the last entry that this node had
+    /// applied before it last queried the members. It becomes the missing entry of a site that
+    /// lacks it, unless the site still lacks an earlier one.
     pub(super) fn record_site_progress(&self, own_index: u64) {
         let earlier = self.missing_entries.load_full();
         let mut missing = MissingEntries::new();

@@ -66,8 +66,8 @@ impl MemberResponse {
         for _ in 0..attempts {
             reason = match peers.describe(address, timeout).await {
                 Ok(status) if status.id == member.id => return Self::Present(Box::new(status)),
-                // Members may have exchanged their addresses. A call by ID also tries the address
-                // in `cluster.members`.
+                // Another node responds at the address, perhaps because members have exchanged
+                // their addresses. A call by ID also tries the address in `cluster.members`.
                 Ok(_) => {
                     return match peers
                         .describe_member(member.id, &member.member, timeout)
@@ -79,6 +79,7 @@ impl MemberResponse {
                     };
                 }
                 Err(ClusterError::Excluded) => return Self::Excludes,
+                // Calls use this error for any unreachable node, not only for the leader.
                 Err(ClusterError::LeaderUnreachable(reason)) => reason,
                 Err(ClusterError::TimedOut) => format!("no response within {timeout:?}").into(),
                 Err(error) => error.to_string().into(),
@@ -115,7 +116,8 @@ impl MemberResponse {
 
 /// Explains why another node than the member responds at `address`.
 fn other_node_reason(address: &str) -> Absence {
-    // A stopped container loses its name, and another container may get its last IP address.
+    // A stopped container loses its DNS name, and another container may get its last IP address. If
+    // the name no longer resolves, that is the better explanation.
     let host = split_address(address).map_or(address, |(host, _)| host);
     match Resolver::system().error_of(host) {
         Some(error) => AbsenceCause::Lookup.with_text(error.to_string()),
@@ -188,8 +190,8 @@ impl Members {
         self.member_reports().await.0
     }
 
-    /// Queries the other members. Returns the status of those that respond, and for each other one
-    /// the reason why it doesn't.
+    /// Queries the other members, and updates their last reports. Returns the status of those that
+    /// respond, and for each other one the reason why it doesn't.
     pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, Absence)>) {
         let mut reachable = Vec::new();
         let mut unreachable = Vec::new();

@@ -25,8 +25,11 @@ impl Members {
 
         let results =
             tokio::time::timeout(PROPAGATION_TIMEOUT, futures_util::future::join_all(waits)).await;
-        results.is_ok_and(|results| !results.contains(&false))
-            && self.local.serving_former_members().is_empty()
+        let have_members_caught_up = results.is_ok_and(|results| !results.contains(&false));
+
+        // A former member gets no more log entries, but may serve keys for a while after its
+        // removal. While there is one, not every serving node has caught up.
+        have_members_caught_up && self.local.serving_former_members().is_empty()
     }
 
     /// Returns the names of current and former members that lag behind this node, and so may still

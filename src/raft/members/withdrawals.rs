@@ -2,8 +2,11 @@
 //! withdrawn.
 //!
 //! A member no longer uses it if it has applied the change, or if it has been out of contact for
-//! longer than its own `cluster.stale_reads`. The state has no reliable time of a change, so this
-//! node notes how far its own state was at regular checkpoints.
+//! longer than its own `cluster.stale_reads`, the time for which it serves keys without a quorum.
+//!
+//! The replicated state doesn't reliably say when a change was made. This node therefore notes at
+//! regular *checkpoints* how far its own state was. A change that a checkpoint includes is at least
+//! as old as that checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -37,7 +40,8 @@ pub enum Withdrawal<'a> {
 struct Progress {
     /// Revision of the last change to key versions and removed keys.
     revision: u64,
-    /// Epoch of the oldest root key in use.
+    /// Epoch (generation number) of the oldest root key in use. It rises when a rotation of the
+    /// root key ends.
     oldest_epoch: Option<Epoch>,
 }
 
@@ -63,6 +67,7 @@ impl Checkpoints {
 }
 
 impl Members {
+    /// Adds a checkpoint if the state has progressed since the last one.
     pub(crate) fn record_checkpoint(&self) {
         let progress = self.progress();
         let mut checkpoints = self.checkpoints.lock();
@@ -82,7 +87,8 @@ impl Members {
     }
 
     /// Returns the names of the members that may not know of `withdrawal` and may still serve
-    /// clients. Call this after a read barrier.
+    /// clients. Call this after a read barrier, so that this node has applied the withdrawal
+    /// itself.
     pub async fn members_unaware_of(&self, withdrawal: Withdrawal<'_>) -> Vec<String> {
         let mut unaware = Vec::new();
         for (member, responds) in self.unconfirmed_members().await {
@@ -91,7 +97,8 @@ impl Members {
             }
         }
 
-        // A former member can still encrypt with a key, but never needs a root key to catch up.
+        // Former members matter only for a key, with which they may still encrypt. They receive no
+        // more log entries, so they never need the old root key to catch up.
         if matches!(withdrawal, Withdrawal::OfKey(_)) {
             let former = self
                 .local
@@ -111,9 +118,10 @@ impl Members {
     /// node is silent and the withdrawal is older than the node's `cluster.stale_reads`.
     fn is_harmless(&self, withdrawal: Withdrawal<'_>, node: NodeId, responds: bool) -> bool {
         let report = self.last_reports.of(node);
-        // A silent member that still serves has caught up within its `stale_reads`, so it knows
-        // what this node knew before then. A member that responds may be in contact with the leader
-        // without applying its log, so nothing can be inferred about it.
+        // Infer how far a silent member must be. If it still serves, it was up to date at some time
+        // within its `stale_reads`, so it knows what this node knew before then. A member that
+        // responds may be in contact with the leader without applying its log, so nothing can be
+        // inferred about it.
         let inferred = match self.stale_reads_of(node) {
             Some(stale_reads) if !responds => self.checkpoints.before(with_margin(stale_reads)),
             _ => None,
@@ -133,6 +141,7 @@ impl Members {
             }
             Withdrawal::OfRootKey => {
                 let epoch = self.local.with_state(oldest_epoch);
+                // A member reports an epoch as clean if its disk has no records of older root keys.
                 report.is_some_and(|report| report.clean_epoch == epoch)
                     || inferred.is_some_and(|progress| progress.oldest_epoch == epoch)
             }
@@ -155,6 +164,7 @@ fn oldest_epoch(state: &State) -> Option<Epoch> {
 /// Returns whether the versions and removed keys of `name` are known not to have changed after
 /// `revision`.
 fn is_unchanged_since(changes: &VersionChanges, revision: u64, name: &str) -> bool {
+    // The history rejects a revision after its last change, although nothing has changed since.
     changes
         .keys_changed_since(revision.min(changes.revision()))
         .is_some_and(|names| !names.contains(name))

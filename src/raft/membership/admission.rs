@@ -35,6 +35,8 @@ impl Membership {
         as_voter: bool,
     ) -> Result<LogId, MembershipError> {
         let description = self.describe_joining_node(name, address).await?;
+        // A node can join if its data directory is empty, or has only the remains of an earlier
+        // attempt to join this cluster.
         let can_join = description.can_join(self.local.with_state(|state| state.cluster_id()));
         let member = Member {
             cluster_address: address.to_owned(),
@@ -77,16 +79,20 @@ impl Membership {
                      data directory can join"
                 )));
             }
+            // Check the root keys now, so that an unsuitable voter isn't left behind as a learner.
             None if as_voter => self.check_root_keys(name, &description.root_keys)?,
             None => {}
         }
 
+        // `as_write` records the step as a write of the current request, so that the request counts
+        // as partly done if the promotion is refused.
         let mut log_id = as_write(self.add_learner(id, member.clone())).await?;
         self.records
             .record_new_member(id, &member, description.settings, &description.site)
             .await;
         if as_voter {
-            log_id = self.make_voter(id, false).await.map_err(after_joining)?;
+            let force = false;
+            log_id = self.make_voter(id, force).await.map_err(after_joining)?;
         }
 
         Ok(log_id)
@@ -150,7 +156,7 @@ impl Membership {
 
     /// Checks that a node has all of the cluster's root keys. A voter that lacks one would count
     /// towards the majority, but couldn't decrypt records. An empty `node_keys` list is accepted,
-    /// because older releases don't report their keys.
+    /// because older releases don't report their keys. The error names the newest missing key.
     pub(super) fn check_root_keys(
         &self,
         name: &str,
@@ -210,6 +216,8 @@ impl Membership {
             .await
     }
 
+    /// Adds the node `id` as a learner, and waits until it has caught up. Returns the ID of the log
+    /// entry that has added it.
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
         self.check_own_membership()?;
 

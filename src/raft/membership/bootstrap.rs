@@ -39,7 +39,7 @@ use crate::requests::retry::until_view_changes;
 use crate::settings::Settings;
 use crate::view::OtherCopies;
 
-/// Pause between two attempts to query the initial members.
+/// Pause between two *rounds*. In each round, a node without data queries all initial members.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(500);
 
 /// Number of consecutive query rounds that must be blocked for the same reason before that reason
@@ -50,8 +50,8 @@ const ROUNDS_UNTIL_REPORT: u32 = 4;
 /// is generous, because the bootstrapping node learns of a new cluster before the other nodes do.
 const ROUNDS_UNTIL_NOT_MEMBER_REPORT: u32 = 20;
 
-/// How long all members of an existing cluster must be unreachable before that becomes the reason
-/// to wait.
+/// How long all members of an existing cluster must be unreachable before their silence replaces
+/// `ClusterExists` as the reason to wait.
 const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Reason why a node without data is not a member yet. The messages tell the operator what to do.
@@ -186,7 +186,9 @@ impl BootstrapWaitReason {
 struct WaitRounds {
     /// The current reason to wait, and when its last round was counted.
     last: Option<(BootstrapWaitReason, Instant)>,
+    /// Number of consecutive rounds with the current reason.
     for_this_reason: u32,
+    /// Number of rounds since the start, with any reason.
     total: u32,
 }
 
@@ -210,6 +212,7 @@ impl WaitRounds {
         self.last = Some((reason.clone(), now));
 
         let is_first_reason = self.for_this_reason == self.total;
+        // Compare for equality, so that a reason is reported once, not in every later round.
         self.for_this_reason == reason.rounds_until_report(is_first_reason)
     }
 
@@ -225,8 +228,9 @@ impl WaitRounds {
             (BootstrapWaitReason::ClusterExists { .. }, BootstrapWaitReason::ForFounders(_)) => {
                 elapsed < MEMBER_SILENCE_MAX
             }
-            // Messages of the bootstrapping node end the pause early, so several rounds can pass
-            // within milliseconds. Count only one of them.
+            // A message from the bootstrapping node changes the Raft state, which ends the pause
+            // between rounds early. Several rounds can then pass within milliseconds. Count only
+            // one of them.
             _ => reason.repeats(last) && elapsed < BOOTSTRAP_PAUSE,
         }
     }
@@ -287,7 +291,8 @@ enum BootstrapTrigger {
     /// The start of a node without data. Only the founder with the smallest name bootstraps the
     /// cluster.
     Start,
-    /// An operator's command to any founder. It overrides `cluster.id`.
+    /// An operator's command to any founder. It overrides the evidence of an earlier cluster:
+    /// `cluster.id`, or a former data directory.
     Command,
 }
 
@@ -320,6 +325,7 @@ impl Bootstrapper {
         };
 
         match self.local.raft.initialize(members).await {
+            // Note that the operator's request has taken effect, even if a later step fails.
             Ok(()) => record_write(),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 return Err(cluster_exists_error());
@@ -339,8 +345,8 @@ impl Bootstrapper {
             .await
             .map_err(|_| ClusterError::TimedOut)?;
 
-        // Raise the level now, because the snapshot file that the operator restores next may need
-        // it.
+        // Raise the cluster's feature level now, because the snapshot file that the operator
+        // restores next may need newer data formats.
         self.levels.tracker.record_bootstrap();
         self.levels.raise_level_if_due().await;
         Ok(())
@@ -366,6 +372,7 @@ pub(crate) async fn until_member(
         let responses = query_founders(settings, own, root_keys, peers).await;
         match next_step(settings, own.id, &responses, BootstrapTrigger::Start) {
             Step::Bootstrap(members) => match raft.initialize(members).await {
+                // `NotAllowed` means that another node has initialized this one in the meantime.
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Ok(()),
                 Err(RaftError::APIError(error)) => {
                     return Err(ClusterError::proposal_failed(error));
@@ -411,6 +418,8 @@ async fn query_founders(
 ) -> Vec<FounderResponse> {
     let queries = settings.founders.iter().map(|(name, address)| async move {
         if *name == settings.name {
+            // This node is fresh, because callers have checked that Raft is not initialized.
+            // The fields that `next_step` doesn't read have placeholder values.
             let own = NodeDescription {
                 id: own_id,
                 member: own.clone(),
@@ -452,7 +461,8 @@ async fn query_founders(
             .describe(address, DESCRIBE_TIMEOUT)
             .await
             .map_err(|error| match error {
-                // Omit "the leader cannot be reached", because there is no leader yet.
+                // Calls use this error for any unreachable node. Omit its text "the leader cannot
+                // be reached", because there is no leader yet.
                 ClusterError::LeaderUnreachable(reason) => reason,
                 error => error.to_string().into(),
             });
@@ -493,6 +503,7 @@ fn next_step(
         return Step::Wait(BootstrapWaitReason::NotAFounder { name, address });
     }
 
+    // If `cluster.id` is set too, the next check reports that instead.
     if trigger == BootstrapTrigger::Start
         && settings.cluster_id.is_none()
         && let Some(directory) = &settings.former_directory
@@ -535,6 +546,7 @@ fn next_step(
 
     let mut members = BTreeMap::new();
     for founder in responses {
+        // All founders have responded by now, so none is skipped.
         let Ok(status) = &founder.status else {
             continue;
         };
@@ -554,7 +566,8 @@ fn next_step(
         members.insert(status.id, status.member.clone());
     }
 
-    // Two names for the same node would make the cluster smaller than configured.
+    // Two names for the same node would make the cluster smaller than configured, and this node
+    // must be among the members. It is unclear which founder is at fault, so wait for all of them.
     if members.len() != responses.len() || !members.contains_key(&own_id) {
         let founders = responses.iter().map(|founder| UnreachableFounder {
             name: founder.name.clone(),
@@ -573,6 +586,7 @@ fn next_step(
             Step::Bootstrap(members)
         }
         Some(first) => Step::Wait(BootstrapWaitReason::ForFounder(first.clone())),
+        // This can't happen, because `responses` includes this node.
         None => Step::Wait(BootstrapWaitReason::NotAFounder { name, address }),
     }
 }

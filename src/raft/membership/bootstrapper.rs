@@ -1,4 +1,8 @@
 //! Takes a node from an empty data directory to a member of a cluster that has an ID.
+//!
+//! That takes two steps. First the node becomes a Raft member, either as one of the initial members
+//! or by being added (`super::bootstrap`). In a new cluster, the first leader then commits the
+//! operation that gives the cluster its ID.
 
 use std::sync::Arc;
 
@@ -55,6 +59,8 @@ pub(crate) async fn join_or_bootstrap_cluster(
 
     loop {
         if let Some(id) = bootstrapper.local.with_state(|state| state.cluster_id()) {
+            // This process has founded the cluster, so the feature level can be raised without the
+            // delay that lets an operator roll back an upgrade.
             if was_empty && bootstrapper.local.storage.is_initial_member() {
                 bootstrapper.levels.tracker.record_bootstrap();
                 tracing::info!(
@@ -85,6 +91,8 @@ pub(crate) async fn join_or_bootstrap_cluster(
     }
 }
 
+/// Proposes the operation that gives the cluster its ID. Only logs a failure, because the caller
+/// retries.
 async fn propose_bootstrap(bootstrapper: &Bootstrapper, bootstrap_op: &BootstrapOpFn) {
     let op = match bootstrap_op() {
         Ok(op) => op,
@@ -114,7 +122,7 @@ pub struct Bootstrapper {
     pub(super) levels: Arc<FeatureLevels>,
     pub(super) root_keys: Arc<RootKeys>,
     pub(super) peers: Arc<dyn PeerClient>,
-    /// Why this node is not a member yet, or `None` if it is one.
+    /// Why this node is not a member yet. `None` if it is one, or has only just started to wait.
     bootstrap_wait: Published<Option<String>>,
 }
 

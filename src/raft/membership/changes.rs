@@ -1,9 +1,10 @@
 //! Writes membership changes to the log, one at a time. The leader makes all of these changes:
 //! `super::admission`, `super::removal` and `super::roles` decide on them.
 //!
-//! A change also needs a majority of the new voters. Without one, it can be neither completed nor
-//! undone. The leader therefore queries the new voters before it writes anything
-//! (`super::majority`).
+//! Raft changes the voters in two steps: first to a joint configuration, which needs majorities of
+//! both the old and the new voters, and then to the new voters alone. Without a majority of the new
+//! voters, a change can be neither completed nor undone. The leader therefore queries the new
+//! voters before it writes anything (`super::majority`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -149,6 +150,7 @@ impl Membership {
             }
         });
 
+        // `as_write` records the change as a write of the current request, unless it is refused.
         as_write(async {
             match tokio::time::timeout(MEMBERSHIP_TIMEOUT, change_task).await {
                 Ok(Ok(result)) => result.map(|response| response.log_id),

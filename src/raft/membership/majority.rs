@@ -67,7 +67,8 @@ impl Membership {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         // A leader without a majority couldn't complete a change, so it must not start one.
         while let Err(error) = self.reads.read_index_as_leader().await {
-            // Retry while the quorum is in doubt, or an election is in progress.
+            // Retry while the quorum is in doubt, or no leader is known because an election is in
+            // progress. Return any other error.
             let is_transient = matches!(error, ClusterError::NoQuorum | ClusterError::TimedOut);
             if !is_transient && self.local.view().leader.is_some() {
                 return Err(error.into());
@@ -92,6 +93,8 @@ impl Membership {
             };
             let members: Vec<Voter> = others.chain([own]).collect();
 
+            // Repeat a failed check until the deadline, because a voter may be starting or catching
+            // up.
             match check_availability(&members, voters, change) {
                 Err(_) if Instant::now() < deadline => {
                     retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await;
@@ -147,6 +150,9 @@ impl Membership {
     }
 }
 
+/// Returns why a voter with `status` is unavailable, or `None` if it is available. `status` is
+/// `None` if the voter doesn't respond. `applied_index` is the log index that it must have applied.
+/// A voter that doesn't report its index counts as caught up.
 fn unavailable_reason(
     status: Option<&NodeDescription>,
     applied_index: u64,
@@ -213,6 +219,7 @@ fn check_availability(
     let situation = match change {
         VoterChange::Without(name) => format!("without {name}"),
         VoterChange::Voter(_) => "after this change".to_owned(),
+        // A demotion has its own message, which doesn't suggest '--force'.
         VoterChange::Learner(name) => {
             return Err(format!(
                 "without the vote of {name}, {needed} of the {} voters must be available to change \

@@ -1,10 +1,11 @@
 //! Replaces a leader whose process has exited, without waiting for the end of its lease.
 //!
+//! The *lease* is the time after a leader's last message in which a node votes for no other node.
+//! It only prevents needless elections: no read depends on it, so it is safe to end it early.
+//!
 //! Each voter keeps a connection to the leader. If that closes and the leader's machine refuses a
-//! new one, the voter treats the lease as expired until it hears from a leader again. The pre-vote
-//! ensures that a majority has seen the same. The lease is the time after a leader's last message
-//! in which a node votes for no other node. It only prevents needless elections: no read depends on
-//! it.
+//! new one, the voter treats the lease as expired until it hears from a leader again. A *pre-vote*,
+//! the trial election before each campaign, ensures that a majority has seen the same.
 
 use std::convert::Infallible;
 use std::sync::{MutexGuard, PoisonError};
@@ -74,7 +75,8 @@ impl CampaignController {
         }
     }
 
-    /// Returns the exit that this node has observed since it last heard from a leader.
+    /// Locks the exit that this node has observed since it last heard from a leader. The value is
+    /// `None` if there was no exit.
     pub(super) fn leader_exit(&self) -> MutexGuard<'_, Option<LeaderExit>> {
         // Ignore poisoning: the value is always replaced as a whole.
         self.0
@@ -107,13 +109,15 @@ impl CampaignController {
             return ElectionStep::Wait(campaign_at - Instant::now());
         }
 
+        // Failed pre-votes are not counted on this path, see below.
         let refusals = 0;
         match self
             .campaign_after_pre_vote(electorate, vote, refusals)
             .await
         {
             // Don't count the refusal: the voters may not have noticed the exit yet, or may run an
-            // older release. Waiting as long as has passed since the exit doubles each pause.
+            // older release. Wait as long as has passed since the exit, which doubles the pause
+            // with each attempt.
             ElectionStep::Refused => {
                 let pause = exit.noticed_at.elapsed().min(self.0.timing.lease / 4);
                 ElectionStep::Wait(pause)
@@ -122,8 +126,8 @@ impl CampaignController {
         }
     }
 
-    /// Makes Raft forget a leader that has exited, because openraft grants no vote during the
-    /// lease.
+    /// Makes Raft forget a leader that has exited, by moving it to the next term, because openraft
+    /// grants no vote during the lease. Does nothing if no exit was observed or the lease is over.
     pub(super) async fn forget_exited_leader(&self) -> Result<(), ClusterError> {
         let vote = self.0.raft.metrics().borrow().vote;
         let has_lease = self.time_since_leader_contact() < self.0.timing.lease;

@@ -87,21 +87,26 @@ struct Inner {
     leader_exit: Mutex<Option<leader_exit::LeaderExit>>,
     /// Wakes the election loop after `leader_exit` was set.
     exit_noticed: Notify,
+    /// Time before which this node doesn't campaign, or `None` if it has never paused.
     paused_until: Mutex<Option<Instant>>,
     /// The vote that this node had when it last delayed its campaign for another candidate.
     gave_way_at: Mutex<Option<Vote>>,
-    /// Locked while a candidate is checked for being a copy.
+    /// Locked while this node checks whether a candidate is one of the `copies`.
     copy_check: Arc<tokio::sync::Mutex<()>>,
     /// Set while fewer than a majority of the voters respond to this node.
     failed_pre_votes: Mutex<Option<FailedPreVoteStreak>>,
-    /// Whether this node rejects the current leader and must not campaign against it.
+    /// Whether this node must not campaign, because it rejects the current leader. A node rejects a
+    /// leader that lacks log entries which the node has committed.
     is_campaign_banned: AtomicBool,
-    /// Whether this node must never campaign again.
+    /// Whether this node must never campaign again, because it was excluded from the cluster or its
+    /// release can't apply a committed entry.
     is_retired: AtomicBool,
     /// Whether this node has campaigned since it started.
     has_campaigned: AtomicBool,
     /// When this process resumed after it had not run for a while.
     resumptions: RecentEvents,
+    /// Processes that run on a copy of a member's data directory, such as a cloned virtual machine.
+    /// They get no votes.
     copies: copies::MemberCopies,
 }
 
@@ -225,8 +230,8 @@ impl CampaignController {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forbids or allows campaigning against a leader that this node rejects. The ban is lifted if
-    /// that leader goes silent, because it then has no followers.
+    /// Forbids or allows campaigning against a leader that this node rejects. The ban no longer
+    /// applies once that leader has been silent for the election timeout.
     pub(crate) fn set_campaign_ban(&self, is_banned: bool) {
         self.0.is_campaign_banned.store(is_banned, Ordering::SeqCst);
     }
@@ -245,7 +250,7 @@ impl CampaignController {
     }
 
     /// Waits until Raft has finished its current disk writes, and returns this node's vote, or
-    /// `None` if Raft has ended. The metrics show an older vote until then.
+    /// `None` if Raft has ended. The vote in Raft's metrics is older while a write is in progress.
     async fn stored_vote(&self) -> Option<Vote> {
         self.0
             .raft
@@ -337,6 +342,7 @@ impl CampaignController {
         if self.is_retired() {
             return ElectionStep::Wait(lease);
         }
+        // Only a voter can campaign.
         let Some(electorate) = Electorate::new(metrics) else {
             return ElectionStep::Wait(lease);
         };
@@ -354,6 +360,7 @@ impl CampaignController {
             return ElectionStep::Wait(lease);
         }
 
+        // During the lease, campaign only if the leader's process is known to have exited.
         if silence < lease {
             let exit = *self.leader_exit();
             if let Some(exit) = exit {
@@ -411,6 +418,8 @@ impl CampaignController {
             return ElectionStep::Wait(lease / 4);
         }
 
+        // Log why the election starts. A committed vote means that this node has followed an
+        // elected leader, so that the silence is worth reporting.
         match self.0.leader_contact.age() {
             _ if self.has_leader_exited(vote) => {
                 tracing::info!("starting an election: the leader refuses connections");
@@ -451,9 +460,10 @@ impl CampaignController {
     /// Starts an election.
     ///
     /// If this node has not heard from a leader since startup, its first campaign uses the Unix
-    /// time as the term. The cluster has never used that term. This matters if a majority restarts
-    /// on older disks and has lost the latest terms: a node that remembers them would otherwise
-    /// force the new leaders to step down.
+    /// time as the term, which is higher than any term that the cluster has used. This matters if a
+    /// majority restarts on older disks and has lost the latest terms. It would otherwise elect
+    /// leaders with low terms, and a node that remembers a later term would force each of them to
+    /// step down.
     pub(crate) async fn campaign(&self) {
         if self.is_retired() {
             return;
@@ -474,9 +484,9 @@ impl CampaignController {
         self.0.raft.metrics().borrow().current_term
     }
 
-    /// Returns whether the leader is definitely down: contacting it fails without a timeout, or
-    /// another node responds at its address. A timeout is not enough, because the network or a busy
-    /// machine may cause it.
+    /// Returns whether the leader is definitely down: this node knows no other leader, contacting
+    /// the leader fails without a timeout, or another node responds at its address. A timeout is
+    /// not enough, because the network or a busy machine may cause it.
     async fn is_leader_down(&self, metrics: &RaftMetrics<NodeId, Member>) -> bool {
         let membership = metrics.membership_config.membership();
         let leader = metrics
@@ -500,8 +510,9 @@ impl CampaignController {
     /// an older release transfers leadership to it. `since` is when this node became the leader.
     async fn step_down_if_needed(&self, metrics: &RaftMetrics<NodeId, Member>, since: Instant) {
         let is_only_voter = metrics.membership_config.membership().voter_ids().count() == 1;
-        // openraft doesn't update this value while it waits for the disk, but it sends no
-        // heartbeats then either.
+        // The time since a majority last responded counts at most from this node's election.
+        // openraft doesn't update the value while it waits for the disk, but it sends no heartbeats
+        // then either.
         let quorum_silence = metrics
             .millis_since_quorum_ack
             .map(Duration::from_millis)
@@ -554,8 +565,9 @@ impl CampaignController {
             .map_err(ClusterError::raft_stopped)
     }
 
-    /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a
-    /// leader other than `leader`.
+    /// Calls [`Self::forget_leader`] so that this node can vote again. Fails with `NotLeader` if
+    /// this node follows a leader other than `leader`, because the request then comes from a former
+    /// leader.
     pub(crate) async fn forget_leader_if_current(
         &self,
         leader: NodeId,

@@ -1,4 +1,9 @@
 //! Responds to the pre-votes (trial elections) and vote requests of other nodes.
+//!
+//! A node votes only after the *lease*, a fixed time since the last message of a leader. A *copy*
+//! is a process that runs on a copy of a member's data directory, such as a cloned virtual machine.
+//! It has the member's node ID, but the other nodes can't reach it, so it must not be elected. A
+//! voter detects a copy by calling the member's address, where a process with another ID responds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,9 +22,9 @@ use crate::error::ClusterError;
 use crate::peers::ProcessId;
 
 impl CampaignController {
-    /// Marks a call of a leader or a candidate as in progress until the guard is dropped. The
-    /// caller sends nothing while it waits for this node's disk, so its silence is no reason for an
-    /// election.
+    /// Marks a call from a leader or a candidate as in progress until the guard is dropped. That
+    /// node sends nothing else while it waits for this node's disk, so its silence is no reason for
+    /// an election.
     pub(crate) async fn begin_call(&self) -> RwLockReadGuard<'_, ()> {
         self.0.calls.read().await
     }
@@ -60,8 +65,11 @@ impl CampaignController {
         !is_leader && !has_call_in_progress && self.is_lease_over()
     }
 
-    /// Answers a pre-vote (trial election). Reports whether this node can reach the candidate and
-    /// would vote for it, given the candidate's last log ID.
+    /// Responds to a pre-vote (trial election). Reports whether this node can reach the candidate
+    /// and would vote for it, given the candidate's last log ID. `process` is the ID of the
+    /// candidate's process, if its release reports one.
+    ///
+    /// May delay this node's own campaign, and records whether the candidate is a copy.
     pub(crate) async fn pre_vote(
         &self,
         candidate: NodeId,
@@ -71,8 +79,9 @@ impl CampaignController {
         let own_last_log_id = self.0.raft.data_metrics().borrow().last_log;
 
         if !self.may_vote() || last_log_id < own_last_log_id {
-            // Look for a copy now, because the original may not respond when the next election is
-            // due.
+            // Refuse without waiting for a call to the candidate, so `can_reach` is false. Still
+            // check in the background whether it is a copy. That check needs a response from the
+            // original member, which may be down when the next election is due.
             self.look_for_copy(candidate, process);
             return PreVoteReply {
                 is_granted: false,
@@ -81,6 +90,8 @@ impl CampaignController {
         }
 
         self.give_way_to_candidate();
+        // This call also updates `copies`. A copy that was recorded recently stays refused even if
+        // the original member doesn't respond now.
         let can_reach = self
             .call_back(candidate, process, REACH_CANDIDATE_TIMEOUT)
             .await
@@ -127,12 +138,16 @@ impl CampaignController {
         }
     }
 
-    /// Calls the member `node` at its address, and checks that the process `caller` responds there.
+    /// Calls the member `node` at its address, and checks that the process `caller`, which has
+    /// called this node under that member's ID, responds there. Records `caller` as a copy if
+    /// another process responds, and drops that record if `caller` itself does. The check passes if
+    /// either process ID is unknown.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::LeaderUnreachable`] if no connection can be opened, or another process
-    /// responds.
+    /// [`ClusterError::NotMember`] if `node` is unknown. [`ClusterError::LeaderUnreachable`] if no
+    /// connection can be opened, or another process responds. Despite its name, calls between nodes
+    /// use that error for any unreachable node.
     pub(crate) async fn call_back(
         &self,
         node: NodeId,
