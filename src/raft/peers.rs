@@ -1,5 +1,8 @@
 //! Trait for calling other nodes. The transport implements it over the network, and tests implement
 //! it with direct calls.
+//!
+//! A node of an older release doesn't report all fields of a [`NodeDescription`]. The comment on
+//! such a field says which value it has in that case.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -52,7 +55,7 @@ pub(crate) struct NodeDescription {
     /// Whether the node has no log entries. False if not reported.
     pub has_empty_log: bool,
     /// ID of the cluster whose log entries the node has applied, if those entries don't list the
-    /// node as a member.
+    /// node as a member. An attempt to join that was never committed leaves a node in this state.
     pub unlisted_cluster_id: Option<ClusterId>,
     /// Root keys that the node has loaded, in the order of its configuration.
     pub root_keys: Vec<RootKeyId>,
@@ -61,7 +64,8 @@ pub(crate) struct NodeDescription {
     pub used_root_keys: Vec<RootKeyId>,
     /// Whether the node's disk is too full to accept changes.
     pub is_disk_full: bool,
-    /// Whether the node has the space for a revocation. False if not reported.
+    /// Whether the node has the space for a revocation, which is a change that only takes access
+    /// away. A nearly full disk keeps a reserve for those. False if not reported.
     pub takes_revocations: bool,
     /// Whether the node can take part in a key migration.
     pub can_migrate: bool,
@@ -72,10 +76,12 @@ pub(crate) struct NodeDescription {
     /// Readiness of the node, as the name of a [`Phase`]. Empty if not reported. A newer release
     /// may report unknown names.
     pub phase: String,
-    /// Feature level that the node supports.
+    /// Highest feature level that the node supports. The feature level of a cluster decides which
+    /// operations may be written to its log.
     pub support: LevelSupport,
-    /// The current root key epoch if the node's disk is clean, 0 if it isn't, or `None` if not
-    /// reported. A clean disk holds no purged keys and nothing encrypted with an old root key.
+    /// The current root key epoch, which each rotation of the root key increases, if the node's
+    /// disk is clean. 0 if it isn't, or `None` if not reported. A clean disk holds no purged keys
+    /// and nothing encrypted with an old root key.
     pub clean_epoch: Option<Epoch>,
     /// Whether the node is rewriting its database to erase obsolete records, or is about to.
     pub renews_database: bool,
@@ -87,7 +93,8 @@ pub(crate) struct NodeDescription {
     /// Whether the node rejects the leader, because it has committed log entries that the leader
     /// lacks.
     pub rejects_leader: bool,
-    /// Paths at which the node has copies of keys that an erasure doesn't delete.
+    /// Paths at which the node has copies of keys outside its database, such as former data
+    /// directories. Purging a key doesn't delete these copies.
     pub other_copies: OtherCopies,
     /// Bytes of memory that the node may use, if reported.
     pub memory_limit: Option<u64>,
@@ -126,9 +133,13 @@ impl NodeDescription {
 }
 
 /// Calls to other nodes. Each call ends within its `timeout`.
+///
+/// If the called node can't be reached, the error is [`ClusterError::LeaderUnreachable`], even if
+/// that node is not the leader.
 pub(crate) trait PeerClient: Send + Sync + 'static {
-    /// Queries the status of whichever node listens at `address`. The `timeout` begins after this
-    /// process has first looked up the host.
+    /// Queries the status of whichever node listens at `address`. The `timeout` doesn't include
+    /// this process's first DNS lookup of the host, so that a slow lookup doesn't make a running
+    /// node seem stopped.
     fn describe<'a>(
         &'a self,
         address: &'a str,

@@ -1,4 +1,6 @@
-//! Handles the control calls that other nodes make to this node.
+//! Handles the control calls that other nodes make to this node. These are the calls besides Raft's
+//! own messages, such as status queries, forwarded proposals and membership changes. Each is passed
+//! to the component that is responsible for it. [`ControlRpc`] documents the calls.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -50,6 +52,8 @@ impl ControlRpc for RaftHandle {
                 support: self.levels().tracker.support(),
                 clean_epoch: Some(self.old_records().clean_epoch()),
                 renews_database: self.old_records().renews_database.load(Ordering::SeqCst),
+                // Report only what this node has seen itself. If members passed on each other's
+                // reports, those would never expire.
                 duplicates: self.recovery().duplicates.seen().into_iter().collect(),
                 expects_cluster: self.local().settings.expects_cluster(),
                 has_quorum: self

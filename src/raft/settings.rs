@@ -25,8 +25,8 @@ pub struct Settings {
     /// ID of the cluster that this node belongs to, if it is configured. No new cluster is then
     /// bootstrapped with this node.
     pub cluster_id: Option<ClusterId>,
-    /// A former data directory next to the current one. It prevents the founding of a new cluster,
-    /// like `cluster_id`.
+    /// A former data directory next to the current one. It shows that this node has been a member
+    /// before, and so prevents the bootstrap of a new cluster, like `cluster_id`.
     pub former_directory: Option<PathBuf>,
     /// Names and addresses of the cluster's initial members.
     pub founders: Vec<(String, String)>,
@@ -40,15 +40,18 @@ pub struct Settings {
     pub stale_reads_max: Duration,
     /// Whether the node still decrypts after `stale_reads_max`, and after a start without a quorum.
     pub decrypts_without_quorum: bool,
-    /// Whether the cluster stops growing at this node's memory limit.
+    /// Whether the cluster refuses to grow beyond this node's memory limit. Otherwise the node only
+    /// warns.
     pub enforces_memory_limit: bool,
-    /// Name of this node's site. Empty if it has none.
+    /// Name of this node's site, which is a group of members in one location. Empty if it has none.
     pub site: String,
     /// Value of `cluster.keep_deleted` in hours, which this node reports to the other members.
     pub keep_deleted_hours: u32,
-    /// Value of `cluster.rotate_keys` in hours, or 0, which this node reports to the other members.
+    /// Value of `cluster.rotate_keys` in hours, or 0 if it is not set. This node reports it to the
+    /// other members.
     pub rotate_every_hours: u32,
-    /// How long this node had already supported its feature level at startup.
+    /// How long this node had already supported its highest feature level at startup. The feature
+    /// level of a cluster decides which operations may be written to its log.
     pub level_age: Duration,
     /// How long all members must support a feature level before it is raised automatically. `None`
     /// disables automatic raising.
@@ -79,8 +82,8 @@ impl Settings {
         self.cluster_id.is_some() || self.former_directory.is_some()
     }
 
-    /// Returns the address of `member` in `cluster.members`, or `None` if it is not listed with
-    /// another address than its stored one.
+    /// Returns the address that `cluster.members` lists for `member`, if it differs from the stored
+    /// address. Returns `None` if they are equal, or the member is not listed.
     pub(crate) fn other_address_of(&self, member: &Member) -> Option<&String> {
         let (_, address) = self
             .founders
@@ -135,13 +138,16 @@ impl Settings {
         }
     }
 
-    /// Converts the settings for openraft, which uses `election_timeout_max` as the leader's lease.
-    /// `storage::raft_runtime` extends the timeouts that openraft derives from these settings.
+    /// Converts the settings for openraft. `storage::raft_runtime` extends the timeouts that
+    /// openraft derives from these settings.
     pub(crate) fn openraft_config(&self) -> Result<Arc<openraft::Config>, TimingError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: "kes".to_owned(),
             heartbeat_interval: millis(self.heartbeat),
+            // openraft's election timer is disabled, because this node decides itself when it
+            // campaigns. openraft still uses `election_timeout_max` as the leader lease, and
+            // requires it to be greater than the minimum.
             election_timeout_min: millis(self.leader_lease()),
             election_timeout_max: millis(self.leader_lease()) + 1,
             enable_elect: false,

@@ -1,5 +1,8 @@
 //! Lists and relays the scheduled snapshot files of all members, so that a backup job needs to
 //! reach only one node.
+//!
+//! These files are backups of the cluster's state, which members write on a schedule
+//! (`cluster.snapshots`). They are unrelated to Raft snapshots.
 
 use std::time::Duration;
 
@@ -14,10 +17,12 @@ use crate::handle::RaftHandle;
 use crate::members::snapshot_status::ConfirmedState;
 use crate::peers::NodeRef;
 
-/// Time that a member gets for its read barrier, and to compare its newest file.
+/// Time that a member gets to list its files. It first makes a read barrier, and then compares its
+/// newest file with the current state, to report whether the file is complete.
 const LIST_TIMEOUT: Duration = BARRIER_TIMEOUT.saturating_mul(2);
 
-/// Time that a member gets for one chunk. It may have to download a part of an object first.
+/// Time that a member gets to return one chunk of a file. If the file is in an object store, the
+/// member may have to download a part of it first.
 const READ_TIMEOUT: Duration = Duration::from_secs(45);
 
 impl RaftHandle {
@@ -27,6 +32,7 @@ impl RaftHandle {
     ///
     /// [`ClusterError`] if there is no quorum, or a restore is in progress.
     pub async fn state_with_quorum(&self) -> Result<ConfirmedState, ClusterError> {
+        // Take the time first: the barrier only covers changes that were acknowledged before it.
         let as_of = BootClock.elapsed();
         self.reads().read_barrier().await?;
 
@@ -41,8 +47,9 @@ impl RaftHandle {
         })
     }
 
-    /// Returns the files of each member, beginning with this node. `newer_than` requests a file
-    /// whose name has a later Unix time.
+    /// Returns the files of each member, beginning with this node. With `newer_than`, the members
+    /// are asked to provide a file whose name has a later Unix time. The entry of a member that
+    /// doesn't respond has an error instead of files.
     pub async fn list_snapshot_files(&self, newer_than: Option<i64>) -> Vec<MemberSnapshots> {
         let view = self.local().view();
         let others = view.other_members().map(|other| async move {
@@ -92,6 +99,7 @@ impl RaftHandle {
     pub(crate) async fn list_own_files(&self, newer_than: Option<i64>) -> MemberSnapshots {
         let listing = match self.members().snapshot_files.get() {
             Some(source) => {
+                // Ignore the error: the files are then listed without saying how complete they are.
                 let confirmed = self.state_with_quorum().await.ok();
                 source.list(confirmed, newer_than).await
             }
@@ -115,6 +123,7 @@ impl RaftHandle {
     }
 }
 
+/// Returns a listing that has only `error`. The caller fills in the member's name.
 fn unavailable(error: String) -> MemberSnapshots {
     MemberSnapshots {
         error,

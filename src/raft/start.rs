@@ -66,6 +66,7 @@ pub enum StartError {
 pub struct ClusterNode {
     handle: RaftHandle,
     tls: ClusterTls,
+    /// Dropping this sender stops the server on the cluster port.
     stop_serving: Option<oneshot::Sender<()>>,
     tasks: Vec<JoinHandle<()>>,
     /// Task that reports if Raft or the storage stops unexpectedly.
@@ -117,7 +118,8 @@ pub struct RaftNodeParts {
     /// The node's network and clock.
     pub environment: NodeEnvironment,
     /// Seeds from which the certificate authorities (CAs) for TLS between nodes are derived. The
-    /// preferred CA comes first. Each seed comes from a join secret or root key.
+    /// first CA issues this node's certificate, and all of them are trusted. Each seed comes from a
+    /// join secret or root key.
     pub authority_seeds: Vec<Key256>,
     /// Root keys that the node has loaded at the start.
     pub keyring: Arc<Keyring>,
@@ -165,6 +167,7 @@ impl ClusterNode {
         check_member(&handle, &settings)?;
 
         let tls = ClusterTls::new(handle.node_id(), authorities(&authority_seeds)?)?;
+        // Make this node's certificate prove to other nodes that it has these root keys.
         tls.prove_root_keys(&keyring)?;
 
         let dialer = create_dialer(&tls, &handle, &settings, runtime);
@@ -175,6 +178,8 @@ impl ClusterNode {
             log_loss: Arc::default(),
         };
 
+        // Check this before Raft starts to apply entries. It tells later whether the cluster was
+        // bootstrapped during this run of the node.
         let was_empty = handle.applied().load().last_applied.is_none();
         let raft = transport
             .start_raft(&handle, config, log, state, runtime)
@@ -209,8 +214,9 @@ impl ClusterNode {
         NodeAuthorities(self.tls.clone())
     }
 
-    /// Waits until the cluster has an ID and an up-to-date leader, for at most [`PROPOSE_TIMEOUT`].
-    /// A single-node cluster gets both immediately, and is thus ready when it starts serving.
+    /// Waits until the cluster has an ID and a leader, and this node has had contact with a quorum.
+    /// Gives up after [`PROPOSE_TIMEOUT`]. A single-node cluster gets there immediately, and is
+    /// thus ready when it starts serving.
     pub async fn until_bootstrapped(&self) {
         let bootstrapped = async {
             while self.handle.local().view().leader.is_none()
@@ -233,8 +239,9 @@ impl ClusterNode {
         &self.handle
     }
 
-    /// Stops the node: finishes the proposals in flight, stops Raft and closes the database. Each
-    /// step is limited to [`RAFT_STOP_TIMEOUT`].
+    /// Stops the node: finishes the proposals in flight, transfers leadership if it is the leader,
+    /// stops Raft and closes the database. The transfer has its own timeouts, and each other step
+    /// is limited to [`RAFT_STOP_TIMEOUT`].
     pub async fn stop(mut self) {
         let handle = &self.handle;
         if within_stop_timeout(handle.writes().proposer.stop())
@@ -300,7 +307,8 @@ fn check_member(storage: &StorageHandle, settings: &Settings) -> Result<(), Star
 }
 
 /// Returns the old and new address of each member whose configured address differs from the stored
-/// one. If all nodes have moved, only the configuration has the new addresses.
+/// one, and logs a warning for each. The dialer needs them because, if all nodes have moved, only
+/// the configuration has the new addresses.
 pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec<(String, String)> {
     let applied = storage.applied().load();
     let mut moved = Vec::new();

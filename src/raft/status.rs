@@ -13,7 +13,8 @@ use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope};
 
 use crate::handle::RaftHandle;
 
-/// Duration from which a single write is reported. Raft handles no message during a write.
+/// A disk write that has been in progress for this long is reported as slow. Raft handles no
+/// message during a write.
 const SLOW_WRITE: Duration = Duration::from_secs(2);
 
 /// Callback that returns this node's report, or `None` if the node is stopping.
@@ -75,6 +76,7 @@ impl RaftHandle {
             lags: stats.lags.into_iter().collect(),
             reads_left: stats.reads_left.map(|left| left.as_secs()),
             round_trips_ms: self.members().round_trips.load().shortest_ms(),
+            // A cluster has no feature level until it is bootstrapped, which gives it its ID.
             level: cluster_id.map(|_| self.local().with_state(State::level)),
             supported_level: supported(),
             required_release: MinimumRelease::of(self.local().with_state(State::level))
@@ -104,6 +106,8 @@ impl RaftHandle {
         let counters = &self.writes().stats;
         let voters = view.voters().count();
 
+        // Only the leader knows how far the other logs match its own, so a follower reports no
+        // lags.
         let lags = view
             .members
             .iter()

@@ -1,7 +1,12 @@
 //! Replaces a member that has lost its disk with the empty node at its address.
 //!
-//! The role of the new node is announced in the log before its predecessor is removed, so that a
-//! repeated command gives it the same role.
+//! The node ID is stored on the disk, so the new node has the member's name, but another ID. The
+//! former member, its *predecessor*, is removed, and the new node is admitted with the same role:
+//! voter or learner.
+//!
+//! The removal also erases the predecessor's role. The role is therefore first *announced*: it is
+//! written to the replicated state under the ID of the new node. If the replacement is interrupted,
+//! a repeated command finds the role there.
 
 use keswick_state_machine::{SiteChange, State};
 
@@ -19,6 +24,7 @@ impl Membership {
     /// [`MembershipError`] if no suitable empty node runs at the member's address, or if the
     /// removal or the admission fails.
     pub async fn replace(&self, name: &str) -> Result<(), MembershipError> {
+        // Wait for a leader and catch up with it, so that the steps below see the current members.
         self.leader_for_changes().await?;
         self.reads.read_barrier().await?;
 
@@ -32,11 +38,14 @@ impl Membership {
 
         let state = self.local.state();
         let is_announced_voter = |id| state.sites().future_voters.contains(&id);
+        // Take the role of the member, which may itself be a learner that awaits its promotion. If
+        // the member is already removed, take the role that was announced for the new node.
         let as_voter = match &member {
             Ok(existing) => existing.is_voter || is_announced_voter(existing.id),
             Err(_) => is_announced_voter(node.id) || self.votes_by_default(&node, &state),
         };
 
+        // A member with the ID of the running node has its data, and must not be removed.
         if let Some(predecessor) = member.ok().filter(|existing| existing.id != node.id) {
             self.check_successor(&predecessor, &node, &state)?;
 
@@ -61,7 +70,9 @@ impl Membership {
         self.admit(name, &address, as_voter).await
     }
 
-    /// Returns the last known address of `name`, which is not a member anymore.
+    /// Returns the last known address of `name`, which is not a member anymore. The replicated
+    /// record of a member outlasts its removal for a while. Without a record, the address comes
+    /// from the initial members in the configuration.
     fn former_address(&self, name: &str) -> Result<String, MembershipError> {
         let state = self.local.state();
         let recorded = state
@@ -83,7 +94,9 @@ impl Membership {
         }
     }
 
-    /// Returns whether `node` is neither announced as a learner, nor at a site without voters.
+    /// Returns whether `node` becomes a voter although no promotion was announced for it. It does
+    /// unless it was announced as a learner, or all voters are at other sites. A site is a group of
+    /// members in one location, and a voter without a site matches every site.
     fn votes_by_default(&self, node: &NodeDescription, state: &State) -> bool {
         let sites = state.sites();
         let is_at_same_site = |voter| {

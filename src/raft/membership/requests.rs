@@ -1,4 +1,7 @@
 //! Takes requests to admit, promote and remove members on any node, and passes them to the leader.
+//!
+//! A change that is passed to the leader runs inside `as_write`. That records whether the change
+//! may have taken effect, which the client must learn if its request fails.
 
 use keswick_base::limits::{FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT};
 use keswick_storage::{LogId, Member, NodeId};
@@ -107,6 +110,8 @@ impl Membership {
         .await
     }
 
+    /// Has the leader carry out `removal`. Then waits briefly until this node has applied it,
+    /// unless this node is the one that was removed.
     pub(super) async fn request_removal(
         &self,
         removal: &RemovalRequest,
@@ -134,7 +139,8 @@ impl Membership {
         let _ = until_applied(&self.local.storage, log_id.index, deadline).await;
     }
 
-    /// Returns the leader. Waits for an election in progress.
+    /// Returns the leader. Waits for an election in progress. Fails if this node's disk hangs, if
+    /// it is not a member, or if no leader is elected in time.
     pub(super) async fn leader_for_changes(&self) -> Result<Leader, MembershipError> {
         self.local.check_disk()?;
 

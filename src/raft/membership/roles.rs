@@ -1,9 +1,11 @@
-//! Changes the roles of members, so that the voters can move to another site: demotions, transfers
-//! of leadership, and the promotions after a takeover.
+//! Changes the roles of members, so that the voters can move to another site (a group of members in
+//! one location). This covers demotions, transfers of leadership, and the promotions after a
+//! *takeover*, in which the learners of one site continue the cluster without a lost site.
 //!
 //! A change of the voters takes two log entries, and the first one is the same for a demotion and
-//! for a removal. The leader therefore announces a demotion in the log beforehand. If the change is
-//! interrupted, the next leader knows from that whether the former voter stays as a learner.
+//! for a removal. The leader therefore *announces* a demotion beforehand, by writing it to the
+//! replicated state. If the change is interrupted, the announcement tells the next leader that the
+//! former voter stays as a learner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,6 +37,7 @@ impl Membership {
         let log_id = match self.leader_for_changes().await? {
             Leader::ThisNode => self.demote_as_leader(name).await?,
             Leader::Other(id, member) => {
+                // Below this level, the leader may run a release that doesn't know the call.
                 self.check_sites_level().await?;
                 let leader = NodeRef::new(id, &member);
                 as_write(self.dialer.demote(leader, name, MEMBERSHIP_TIMEOUT)).await?
@@ -55,6 +58,7 @@ impl Membership {
         match self.leader_for_changes().await? {
             Leader::ThisNode => self.transfer_as_leader(name).await,
             Leader::Other(id, member) => {
+                // Only the call to another node needs this level: an older leader doesn't know it.
                 self.check_sites_level().await?;
                 let leader = NodeRef::new(id, &member);
                 as_write(
@@ -79,7 +83,8 @@ impl Membership {
         }
 
         let mut voters = self.voters();
-        if voters.remove(&member.id) {
+        let was_voter = voters.remove(&member.id);
+        if was_voter {
             self.check_majority(&voters, VoterChange::Learner(name))
                 .await?;
         }
@@ -97,6 +102,7 @@ impl Membership {
     /// Makes the voter `name` the leader. This node must be the leader.
     pub(crate) async fn transfer_as_leader(&self, name: &str) -> Result<(), MembershipError> {
         let _guard = self.lock_membership().await?;
+        // Confirm with a quorum that this node is still the leader. The index is not needed.
         self.reads.read_index_as_leader().await?;
 
         let member = self.member(name)?;
@@ -109,6 +115,7 @@ impl Membership {
                 "'{name}' is a learner; first run 'kes cluster promote {name}'"
             )));
         }
+        // With a single candidate, this checks that the member responds and is able to lead.
         if choose_transferee(&self.elections, [&member].into_iter())
             .await
             .is_none()
@@ -118,6 +125,7 @@ impl Membership {
             )));
         }
 
+        // Even a failed transfer may change the leader, so the request counts as having an effect.
         record_write();
         match self
             .transfer_to_one_of(&BTreeSet::from([member.id]))
@@ -133,18 +141,20 @@ impl Membership {
     /// Returns whether the unfinished membership change takes the vote only from members whose
     /// demotion was announced.
     pub(super) fn is_demoting(&self) -> bool {
-        let voters = self.voters();
+        // During a change, `self.voters()` has only the new voters. The view also has the old ones.
+        let new_voters = self.voters();
         let view = self.local.view();
         let leaving_voters = view
             .voters()
             .map(|voter| voter.id)
-            .filter(|id| !voters.contains(id))
+            .filter(|id| !new_voters.contains(id))
             .collect::<BTreeSet<_>>();
         let is_announced = |state: &State| leaving_voters.is_subset(&state.sites().demoted);
         !leaving_voters.is_empty() && self.local.with_state(is_announced)
     }
 
-    /// Cancels an earlier announcement that `node` stays a member, before it is removed.
+    /// Prepares the removal of `node` by cancelling its announced demotion or promotion, if it has
+    /// one. Otherwise the next leader would keep `node` as a learner after an interrupted removal.
     ///
     /// # Errors
     ///
@@ -187,6 +197,7 @@ impl Membership {
             .map(|status| status.id)
             .collect::<BTreeSet<_>>();
 
+        // Don't wait for another membership change. A background task calls this function again.
         let Ok(guard) = Arc::clone(&self.change_lock).try_lock_owned() else {
             return;
         };
@@ -196,6 +207,7 @@ impl Membership {
             .intersection(&ready_members)
             .copied()
             .collect::<BTreeSet<_>>();
+        // A leader that is about to lose its vote must not start another membership change.
         if new_voters.is_empty() || !self.voters().contains(&self.local.storage.node_id()) {
             return;
         }
@@ -233,6 +245,7 @@ impl Membership {
             .collect()
     }
 
+    /// Writes `change` to the replicated state, and waits until this node has applied it.
     async fn announce(&self, change: SiteChange) -> Result<(), MembershipError> {
         match self.records.change_sites(change).await {
             Ok(()) => Ok(()),
@@ -243,6 +256,7 @@ impl Membership {
 
     /// Checks that the feature level supports demotions and requests to transfer leadership.
     async fn check_sites_level(&self) -> Result<(), MembershipError> {
+        // The level may just have been raised, so catch up with the leader before refusing.
         if self.local.with_state(State::level) < SITES_LEVEL {
             self.reads.read_barrier().await?;
         }

@@ -3,6 +3,10 @@
 //!
 //! The leader notifies a removed node once. That call can be lost, so a node without contact to a
 //! quorum also polls the members.
+//!
+//! A node is *removed* by an ordinary membership change, and *excluded* by a disaster recovery that
+//! continues the cluster without it. It *rejects* a leader whose log contradicts the entries that
+//! it has committed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,7 +45,8 @@ impl Recovery {
     }
 
     /// Makes `member`, which this node has just removed as the leader, stop serving clients.
-    /// Returns whether another node has received the notification.
+    /// Returns whether another node has received the notification, and therefore `false` if
+    /// `member` is this node.
     pub(crate) async fn notify_of_removal(&self, member: &MemberView) -> bool {
         if member.id == self.local.view().node_id {
             self.record_removal("it has committed its own removal");
@@ -81,6 +86,7 @@ impl Recovery {
         // node knows.
         let view = self.local.view();
         let is_listed = view.members.iter().any(|member| member.id == view.node_id);
+        // A node that has not joined yet is unknown to the members too, but was not removed.
         if !is_listed {
             return;
         }
@@ -157,6 +163,9 @@ impl Recovery {
     }
 
     /// Returns whether a majority of the other voters responds that this node is not a member.
+    ///
+    /// The request for a read index only serves as a probe: every member, leader or not, refuses it
+    /// with `NotMember` if it doesn't list the caller.
     async fn query_removal(&self) -> bool {
         let view = self.local.view();
         let mut responses: FuturesUnordered<_> = view
@@ -190,6 +199,8 @@ pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
         while !recovery.is_removed() {
             let notification =
                 tokio::time::timeout(REMOVAL_CHECK_INTERVAL, recovery.removal_found.notified());
+            // The wait normally times out, and so is the pause between two checks. A notification
+            // ends it early, because the removal is already recorded.
             if notification.await.is_err() && !has_contact_within(silence_max) {
                 recovery.detect_removal().await;
             }
@@ -197,7 +208,7 @@ pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
 
         recovery.store_departure(Departure::Removed, true).await;
 
-        // Ignore the leader's last messages, which may still be in flight.
+        // Let the leader's last messages arrive, so that they don't count as new contact below.
         tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
 
         // Wait for contact with a quorum that is newer than the removal.
@@ -228,6 +239,7 @@ pub(crate) async fn watch_exclusion(recovery: Arc<Recovery>) {
 pub(crate) async fn watch_leader_rejection(recovery: Arc<Recovery>) {
     let has_contact_within = |time| recovery.local.contact_age().is_some_and(|age| age < time);
     loop {
+        // The flag is already set if the rejection was stored before a restart.
         if !recovery.has_rejected_leader() {
             recovery.leader_rejection.rejection_began.notified().await;
             recovery.has_rejected_leader.store(true, Ordering::Relaxed);
@@ -236,6 +248,8 @@ pub(crate) async fn watch_leader_rejection(recovery: Arc<Recovery>) {
                 .await;
         }
 
+        // Wait until this node accepts a leader, and has contact with a quorum that is newer than
+        // the rejection.
         let rejected_at = Instant::now();
         while recovery.refuses_leader() || !has_contact_within(rejected_at.elapsed()) {
             tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;

@@ -1,13 +1,17 @@
 //! Detects a second cluster with the same ID, which exists if two former members were each
 //! recovered alone.
 //!
-//! `kes cluster recover --alone` excludes all other members from the cluster. If it runs on two
-//! members that can't reach each other, each excludes the other and both clusters create keys. One
-//! name can then refer to two different keys. A recovered cluster therefore looks for the nodes
-//! that it has excluded. If one of them has excluded this node in turn, neither cluster creates
-//! keys until one of them is stopped. If that node has instead removed this cluster's members, and
-//! so keeps a quorum of its own, only this cluster stops creating keys. The probe must not stop the
-//! other cluster, because any former member could then stop a cluster.
+//! `kes cluster recover --alone` makes one member the only voter, and excludes all other members
+//! for good. If it runs on two members that can't reach each other, each excludes the other and
+//! both clusters create keys. One name can then refer to two different keys.
+//!
+//! A recovered cluster therefore probes the nodes that it has excluded, and finds two cases:
+//!
+//! - The node has excluded this node in turn. Neither cluster then creates keys until one of them
+//!   is stopped.
+//! - The node has removed this cluster's members in the ordinary way, and has a quorum of its own.
+//!   Only this cluster then stops creating keys. The other cluster ignores the probe, because any
+//!   former member could otherwise stop a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,7 +45,7 @@ pub(crate) struct DuplicateClusters {
 }
 
 impl DuplicateClusters {
-    /// Records that the node `name` and this node have excluded each other.
+    /// Records that the node `name` belongs to a second cluster.
     pub(crate) fn record(&self, name: &str) {
         insert(&self.seen, name);
     }
@@ -59,6 +63,8 @@ impl DuplicateClusters {
     }
 }
 
+/// Records that `name` was seen just now. Ignores a new name if the map is full, because other
+/// nodes supply the names.
 fn insert(names: &Mutex<BTreeMap<String, Instant>>, name: &str) {
     let mut names = lock(names);
     if names.len() < CLUSTER_NODES_MAX || names.contains_key(name) {
@@ -66,6 +72,7 @@ fn insert(names: &Mutex<BTreeMap<String, Instant>>, name: &str) {
     }
 }
 
+/// Drops the names that were last seen more than [`DUPLICATE_EXPIRY`] ago, and returns the rest.
 fn recent(names: &Mutex<BTreeMap<String, Instant>>) -> BTreeSet<String> {
     let mut names = lock(names);
     names.retain(|_, seen_at| seen_at.elapsed() < DUPLICATE_EXPIRY);
@@ -135,6 +142,8 @@ impl Recovery {
             .collect::<BTreeSet<_>>();
         others.extend(founders.map(|(name, address)| (name, address)));
 
+        // `is_duplicate` only reports a node that this cluster has excluded, so it is harmless to
+        // probe an initial member that is still a member.
         let probes = others.into_iter().map(|(name, address)| async move {
             let excludes = |node| self.local.with_state(|state| state.excludes(node));
             let dialer = &self.dialer;

@@ -3,6 +3,10 @@
 //! Raft rules this out, unless this node or a majority runs on older copies of their data
 //! directories. This node accepts no entries from such a leader, because it may hold the last copy
 //! of the newest keys. It also serves no keys, because other nodes may hold different ones.
+//!
+//! A leader is identified by its [`Vote`], which consists of its term and its node ID. This module
+//! also tracks whether a disaster recovery has *excluded* this node, that is, has continued the
+//! cluster without it. An excluded node rejects every leader for good.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -33,9 +37,12 @@ pub(crate) struct LeaderRejectionTracker {
     pub(super) rejection_began: Notify,
 }
 
+/// The leader that this node currently rejects.
 struct RejectedLeader {
     vote: Vote,
+    /// Name of the leader.
     leader: String,
+    /// The entry in which the two logs differ.
     contradiction: Contradiction,
     logged_at: Instant,
 }
@@ -78,7 +85,8 @@ impl LeaderRejectionTracker {
         }
     }
 
-    /// Starts rejecting the leader identified by `vote`. `leader` is its name.
+    /// Starts rejecting the leader identified by `vote`, whose name is `leader`, and stops this
+    /// node from campaigning against it. Does nothing if that leader is already rejected.
     pub(crate) fn reject(&self, vote: Vote, leader: String, contradiction: Contradiction) {
         let mut rejected_leader = self.rejected_leader();
         if rejected_leader
@@ -148,7 +156,8 @@ impl LeaderRejectionTracker {
         );
     }
 
-    /// Checks that this node accepts the leader identified by `vote`.
+    /// Checks that this node accepts the leader identified by `vote`. While that leader is
+    /// rejected, also logs the rejection again every [`LOG_INTERVAL`].
     ///
     /// # Errors
     ///
@@ -169,6 +178,7 @@ impl LeaderRejectionTracker {
                 }
                 Err(rejected_leader.error())
             }
+            // Only the rejected leader is known to diverge. Another one may have the right log.
             _ => Ok(()),
         }
     }

@@ -1,4 +1,9 @@
 //! Disaster recovery, and the checks that stop a node which no longer belongs to its cluster.
+//!
+//! A node stops serving keys in three cases. It was *removed* by an ordinary membership change. It
+//! was *excluded*: a disaster recovery has continued the cluster without it, for good. Or it
+//! *rejects its leader*, whose log contradicts entries that this node has committed. Each case is a
+//! [`Departure`], which is stored in the data directory so that it outlasts a restart.
 
 pub(crate) mod departure;
 pub(crate) mod duplicate;
@@ -27,7 +32,7 @@ pub struct Recovery {
     members: Arc<Members>,
     dialer: Dialer,
     leader_rejection: Arc<LeaderRejectionTracker>,
-    /// Whether a majority of the other voters reports that this node is not a member.
+    /// Whether other members have reported that this node was removed.
     is_removed: AtomicBool,
     /// Notified when this node finds that it was removed.
     removal_found: Notify,
@@ -86,8 +91,10 @@ impl Recovery {
         self.leader_rejection.check()
     }
 
-    /// Asks every member whether it objects to a step that can't be undone. A member that doesn't
-    /// respond has no objection, because lost members must be removable.
+    /// Asks every member whether it objects to a step that can't be undone, such as a removal. A
+    /// member objects if it rejects the leader, has excluded this node, or has seen a second
+    /// cluster with the same ID. A member that doesn't respond has no objection, because lost
+    /// members must be removable.
     ///
     /// # Errors
     ///

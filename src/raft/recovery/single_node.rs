@@ -1,11 +1,11 @@
-//! Disaster recovery: makes one node the only voter after most of the cluster's disks, or its first
-//! site, were lost.
+//! Disaster recovery: makes one node the only voter after most of the cluster's disks were lost, or
+//! the site (location) that had the voters.
 //!
 //! No majority is left to change the membership, so the change is written directly into the stopped
-//! node's log. All entries in that log become committed, even unconfirmed ones, so nothing on this
-//! disk is lost. The other members are excluded permanently, because they may have acknowledged
-//! conflicting entries. In a takeover (`super::takeover`), the other members of the node's site
-//! stay as learners.
+//! node's log. All entries in that log become committed, even those that no majority had confirmed,
+//! so nothing on this disk is lost. The other members are excluded permanently, because they may
+//! have acknowledged conflicting entries. If the node's site takes over from a lost site
+//! (`super::takeover`), the other members of the node's site stay as learners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -167,6 +167,7 @@ impl StoredClusterInfo {
         let node = handle.node_id();
         let applied = handle.applied().load_full();
         let membership = applied.membership.membership().clone();
+        // Prefer the membership in the log, which may be newer than the applied one.
         let membership = last_membership(log).await?.unwrap_or(membership);
 
         let last = log
@@ -175,6 +176,8 @@ impl StoredClusterInfo {
             .last_log_id
             .ok_or(RecoveryError::NotMember)?;
 
+        // Keep the stored name and addresses if the configuration is that of another member, or has
+        // a wildcard address such as `0.0.0.0`, which other nodes can't dial.
         let member = match membership.get_node(&node) {
             Some(stored)
                 if stored.name != configured.name || is_wildcard(&configured.cluster_address) =>
@@ -216,19 +219,23 @@ impl StoredClusterInfo {
             return Ok(Some(RecoveryObjection::Member(objection)));
         }
 
-        let voters: BTreeSet<_> = survey
+        let responding_voters: BTreeSet<_> = survey
             .present()
             .filter(|(member, _)| member.is_voter)
             .map(|(voter, _)| voter.member.name.clone())
             .collect();
-        if 2 * voters.len() > self.voters {
-            return Ok(Some(RecoveryObjection::Majority(Vec::from_iter(voters))));
+        if 2 * responding_voters.len() > self.voters {
+            return Ok(Some(RecoveryObjection::Majority(Vec::from_iter(
+                responding_voters,
+            ))));
         }
 
         let newer = survey
             .present()
             .find(|(_, status)| status.applied.is_some_and(|index| index > self.last.index))
             .map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone()));
+        // Only one objection is reported. Newer data matters more than a member that can't be
+        // asked.
         Ok(newer.or(rejecting.pop().map(RecoveryObjection::Rejecting)))
     }
 
@@ -259,6 +266,8 @@ impl StoredClusterInfo {
         });
         let members = others.chain(moved).collect::<Vec<_>>();
 
+        // A member may run although its status can't be queried, for example because it rejects
+        // this node's certificate. A separate probe tells such a member from a stopped one.
         let probes = members.iter().map(|other| {
             dialer.is_running(other.id, &other.member.cluster_address, DESCRIBE_TIMEOUT)
         });
@@ -351,6 +360,7 @@ pub async fn recover_node(
         .await
         .map_err(recovery_error)?;
 
+    // An entry that needs a newer release is never applied, so stop waiting at such an entry.
     let work = lead_and_exclude_others(&raft, &handle, &stored, survivors, last_index);
     let result = tokio::select! {
         result = work => result,
@@ -401,6 +411,8 @@ async fn last_membership(
     Ok(found)
 }
 
+/// Returns the settings of the temporary Raft instance, which neither campaigns nor builds a
+/// snapshot by itself.
 fn config() -> openraft::Config {
     openraft::Config {
         enable_elect: false,
@@ -434,6 +446,8 @@ async fn lead_and_exclude_others(
             .await
             .map_err(recovery_error)?
             .map_err(recovery_error)?;
+        // The command has one proposal, and so one outcome. The state machine rejects the exclusion
+        // if its list of excluded nodes would grow too long.
         if response.data.0.pop() != Some(Outcome::Done) {
             return Err(recovery_error("too many nodes to exclude from the cluster"));
         }
@@ -485,9 +499,11 @@ fn exclusion_ops(stored: &StoredClusterInfo, survivors: &Survivors, state: &Stat
                 node,
                 name: member.name.clone(),
                 address: member.cluster_address.clone(),
+                // Keep the time for which the member may still serve keys without a quorum.
                 stale_reads: state
                     .member_record(node)
                     .and_then(|record| record.stale_reads),
+                // This setting is only read from the records of current members.
                 keep_deleted_hours: 0,
             };
             ops.push(Op::PutMember { record });

@@ -1,5 +1,9 @@
 //! Checks that a site may take over from a site that is lost.
 //!
+//! A site is a group of members in one location. Normally one site has the voters, and the members
+//! of the other site are learners. In a takeover, one of those learners becomes the only voter, and
+//! excludes the members of the lost site for good (`super::single_node`).
+//!
 //! A learner can't tell a lost site from a cut link, so only the operator starts a takeover. These
 //! checks catch the mistakes that the node can see. They run when the takeover is prepared, and
 //! again when the node starts, which may be days later.
@@ -86,9 +90,9 @@ impl TakeoverObjection {
 type IdentifiedObjection = (TakeoverObjection, ObjectionId);
 
 impl StoredClusterInfo {
-    /// Asks the other members whether the node may take over together with the members `site`.
-    /// Returns the prepared takeover, or the most important objection. `force` overrides all
-    /// objections.
+    /// Asks the other members whether the node may take over. `site` has the IDs of the other
+    /// members of its site. Returns the prepared takeover, or the most important objection. `force`
+    /// overrides all objections.
     ///
     /// # Errors
     ///
@@ -141,11 +145,14 @@ impl StoredClusterInfo {
             Some(other) => objections.push((Member(other), ObjectionId::Member)),
             None => {}
         }
+        // A member that runs but can't be asked gets the same identifier as a silent one, so that
+        // one override covers both cases.
         for member in rejecting {
             let identifier = ObjectionId::Silent(member.name.clone());
             objections.push((Rejecting(member), identifier));
         }
 
+        // If the other site has fewer than half of the voters, this site needs no takeover.
         let lost_voters = self
             .others
             .iter()
@@ -174,6 +181,8 @@ impl StoredClusterInfo {
             } else {
                 continue;
             };
+            // The term is part of the identifier, so that an override ends when the member follows
+            // a new leader.
             let identifier = ObjectionId::Responds {
                 name: name.clone(),
                 term,
@@ -220,6 +229,7 @@ impl StoredClusterInfo {
                 .into_iter()
                 .map(|(objection, _)| objection)
                 .find(|objection| has_timed_out || !objection.is_transient());
+            // Without a final objection, only transient ones are left, so check again.
             if final_objection.is_some() {
                 return Ok(final_objection);
             }
@@ -258,6 +268,7 @@ pub async fn confirm_takeover(
         return Ok(Some(Survivors::Site(prepared.site)));
     }
 
+    // Both cases that were logged above cancel the takeover.
     PreparedTakeover::remove(storage.handle.directory())
         .map_err(|error| RecoveryError::Failed(error.into()))?;
     Ok(None)

@@ -38,7 +38,8 @@ use crate::requests::messages::{CommittedBatch, Propose, Stop, are_revocations};
 use crate::stats::RaftStats;
 
 /// Maximum size of the stored key versions that the proposals in one entry move or delete. A single
-/// proposal may exceed it. Nodes store an entry that changes many megabytes by copying their state.
+/// proposal may exceed it. The limit exists because a node stores an entry that changes many
+/// megabytes by copying its whole state.
 const MOVED_BYTES_MAX: usize = 1 << 20;
 
 /// How long to wait for another proposal before sending a batch. This equals the timer resolution.
@@ -66,7 +67,8 @@ pub(crate) struct Proposer {
     log_write_lock: LogWriteLock,
 }
 
-/// Shared while this node writes an entry as the leader, and exclusive while those writes pause.
+/// Lock with which this node's writes as the leader can be paused. Each entry in flight holds it
+/// shared, and [`Proposer::pause`] takes it exclusively.
 type LogWriteLock = Arc<RwLock<()>>;
 
 impl Proposer {
@@ -119,7 +121,9 @@ struct BatchDelay {
     expected: usize,
     /// Number of queued proposals at the last check.
     seen: usize,
+    /// Time at which the delay ends even if proposals are still arriving.
     until: Instant,
+    /// Timer of the next check.
     timer: SpawnHandle,
 }
 
@@ -201,6 +205,7 @@ impl Queue {
                 break;
             }
 
+            // This takes the request `next`, so the queue can't be empty.
             let Some(waiter) = self.pop() else {
                 break;
             };
@@ -224,7 +229,8 @@ impl Queue {
         })
     }
 
-    /// Fails all requests for this leader, because another call would take just as long to fail.
+    /// Fails all queued requests for `leader` with `error`, with which a call to that leader has
+    /// just failed. Another call would take just as long to fail.
     fn fail_requests_for(&mut self, leader: NodeId, error: &ClusterError) {
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         let is_for_leader =
@@ -249,8 +255,10 @@ pub(crate) struct RaftStoreActor {
     revocations: Queue,
     /// Set while the next batch of `changes` is delayed to collect more proposals.
     batch_delay: Option<BatchDelay>,
+    /// Set once a stop was requested. The channel reports that all proposals have finished.
     stopping: Option<oneshot::Sender<()>>,
     stats: Arc<RaftStats>,
+    /// Stops the node if the actor ends without a request to stop.
     exit_guard: ActorExitGuard,
 }
 
@@ -294,6 +302,7 @@ impl RaftStoreActor {
     fn send_next_entries(&mut self, context: &mut Context<Self>) {
         self.send(QueueKind::Revocations, context);
 
+        // Hold back the changes during a delay, until the expected number of proposals is queued.
         if let Some(batch_delay) = &self.batch_delay {
             if self.changes.proposals < batch_delay.expected {
                 return;
@@ -391,6 +400,7 @@ impl RaftStoreActor {
                 Either::Left(forward(raft, id, call).instrument(span))
             }
             None => {
+                // Only the leader counts the batch, because a forwarded one is batched again there.
                 self.stats.batches.observe(count as u64);
                 let log_write_lock = Arc::clone(&self.log_write_lock);
                 Either::Right(async move {
@@ -430,6 +440,8 @@ async fn forward(
     }
 }
 
+/// Appends `command` to this node's log, and waits until it is committed and applied. Fails with
+/// `NotLeader` if this node is not the leader, or loses leadership first.
 async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterError> {
     let leadership_lost = until_leadership_lost(raft.metrics());
     let result = tokio::select! {

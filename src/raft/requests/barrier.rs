@@ -1,5 +1,10 @@
 //! Read barriers: the leader confirms that it is still the leader, and a node waits until it has
 //! applied everything that the leader has committed.
+//!
+//! A barrier has three steps. The node asks the leader for the *read index*, up to which entries
+//! may have been acknowledged. The leader confirms its leadership with a quorum, and responds. The
+//! node then waits until it has applied the log up to that index. Concurrent callers share one
+//! execution, which is called a *round*.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,7 +28,7 @@ use crate::requests::retry::LeaderRetryPolicy;
 use crate::view::{ClusterView, QuorumContactTracker};
 
 /// Starts the task that confirms that this node is still the leader. Each round sends one heartbeat
-/// to a quorum.
+/// to a quorum, and yields the read index.
 pub(crate) fn leadership_rounds(
     runtime: &Handle,
     raft: Raft,
@@ -67,7 +72,8 @@ pub(crate) struct CacheCatchUpTracker {
 
 impl CacheCatchUpTracker {
     /// Waits until the key cache has caught up to log entry `index` and the active policies to
-    /// `revision`. Returns false if either has stopped updating.
+    /// `revision`. Skips either one if it has not registered its channel. Returns false if either
+    /// has stopped updating.
     async fn until_caught_up(&self, index: u64, revision: u64) -> bool {
         for (progress, wanted) in [(&self.keys, index), (&self.policies, revision)] {
             let Some(mut progress) = progress.get().cloned() else {
@@ -110,6 +116,8 @@ impl BarrierParts {
     async fn run_barrier(&self) -> Result<(), ClusterError> {
         self.leader_rejection.check()?;
         let deadline = Instant::now() + BARRIER_TIMEOUT;
+        // Take the time and the applied index before the request. The leader's response covers at
+        // least what was committed at this moment.
         let began = self.contact.now();
         let applied = self.storage.applied().load().index();
 
@@ -137,6 +145,7 @@ impl BarrierParts {
     /// This is recorded only once the key cache and the policies have caught up. Otherwise the node
     /// would count as up to date while it still served a deleted key.
     fn confirm_contact(&self, began: Duration) {
+        // A node that has heard from a quorum recently already counts as up to date.
         if self.contact.is_continuous() {
             return;
         }
@@ -148,6 +157,7 @@ impl BarrierParts {
 
         let contact = Arc::clone(&self.contact);
         let caches = Arc::clone(&self.caches);
+        // Wait in a detached task, so that the callers of the barrier don't wait for the caches.
         drop(task::spawn(async move {
             if caches.until_caught_up(index, revision).await {
                 contact.record_confirmed(contact.now().saturating_sub(began));
@@ -169,6 +179,7 @@ impl BarrierParts {
         self.leader_rejection.check()
     }
 
+    /// Gets the read index from the current leader, which may be this node. Makes one attempt.
     async fn read_index(&self) -> Result<Option<LogId>, ClusterError> {
         let view = Arc::clone(&self.view.borrow());
         match &view.leader {

@@ -118,6 +118,8 @@ impl Writes {
         proposals: Vec<Proposal>,
     ) -> Result<Vec<Outcome>, ProposeError> {
         let started = Instant::now();
+        // A revocation only takes access away. It may use a reserve on a nearly full disk, and gets
+        // its own error below if even that reserve is used up.
         let is_revocation = are_revocations(&proposals);
         let result = self
             .propose_until_applied(proposals)
@@ -143,6 +145,7 @@ impl Writes {
         proposals: Vec<Proposal>,
     ) -> Result<Vec<Outcome>, ProposeError> {
         self.recovery.check_leader()?;
+        // After a start, `check_writable` must know whether a second cluster has the same ID.
         self.recovery.until_duplicates_are_known().await;
         // Check on followers too: with a full disk, a follower couldn't apply what the leader
         // commits.
@@ -173,8 +176,8 @@ impl Writes {
                     self.retry_policy.reset_failures();
                     let storage = &self.local.storage;
                     let index = committed.log_id.index;
-                    // Compare with the previous log entry. It is the last one that could have been
-                    // committed before this request.
+                    // What this node had applied before the request must precede the new entry.
+                    // Otherwise the leader runs on an older copy of its data directory.
                     check_leader_not_behind(applied, index.saturating_sub(1))?;
 
                     // All attempts have the same request IDs, and therefore the same outcomes.
@@ -191,8 +194,9 @@ impl Writes {
                 Err(other) => return Err(other),
             };
 
-            // After the deadline, `DiskFull` only guesses why the attempt has timed out. It doesn't
-            // prove that the change was refused.
+            // Settle the attempt as having no effect if the error proves that nothing was written.
+            // A lack of space proves that only before the deadline. Afterwards, `DiskFull` is just
+            // a guess at why the attempt has timed out.
             let lacks_space = Instant::now() < deadline
                 && matches!(
                     error,
@@ -257,7 +261,8 @@ impl Writes {
 
         let committed = self.write(proposals, None, timeout).await?;
         // The fsync of this entry may have been the first to notice that the data directory is
-        // gone. The result is unknown then, and the next attempt reports the reason.
+        // gone. The result is unknown then, so return `TimedOut`, which says that and is retried.
+        // The next attempt reports the reason.
         self.check_directory().map_err(|_| ClusterError::TimedOut)?;
         Ok(committed)
     }
@@ -307,6 +312,7 @@ pub fn new_proposals(ops: impl IntoIterator<Item = Op>) -> Result<Vec<Proposal>,
 pub fn request_id() -> Result<RequestId, ProposeError> {
     let bytes = random::array::<16>()
         .map_err(|error| ClusterError::Local(LocalFailure::RequestId(Arc::new(error))))?;
+    // `bytes` has exactly 16 bytes, so the fallback is never used.
     Ok(RequestId::from_be_bytes(
         *bytes.first_chunk().unwrap_or(&[0; 16]),
     ))

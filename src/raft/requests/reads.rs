@@ -1,5 +1,10 @@
 //! Decides whether this node may serve reads from its own state, and catches up with the leader on
 //! request.
+//!
+//! A node without contact to a quorum keeps serving for the time `cluster.stale_reads`. The leader
+//! writes each member's setting to the replicated state, in a *member record*, so that the others
+//! know when that member has certainly stopped serving. A node therefore never serves for longer
+//! than its record says, even if its setting has been raised since.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,8 +61,8 @@ impl Reads {
         self.recovery.refuses_leader() || self.has_lost_contact()
     }
 
-    /// Returns whether this node has not heard from a quorum for longer than `cluster.stale_reads`,
-    /// or knows that it was removed.
+    /// Returns whether this node has not heard from a quorum since its start or for longer than
+    /// `cluster.stale_reads`, or knows that it was removed.
     ///
     /// Hot path: two atomic loads and one clock read, while the node has a quorum.
     pub fn has_lost_contact(&self) -> bool {
@@ -77,10 +82,12 @@ impl Reads {
     /// is shorter.
     fn stale_reads_max(&self) -> Duration {
         let configured = self.local.settings.stale_reads_max;
+        // Below this feature level, the cluster keeps no member records.
         if self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL {
             return configured;
         }
 
+        // Without a record, only the time that is always allowed remains.
         let recorded = self
             .local
             .recorded_stale_reads(self.local.storage.node_id())
@@ -128,6 +135,7 @@ impl Reads {
         }
         self.local.check_disk()?;
 
+        // After a start, first wait until this node has looked for a second cluster with its ID.
         self.recovery.until_duplicates_are_known().await;
         match tokio::time::timeout(BARRIER_TIMEOUT, self.barriers.next()).await {
             Ok(result) => result,
@@ -159,7 +167,8 @@ impl Reads {
     }
 
     /// Waits until the key cache of this node reflects all entries that the node has applied.
-    /// Returns `false` if that takes longer than [`PROPAGATION_TIMEOUT`].
+    /// Returns `false` if that takes longer than [`PROPAGATION_TIMEOUT`], or the cache has stopped.
+    /// Returns `true` at once if no cache is registered.
     pub async fn until_key_cache_is_current(&self) -> bool {
         let index = self.local.applied_index();
         let Some(mut progress) = self.caches.keys.get().cloned() else {

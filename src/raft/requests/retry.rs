@@ -47,7 +47,8 @@ impl LeaderRetryPolicy {
         *self.failures() = LeaderOutageTracker::default();
     }
 
-    /// Waits until a request that failed with `error` is worth retrying.
+    /// Waits until a request that failed with `error` is worth retrying. Also records a failure to
+    /// reach the leader, so that requests fail immediately during a long outage.
     ///
     /// # Errors
     ///
@@ -69,11 +70,12 @@ impl LeaderRetryPolicy {
                 return Err(ClusterError::LostQuorum(turnout));
             }
 
-            // `NoQuorum` means that the leader was reached. It steps down by itself if the quorum
-            // doesn't return.
+            // `NoQuorum` means that the leader was reached, so it doesn't count as an outage. The
+            // leader steps down by itself if the quorum doesn't return.
             let is_reached = matches!(error, ClusterError::NoQuorum);
             let term = self.0.view.borrow().term;
             let silence = self.0.elections.time_since_leader_contact();
+            // `record` adds this failure to the current series, and returns whether that is long.
             let is_long_outage =
                 !is_reached && self.failures().record(term, silence, Instant::now());
             if is_long_outage {
@@ -121,6 +123,7 @@ impl LeaderOutageTracker {
             let since_last_failure = now.duration_since(streak.last);
             // The leader was silent at the last failure, but has been heard from since.
             let is_back = streak.silence > MEMBER_SILENCE_MAX && silence < since_last_failure;
+            // After a long time without requests, the leader may have been reachable in between.
             let is_recent = since_last_failure <= 2 * PROPOSE_TIMEOUT;
             streak.term == term && is_recent && !is_back
         };
@@ -147,6 +150,7 @@ pub(crate) async fn wait_if_retryable(
     error: &ClusterError,
     deadline: Instant,
 ) -> bool {
+    // The error means that the sender of the views is gone, because Raft has stopped.
     let has_stopped = view.has_changed().is_err();
     if has_stopped || !is_retryable(error) || Instant::now() + FORWARD_RETRY_PAUSE > deadline {
         return false;

@@ -3,7 +3,8 @@
 //!
 //! The end of an isolated node's log may hold entries that the node has not applied, but that the
 //! cluster has committed, such as the deletion of a key. A background task reads those entries into
-//! an [`UnconfirmedState`]. Requests use that state only while the log is unchanged.
+//! an [`UnconfirmedState`]: the applied state without whatever those entries remove or restrict.
+//! Requests use that state only while the log is unchanged.
 
 use std::sync::Arc;
 
@@ -34,6 +35,8 @@ pub struct ReadsWithoutQuorum {
     recovery: Arc<Recovery>,
     reads: Arc<Reads>,
     campaigns: CampaignController,
+    /// The latest result of the background task. `None` while this node is not isolated, or if the
+    /// log couldn't be read.
     inspection: Published<Option<LogInspection>>,
 }
 
@@ -72,6 +75,7 @@ impl ReadsWithoutQuorum {
     fn position_if_isolated(&self) -> Option<LogPosition> {
         let local = &self.local;
         let recovery = &self.recovery;
+        // An outage that is no longer than an election may just be a change of the leader.
         let outage_min = local.settings.election_duration_max();
         let is_isolated = local.settings.decrypts_without_quorum
             && self.reads.has_lost_contact()
@@ -105,12 +109,13 @@ impl ReadsWithoutQuorum {
         }
 
         let mut state = UnconfirmedState::new(applied.state.clone());
-        let mut is_readable = true;
+        let mut knows_all_commands = true;
         while last_read.index < last.index {
             let entries = log
                 .limited_get_log_entries(last_read.index + 1, last.index + 1)
                 .await
                 .ok()?;
+            // A gap means that the log was changed while it was being read.
             if entries.first()?.log_id.index != last_read.index + 1 {
                 return None;
             }
@@ -122,13 +127,13 @@ impl ReadsWithoutQuorum {
                         state.add_unapplied(&command);
                     }
                     // The command needs a newer release, so its effect is unknown.
-                    EntryPayload::Normal(LoggedCommand::Newer(_)) => is_readable = false,
+                    EntryPayload::Normal(LoggedCommand::Newer(_)) => knows_all_commands = false,
                     EntryPayload::Blank | EntryPayload::Membership(_) => {}
                 }
             }
         }
 
-        let state = (is_readable && state.is_usable()).then(|| Arc::new(state));
+        let state = (knows_all_commands && state.is_usable()).then(|| Arc::new(state));
         (last_read == last).then_some(LogInspection { position, state })
     }
 }
@@ -158,6 +163,7 @@ pub(crate) async fn inspect_log_without_quorum(reads: Arc<ReadsWithoutQuorum>, m
                 );
             }
 
+            // A failed inspection leaves this `None`, so that the next round tries again.
             inspected_position = inspection.as_ref().map(|inspection| inspection.position);
             reads.inspection.publish(inspection);
         }

@@ -3,8 +3,9 @@
 //! that a purged key can't be recovered.
 //!
 //! The node deletes old log entries and Raft snapshots, and rewrites its database
-//! (`storage::repair::renewal`). This briefly blocks disk writes, so nodes take turns, and only
-//! while the other voters form a majority. The leader goes last, and transfers leadership first.
+//! (`storage::repair::renewal`, which calls a rewrite a *renewal*). This briefly blocks disk
+//! writes, so nodes take turns, and a node takes its turn only while the other voters form a
+//! majority. The leader goes last, and transfers leadership before its turn.
 //!
 //! A node also rewrites its database when that makes it much smaller.
 
@@ -47,8 +48,8 @@ const OLD_RECORDS_TIMEOUT: Duration = Duration::from_secs(60);
 /// means that leadership is transferred only once.
 const LEADER_DEFERRALS_MAX: u32 = 30;
 
-/// After a rewrite, the node waits this many times its duration before it rewrites the database
-/// only to shrink it.
+/// Ratio of the pause after a rewrite to the duration of that rewrite. The pause only delays a
+/// rewrite that shrinks the database, not one that erases old records.
 const SHRINKING_PAUSE_PER_WORK: u32 = 5;
 
 /// Why the database is rewritten.
@@ -67,9 +68,11 @@ struct Shrinking {
 }
 
 impl Shrinking {
+    /// Returns whether a rewrite would free enough space, and the pause after the last one is over.
+    /// Also lowers `estimate_error` if the database is now closer to its estimate.
     fn is_due(&mut self, storage: &StorageHandle) -> bool {
-        let (current, new) = storage.database_sizes();
-        let excess = current.saturating_sub(new);
+        let (current, estimated) = storage.database_sizes();
+        let excess = current.saturating_sub(estimated);
         self.estimate_error = self.estimate_error.min(excess);
         is_worth_shrinking(current, excess, self.estimate_error)
             && Instant::now() >= self.not_before
@@ -77,9 +80,9 @@ impl Shrinking {
 
     /// Returns the state after a rewrite that began at `started`.
     fn after_rewrite(storage: &StorageHandle, started: Instant) -> Self {
-        let (current, new) = storage.database_sizes();
+        let (current, estimated) = storage.database_sizes();
         Self {
-            estimate_error: current.saturating_sub(new),
+            estimate_error: current.saturating_sub(estimated),
             not_before: Instant::now() + started.elapsed() * SHRINKING_PAUSE_PER_WORK,
         }
     }
@@ -151,7 +154,8 @@ impl OldRecords {
         })
     }
 
-    /// Returns the paths at which this node has copies of keys that an erasure doesn't delete.
+    /// Returns the paths at which this node has copies of keys outside its database, such as former
+    /// data directories. This module doesn't erase those copies.
     pub fn other_copies(&self) -> OtherCopies {
         OtherCopies::clone(&self.other_copies.load())
     }
@@ -161,8 +165,9 @@ impl OldRecords {
         self.other_copies.publish(copies);
     }
 
-    /// Returns the current root key epoch if this node's disk is clean, and 0 otherwise. A clean
-    /// disk holds no purged keys and nothing encrypted with an old root key.
+    /// Returns the current root key epoch, which each rotation increases, if this node's disk is
+    /// clean. Otherwise returns 0, which is no valid epoch. A clean disk holds no purged keys and
+    /// nothing encrypted with an old root key.
     pub fn clean_epoch(&self) -> Epoch {
         self.local.with_state(|state| {
             match (state.current_root(), self.local.storage.old_records(state)) {
@@ -175,6 +180,7 @@ impl OldRecords {
     /// Returns whether this node can clean its disk now. It must be a healthy member and know a
     /// leader. No root key rotation or restore may be in progress.
     fn can_remove_old_records(&self) -> bool {
+        // The state has more than one root key only during a rotation.
         let is_state_settled =
             |state: &State| state.roots().len() == 1 && state.restore_in_progress().is_none();
         let view = self.local.view();
@@ -350,6 +356,7 @@ async fn rewrite_in_turn(
     let has_others_waiting = others
         .iter()
         .any(|other| other.has_old_records || may_shrink(other));
+    // The leader lets the others go first, but only a limited number of times.
     if old_records.local.view().is_leader() && has_others_waiting && *deferrals_left > 0 {
         *deferrals_left -= 1;
         return Ok(false);
@@ -429,8 +436,8 @@ async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
 }
 
 /// Returns whether this node can safely pause for a moment. That is the case if the other voters
-/// form a majority, or if all of them are available. The latter allows for a two-voter cluster,
-/// which simply waits.
+/// form a majority, or if all of them are available. The second rule is for a cluster with two
+/// voters, where the other voter is never a majority. Its writes wait until the pause is over.
 fn can_pause_safely(others: &[PeerRewriteStatus]) -> bool {
     let voters = others.iter().filter(|other| other.is_voter);
     let responding = voters.clone().filter(|voter| voter.responds).count();
@@ -439,6 +446,9 @@ fn can_pause_safely(others: &[PeerRewriteStatus]) -> bool {
     responding == total || 2 * responding > total + 1
 }
 
+/// Copies the state into a new database, compacts the log, and then replaces the old database. The
+/// replacement is refused while the log or the newest Raft snapshot still has old records, so the
+/// last two steps repeat.
 async fn rewrite_database(old_records: &OldRecords) -> Result<(), CleanupError> {
     let mut renewal = old_records.local.storage.begin_renewal().await?;
     let deadline = Instant::now() + OLD_RECORDS_TIMEOUT;
@@ -514,6 +524,8 @@ async fn prepare(
     Err(CleanupError::PurgeTimedOut)
 }
 
+/// Transfers leadership if this node is the leader and there is another voter, and waits a limited
+/// time for the new leader.
 async fn yield_leadership(old_records: &OldRecords) {
     let view = old_records.local.view();
     if !view.is_leader() || view.voters().count() < 2 {

@@ -2,6 +2,9 @@
 //!
 //! This module only sends and receives the messages. Their content is handled by the code that
 //! manages the root keys.
+//!
+//! The root key encrypts the stored records. It may be split into *key shares*, which their holders
+//! enter on a node. A node is *sealed* while it lacks the root key, and runs no Raft in that time.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -69,12 +72,14 @@ impl RootKeys {
         node: NodeId,
         request: &RootKeyRequest,
     ) -> Result<Option<Vec<u8>>, ClusterError> {
+        // Catch up with the leader first, so that a member that was just removed is refused.
         self.reads.read_barrier().await?;
         let applied = self.local.storage.applied().load();
         let id = request.root_key;
         let log_refusal = |requester: &str| {
             // Log only the first refusal, because the node keeps retrying.
-            if self.refused_root_key.swap(node, Ordering::Relaxed) != node {
+            let last_refused_node = self.refused_root_key.swap(node, Ordering::Relaxed);
+            if last_refused_node != node {
                 tracing::warn!("refused root key {id} to {requester}");
             }
         };
@@ -94,6 +99,7 @@ impl RootKeys {
             .and_then(|handler| handler(node, request));
         match response {
             Some(_) => {
+                // No node has the ID 0, so the next refusal is logged again.
                 self.refused_root_key.store(0, Ordering::Relaxed);
                 tracing::info!(
                     "gave root key {id} back to member '{name}' ({address}), which was restarted"

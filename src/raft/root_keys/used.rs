@@ -97,7 +97,8 @@ impl UsedRootKeys {
         self.used.load().ids.clone()
     }
 
-    /// Adds the root keys of `state` to the list. Blocks on file I/O if there are new ones.
+    /// Adds the root keys of `state` to the list. The first call in a bootstrapped cluster reads
+    /// the file, and every call that changes the list writes it. Blocks on that I/O.
     fn record_from_state(&self, state: &State) {
         let Some(cluster_id) = state.cluster_id() else {
             return;
@@ -108,6 +109,7 @@ impl UsedRootKeys {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let mut previous = UsedRootKeysFile::clone(&self.used.load());
+        // An empty cluster ID means that the file has not been read yet.
         if previous.cluster_id.is_empty() {
             match std::fs::read(&self.path) {
                 Ok(bytes) => previous = UsedRootKeysFile::parse(&String::from_utf8_lossy(&bytes)),
@@ -126,6 +128,7 @@ impl UsedRootKeys {
         }
 
         let mut used = previous.clone();
+        // The list is new or belongs to another cluster, so start an empty one.
         if used.cluster_id != cluster_id.to_string() {
             used = UsedRootKeysFile {
                 cluster_id: cluster_id.to_string(),
@@ -133,6 +136,7 @@ impl UsedRootKeys {
             };
         }
 
+        // Move the root keys in use to the end, so that the last ID is that of the active one.
         for root in state.roots() {
             let id = RootKeyId(root.key_id);
             used.ids.retain(|other| *other != id);
@@ -141,10 +145,9 @@ impl UsedRootKeys {
         let surplus = used.ids.len().saturating_sub(USED_ROOT_KEYS_MAX);
         used.ids.drain(..surplus);
 
-        if used != previous
-            && !*is_unreadable
-            && let Err(error) = replace_file(&self.path, used.to_text().as_bytes())
-        {
+        // Write a changed list, but never over a file that couldn't be read: its IDs would be lost.
+        let must_write = used != previous && !*is_unreadable;
+        if must_write && let Err(error) = replace_file(&self.path, used.to_text().as_bytes()) {
             tracing::warn!(
                 "failed to record which root keys the cluster has used, so this node may not \
                  recognise a former one after a restart: {error}"

@@ -1,6 +1,7 @@
 //! The phases of [`super::ClusterNode::start`], in the order in which they run.
 //!
-//! The recorded seeds of the simulation depend on the order in which tasks are spawned.
+//! Keep the order in which tasks are spawned. The simulation tests replay runs from recorded random
+//! seeds, and with another order a seed no longer reproduces its run.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -129,7 +130,8 @@ pub(super) struct RequestQueues {
 }
 
 impl Core {
-    /// Sets up elections and the first view. The only voter of a cluster campaigns immediately.
+    /// Sets up elections and the first view, which is this node's picture of the leader and the
+    /// members. The only voter of a cluster campaigns immediately.
     pub(super) async fn start(
         raft: Raft,
         storage: StorageHandle,
@@ -145,6 +147,8 @@ impl Core {
         let stats = Arc::new(RaftStats::new());
         let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
         let leader_rejection = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
+        // A node that a disaster recovery has excluded stays excluded after a restart. Restore that
+        // first, so that the node doesn't campaign below.
         if Departure::Excluded.is_stored_in(storage.directory()) {
             leader_rejection.exclude().await;
         }
@@ -224,7 +228,8 @@ impl Core {
         }
     }
 
-    /// Creates the components of the node, each after those that it uses.
+    /// Creates the components of the node, each after those that it uses. The recorder of the
+    /// members' settings is not part of the handle, and is returned for its background task.
     pub(super) fn create_components(
         &self,
         queues: &RequestQueues,

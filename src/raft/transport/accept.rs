@@ -29,11 +29,12 @@ const CLUSTER_CONNECTIONS_MAX: usize = 256;
 /// Pause after `accept` fails, most likely because no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often a connection checks that the authority of its peer is still trusted.
+/// How often a connection checks that the certificate authority (CA) of its peer is still trusted.
+/// The CAs are derived from join secrets and root keys, and change when those are replaced.
 const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a connection stays open after its authority has lost trust, so that calls in progress
-/// can finish.
+/// How long a connection stays open after the CA of its peer has lost trust, so that calls in
+/// progress can finish.
 const DISTRUST_GRACE: Duration = Duration::from_secs(3);
 
 /// Minimum interval between log messages about rejected connections from one address, so that an
@@ -97,6 +98,7 @@ impl RejectionLogLimit {
 #[derive(Clone)]
 struct HandshakeContext {
     tls: ClusterTls,
+    /// One permit for each open connection. It is taken only after the peer is authenticated.
     connection_slots: Arc<Semaphore>,
     /// Becomes true when the server closes all connections.
     close_signal: watch::Receiver<bool>,
@@ -152,7 +154,8 @@ impl Acceptor {
         }
     }
 
-    /// Starts a handshake. Aborts the oldest one if too many are in progress.
+    /// Starts a handshake. Aborts the oldest one if too many are in progress, so that clients that
+    /// never finish theirs can't keep a node from connecting.
     fn start_handshake(&mut self, tcp: TcpStream, address: SocketAddr) {
         self.handshake_order
             .retain(|handshake| !handshake.is_finished());
@@ -207,17 +210,20 @@ impl HandshakeContext {
         if !speaks_h2(connection) {
             return Err(AcceptError::OtherProtocol);
         }
+        // `false` says that this node has accepted the connection, and not dialed it.
         let peer = self.tls.peer_of(connection, false)?;
 
         let slot = Arc::clone(&self.connection_slots)
             .try_acquire_owned()
             .map_err(|_| AcceptError::TooMany)?;
+        // The stream closes the connection when this future completes.
         let close_due = self.until_must_close(peer.authority);
         Ok(NodeStream::new(stream, peer, slot, close_due))
     }
 
-    /// Waits until the server stops, or `authority` is no longer trusted. Otherwise an attacker
-    /// with a former secret could keep all connection slots occupied.
+    /// Waits until the connection must be closed: when the server stops, or when the peer's CA,
+    /// `authority`, is no longer trusted. If such connections stayed open, an attacker with a
+    /// former join secret or root key could keep all connection slots occupied.
     async fn until_must_close(mut self, authority: AuthorityId) {
         let distrusted = async {
             while self.tls.trusts(authority) {

@@ -40,7 +40,9 @@ pub trait Connector: Send + Sync + 'static {
         expected: Option<NodeId>,
     ) -> BoxFuture<'a, Result<Connection, DialError>>;
 
-    /// Waits a limited time for the first lookup of the host in `address`, if it needs one.
+    /// Waits a limited time for the first DNS lookup of the host in `address`, if it needs one. A
+    /// caller does this before its own timeout begins, so that a slow lookup doesn't make a running
+    /// node seem stopped.
     fn prefetch<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
@@ -125,13 +127,15 @@ impl Connection {
         }
     }
 
-    /// Returns whether the connection is open and uses this node's current certificate.
+    /// Returns whether the connection is open and uses this node's current certificate. The
+    /// generation increases whenever that certificate is replaced.
     pub(super) fn is_current(&self, tls: &ClusterTls) -> bool {
         self.is_open() && self.issued.generation == tls.generation()
     }
 
-    /// Returns whether this connection may still be used while its replacement is being opened. It
-    /// must be open and within its maximum age. The CAs of both peers must still be trusted.
+    /// Returns whether this connection may still be used after this node's certificate was
+    /// replaced, while a new connection is being opened. It must be open and within its maximum
+    /// age. The certificate authorities of both ends must still be trusted.
     pub(super) fn is_usable(&self, tls: &ClusterTls) -> bool {
         self.is_open()
             && tls.trusts(self.peer.authority)

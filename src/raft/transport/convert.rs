@@ -100,6 +100,7 @@ pub(super) fn member_from(node: proto::NodeMember) -> Result<(NodeId, Member), C
 
     let texts = [&member.name, &member.cluster_address, &member.api_address];
     let fits = texts.iter().all(|text| text.len() <= MEMBER_TEXT_BYTES_MAX);
+    // No node has the ID 0, which is what protobuf yields for a missing field.
     if node.node_id != 0 && fits {
         Ok((node.node_id, member))
     } else {
@@ -130,6 +131,8 @@ fn membership_from(
     let invalid = || ConvertError::Invalid("the membership");
     let sets = membership.configs;
     let nodes = membership.nodes;
+    // A membership has one set of voters, or two while the voters change (the old and the new
+    // ones). Only the empty membership has neither sets nor nodes.
     if nodes.len() > CLUSTER_NODES_MAX || sets.len() > 2 || sets.is_empty() != nodes.is_empty() {
         return Err(invalid());
     }
@@ -212,6 +215,7 @@ fn entry_from(entry: proto::Entry) -> Result<Entry, ConvertError> {
     {
         Payload::Blank(_) => EntryPayload::Blank,
         Payload::Command(bytes) => EntryPayload::Normal(LoggedCommand::decode(&bytes)?),
+        // `membership_from` accepts the empty membership, but no log entry may contain it.
         Payload::Membership(membership) if membership.configs.is_empty() => {
             return Err(ConvertError::Invalid("a membership without voters"));
         }
@@ -291,6 +295,7 @@ pub(super) fn append_request_to(
         entries,
         leader_commit: request.leader_commit.as_ref().map(log_id_to),
         marks,
+        // The caller sets this field, because openraft's request doesn't have it.
         quorum_age_ms: 0,
     })
 }
@@ -324,6 +329,7 @@ pub(super) fn decodable_append_request_from(
 ) -> Result<(AppendEntriesRequest<TypeConfig>, Option<CodecError>), ConvertError> {
     // Cloning is cheap, because the bytes of the entries are shared.
     match append_request_from(request.clone()) {
+        // A command that is undecodable but not damaged comes from a newer release.
         Err(ConvertError::Command(error)) if error.likely_cause() != DecodeErrorCause::Damaged => {
             let is_known = |entry: &&proto::Entry| entry_from((*entry).clone()).is_ok();
             let known = request.entries.iter().take_while(is_known).count();
@@ -405,7 +411,9 @@ pub(super) fn snapshot_header_to(
 pub(super) struct DecodedSnapshotHeader {
     pub(super) vote: Vote,
     pub(super) meta: SnapshotMeta,
+    /// Size of the snapshot's data, which follows the header.
     pub(super) image_bytes: u64,
+    /// The first log entry of each leader, with which the receiver detects a diverging log.
     pub(super) leaders: LeaderHistory,
 }
 

@@ -54,8 +54,8 @@ pub(crate) trait DialAddressMapper: Send + Sync + 'static {
     /// Returns the `host:port` to dial for the node at `address`.
     fn route(&self, address: &str) -> String;
 
-    /// Returns the address of `member`, which differs from its stored address only if that can't be
-    /// dialed.
+    /// Returns the address of `member`. This is its stored address, unless that is a wildcard such
+    /// as `0.0.0.0` and the configuration has one that can be dialed.
     fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
         &member.cluster_address
     }
@@ -105,6 +105,8 @@ impl Dialer {
             map,
             runtime,
             nodes: Arc::default(),
+            // The ID only serves to detect a second process on a copy of the data directory, so a
+            // failure of the random number generator need not stop the node.
             process_id: random::array().map_or(0, ProcessId::from_be_bytes),
             is_excluded: Arc::default(),
         }
@@ -130,7 +132,8 @@ impl Dialer {
         self.tls.node()
     }
 
-    /// Returns the shared connections to `node`. They are opened on first use.
+    /// Returns the shared connections to `node`. They are opened on first use, and replaced if the
+    /// address of `member` has changed.
     pub(super) fn links(&self, node: NodeId, member: &Member) -> Arc<NodeLinks> {
         let address = self.map.address_of(member);
         let mut nodes = self.lock_nodes();
@@ -138,7 +141,8 @@ impl Dialer {
             return Arc::clone(links);
         }
 
-        // Bound the map, which would otherwise keep former members forever.
+        // Bound the map, which would otherwise keep former members forever. The connections to
+        // current members are reopened on their next use.
         if nodes.len() > 2 * CLUSTER_NODES_MAX {
             nodes.clear();
         }
@@ -164,6 +168,8 @@ impl Dialer {
         Link::new(route, self.runtime.clone(), Arc::clone(&self.is_excluded))
     }
 
+    /// Returns what is needed to dial `address`. The peer must be the node `expected`, or any node
+    /// of the cluster if that is `None`.
     fn route(&self, expected: Option<NodeId>, address: &str) -> Route {
         Route {
             tls: self.tls.clone(),
@@ -191,6 +197,7 @@ impl Dialer {
     {
         let links = self.links(node.id, node.member);
         let rpc = |channel| rpc(client(channel));
+        // Opening the connection may take up the whole timeout.
         links.calls.call(timeout, timeout, rpc).await
     }
 
@@ -218,6 +225,7 @@ impl Dialer {
         });
 
         match call.await {
+            // An empty error means that the node has connected.
             Ok(response) => Ok(Some(response.error).filter(|error| !error.is_empty())),
             Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => Ok(None),
             Err(error) => Err(cluster_error(&error)),
@@ -313,6 +321,8 @@ impl Dialer {
     }
 }
 
+/// Returns the ID of the log entry that has changed the membership. A response without the ID is
+/// malformed, and is reported like a broken connection, as `LeaderUnreachable`.
 fn membership_result(
     response: Result<Option<proto::LogId>, CallError>,
 ) -> Result<LogId, MembershipError> {

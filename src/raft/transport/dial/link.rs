@@ -45,6 +45,8 @@ pub(in crate::transport) enum CallError {
     Failed(Status),
 }
 
+/// A connection attempt that any number of calls can await. Once it has finished, it keeps its
+/// result, and so holds the open connection.
 type Attempt = Shared<BoxFuture<'static, Result<Connection, Arc<DialError>>>>;
 
 /// The current connection to a node, and the previous one while it is being replaced.
@@ -72,7 +74,9 @@ pub(in crate::transport) struct Link {
     route: Route,
     runtime: Handle,
     connections: Mutex<Connections>,
+    /// Delays an attempt that follows a failed one or a short-lived connection.
     backoff: Arc<Mutex<DialBackoff>>,
+    /// The failed attempts since the last successful one.
     failures: Arc<Mutex<DialFailures>>,
     /// Set when the peer reports that a disaster recovery excluded this node.
     is_excluded: Arc<watch::Sender<bool>>,
@@ -95,7 +99,8 @@ impl Link {
     }
 
     /// Makes an RPC with an overall `timeout`. Opening a connection may take up to
-    /// `connect_timeout` of that time.
+    /// `connect_timeout` of that time. Also sets `is_excluded` if the peer responds that a disaster
+    /// recovery has excluded this node.
     pub(in crate::transport) async fn call<T, F>(
         &self,
         connect_timeout: Duration,
@@ -119,6 +124,7 @@ impl Link {
     /// fallback.
     async fn connection(&self, connect_timeout: Duration) -> Result<Connection, CallError> {
         let (attempt, fallback) = self.attempt_and_fallback();
+        // With a fallback, wait at most half of the time, so that the call itself has the rest.
         let wait_limit = match &fallback {
             Some(fallback) => fallback.remaining_wait().min(connect_timeout / 2),
             None => connect_timeout,
@@ -144,7 +150,8 @@ impl Link {
         !has_fallback && lock(&self.failures).is_outage(Instant::now())
     }
 
-    /// Keeps a connection open, and returns when it has closed and the node refuses the next one.
+    /// Keeps a connection open, and returns when it has closed and the node's machine refuses the
+    /// next one. Together, these indicate that the node's process has exited.
     pub(super) async fn until_refused_after_close(&self) {
         let mut was_open = false;
         loop {
@@ -176,7 +183,8 @@ impl Link {
     }
 
     /// Starts a connection attempt in its own task, so that it outlives the calls that wait for it.
-    /// Over a slow network, a connection would never open within the timeout of a heartbeat.
+    /// If it ended with them, a connection over a slow network would never open, because that takes
+    /// longer than the timeout of a heartbeat.
     fn start_attempt(&self) -> Attempt {
         let route = self.route.clone();
         let backoff = Arc::clone(&self.backoff);
@@ -195,7 +203,8 @@ impl Link {
                 Err(error) => {
                     let address = &route.address;
                     let reason = route.explain(error).text;
-                    if lock(&failures).record(&reason, Instant::now()) {
+                    let should_log = lock(&failures).record(&reason, Instant::now());
+                    if should_log {
                         tracing::warn!(
                             "no connection to the member at {address} can be opened: {reason}"
                         );
@@ -205,6 +214,7 @@ impl Link {
             result.map_err(Arc::new)
         });
 
+        // The task has no result if it has panicked, or the runtime is shutting down.
         task.map(|result| result.unwrap_or_else(|_| Err(Arc::new(DialError::Cancelled))))
             .boxed()
             .shared()
@@ -212,8 +222,8 @@ impl Link {
 }
 
 impl Connections {
-    /// Acts on the result of the latest attempt, if it has one. Clears the attempt if a new one is
-    /// needed.
+    /// Drops a fallback that is no longer usable. Then acts on the result of the latest attempt, if
+    /// it has finished, and clears the attempt if a new one is needed.
     fn update(&mut self, route: &Route) {
         self.fallback.take_if(|fallback| !fallback.is_usable(route));
 
@@ -266,6 +276,7 @@ impl Fallback {
 
     /// Logs once that the connection to `address` can't be replaced.
     fn log_failed_replacement(&mut self, address: &str, error: &DialError) {
+        // Set the flag, and log only if it was not set before.
         if !std::mem::replace(&mut self.has_logged_failure, true) {
             tracing::warn!(
                 "the certificates between nodes were renewed, but no new connection to {address} \

@@ -76,6 +76,7 @@ impl PeerClient for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Option<NodeReport>> {
         let scope = match scope {
+            // In the protocol, the default scope stands for the clock alone.
             ReportScope::Clock => Scope::Unspecified,
             ReportScope::Facts => Scope::Facts,
             ReportScope::Bundle => Scope::Bundle,
@@ -270,7 +271,8 @@ impl Dialer {
     }
 
     /// Opens a connection to whichever node of the cluster is at `address`. Also returns the end of
-    /// the `timeout`, which begins after the first lookup of the host.
+    /// the `timeout`. It begins only after the first DNS lookup of the host, so that a slow lookup
+    /// doesn't make a running node seem stopped.
     async fn open_any(
         &self,
         address: &str,
@@ -327,6 +329,8 @@ impl Dialer {
             return false;
         }
 
+        // Send this node's name, so that a peer that has excluded this node records the second
+        // cluster too.
         let request = proto::DescribeRequest {
             recovered_as: own_name.to_owned(),
         };
@@ -334,13 +338,15 @@ impl Dialer {
             |response: &proto::DescribeResponse| response.has_quorum && !response.has_left;
         match describe_over(connection.clone(), request.clone(), deadline, timeout).await {
             Ok(response) if has_own_quorum(&response) => {
-                // The node may not know of its exclusion yet, so query it again later.
+                // A node that has just started may not know of its exclusion yet. It only counts as
+                // a second cluster if it still has a quorum after it had time to learn that.
                 tokio::time::sleep(EXCLUSION_NOTICE_TIME).await;
                 let response =
                     describe_over(connection, request, Instant::now() + timeout, timeout).await;
                 response.is_ok_and(|response| has_own_quorum(&response))
             }
             Ok(_) => false,
+            // The peer refuses the call with this error if it has excluded this node in turn.
             Err(error) => is_exclusion(&error),
         }
     }
@@ -364,10 +370,12 @@ fn description(
     response: proto::DescribeResponse,
     certificate_id: NodeId,
 ) -> Result<NodeDescription, ClusterError> {
+    // `LeaderUnreachable` stands for any node that gives no usable response, leader or not.
     let invalid_response = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned().into());
     // Treat an unknown status as already initialized, so that no new cluster is bootstrapped by
     // mistake.
     let is_fresh = response.state() == State::Fresh;
+    // The field is empty if the node reports no such ID, and the conversion then yields `None`.
     let unlisted_cluster_id = response.unlisted_cluster_id[..]
         .try_into()
         .ok()
@@ -436,6 +444,7 @@ fn description(
             is_candidate: status.is_candidate,
             is_writing: status.is_writing,
         }),
+        // A node that doesn't report `stale_reads_ms` reports none of these settings.
         settings: response.stale_reads_ms.map(|millis| MemberSettings {
             stale_reads: Duration::from_millis(millis),
             keep_deleted_hours: response.keep_deleted_hours.unwrap_or_default(),
