@@ -54,8 +54,8 @@ pub struct MemberView {
     pub member: Member,
     /// Whether the member votes.
     pub is_voter: bool,
-    /// Index of the last log entry replicated to the member. `None` unless this node is the leader
-    /// and tracks the member.
+    /// Index of the last log entry replicated to the member, or 0 if none is known to be. `None`
+    /// unless this node is the leader and tracks the member.
     pub matched: Option<u64>,
 }
 
@@ -75,10 +75,10 @@ pub struct ReportedMemberStatus {
     ///
     /// [`Phase`]: keswick_base::phase::Phase
     pub phase: String,
-    /// Highest feature level that the member supports.
+    /// Highest feature level (set of stored formats) that the member supports.
     pub level: Level,
-    /// The current root key epoch if nothing on the member's disk is encrypted with an older root
-    /// key, and 0 otherwise. `None` if not reported.
+    /// Epoch (sequence number) of the current root key, if nothing on the member's disk is
+    /// encrypted with an older root key. It is 0 if something still is, and `None` if not reported.
     pub clean_epoch: Option<Epoch>,
     /// Whether the member rejects the leader, because it has committed log entries that the leader
     /// lacks.
@@ -87,7 +87,8 @@ pub struct ReportedMemberStatus {
     pub other_copies: OtherCopies,
 }
 
-/// The places at which a node has copies of keys that an erasure doesn't delete.
+/// The places at which a node has copies of keys that an erasure doesn't delete. An *erasure*
+/// removes the remains of deleted keys from the node's own database and log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OtherCopies {
     /// The paths, beginning with those inside the data directory.
@@ -116,9 +117,9 @@ pub struct ClusterView {
     pub leader: Option<(NodeId, Member)>,
     /// Latest Raft term that this node knows.
     pub term: u64,
-    /// Index of the last entry in this node's log.
+    /// Index of the last entry in this node's log, or 0 if the log is empty.
     pub last_log_index: u64,
-    /// Index of the last entry that this node has applied.
+    /// Index of the last entry that this node has applied, or 0 if there is none.
     pub applied_index: u64,
     /// All members; empty if this node belongs to no cluster.
     pub members: Vec<MemberView>,
@@ -212,9 +213,10 @@ fn role(state: ServerState) -> Role {
 /// Tracks when this node last heard from a quorum and knew all committed entries. This bounds how
 /// stale its state can be.
 ///
-/// A message only extends a contact that is recent. After a gap, the tracker requests a *read
-/// barrier* instead: the node queries the leader's commit position, and waits until it has applied
-/// that entry. The barrier then confirms the contact with [`Self::record_confirmed`].
+/// A message from the leader counts as a contact only if the previous contact is recent. After a
+/// gap, the message may have been delayed for any time, so the tracker requests a *read barrier*
+/// instead: the node queries the leader's commit position, and waits until it has applied that
+/// entry. The barrier then confirms the contact with [`Self::record_confirmed`].
 ///
 /// Hot path: a read costs one atomic load and one clock read.
 pub(crate) struct QuorumContactTracker<C = Arc<dyn Clock>> {
@@ -257,6 +259,7 @@ impl<C: Clock> QuorumContactTracker<C> {
     /// elapsed since then.
     pub(crate) fn record_confirmed(&self, ago: Duration) {
         let at = self.now().saturating_sub(ago);
+        // Add one, because zero means never.
         let millis = u64::try_from(at.as_millis()).unwrap_or(u64::MAX - 1) + 1;
         self.last.fetch_max(millis, Ordering::Relaxed);
     }
@@ -293,6 +296,8 @@ impl<C: Clock> QuorumContactTracker<C> {
                 self.record_confirmed(ago);
             }
         }
+        // Also treat the response like any message: it extends a recent contact, and otherwise
+        // requests a read barrier.
         self.record_message(ago);
     }
 
@@ -301,8 +306,9 @@ impl<C: Clock> QuorumContactTracker<C> {
         self.age().is_some_and(|age| age <= CONTACT_GAP_MAX)
     }
 
-    /// Returns whether this node has matched its log with a leader's since startup, even if it is
-    /// unknown how long ago that leader had a quorum.
+    /// Returns whether this node has been an up-to-date follower or a leader since startup, which
+    /// shows that its log has matched the cluster's. A message that was not trusted as a contact
+    /// counts too.
     pub(crate) fn has_matched_leader(&self) -> bool {
         self.has_message.load(Ordering::Relaxed) || self.age().is_some()
     }

@@ -18,7 +18,7 @@ use crate::stats::RaftStats;
 use crate::view::{ClusterView, QuorumContactTracker, Role};
 
 /// Background task that updates the cluster view from openraft's metrics, tracks when this node
-/// last heard from a quorum, and bounds the log.
+/// last heard from a quorum, and runs `compactor`, which limits the size of the Raft log.
 ///
 /// `barriers` runs read barriers, with which this node catches up with the leader after a gap in
 /// its contact.
@@ -49,6 +49,8 @@ pub(crate) async fn follow_metrics(
         };
         compactor.update(&raft, snapshot).await;
 
+        // Only a leader learns of its contact with a quorum from the metrics. A follower records
+        // its contact when it handles the leader's messages.
         if is_current_leader {
             if view.is_only_voter() {
                 // This node alone is a quorum.
@@ -100,7 +102,8 @@ fn is_up_to_date_leader(metrics: &RaftMetrics<NodeId, Member>) -> bool {
     let has_applied_all = |applied: LogId| {
         let is_own_entry = applied.leader_id == metrics.vote.leader_id;
         // A leader's first entry is blank, and can't be committed while the disks of the followers
-        // are full. It is therefore enough that all entries before it are applied.
+        // are full. So it is enough if only the last entry of the log is not applied: if the
+        // applied entry is an earlier leader's, that last entry is the blank one.
         let is_only_last_entry_left = metrics.last_log_index == Some(applied.index + 1);
         is_own_entry || is_only_last_entry_left
     };

@@ -2,6 +2,11 @@
 //! and changes nothing, except that the rejection may be remembered.
 //!
 //! `Batch::perform` passes each operation to the file of its topic, such as `policies.rs`.
+//!
+//! The state consists of *records*, such as keys and policies, and of one [`Header`] with the
+//! cluster-wide values. The *feature level* in the header decides which operations are allowed, so
+//! that no member gets a format that it can't read. An *erasure* makes all nodes wipe the remains
+//! of deleted keys from their disks.
 
 mod remembered;
 
@@ -54,10 +59,13 @@ impl State {
 /// Holds the state machine and collects its changes while a command is applied.
 pub(crate) struct Batch<'a> {
     pub(crate) state: &'a mut State,
+    /// The new encoded value of each changed record, or `None` if the record was removed.
     changes: BTreeMap<RecordId, Option<Vec<u8>>>,
 }
 
 impl Batch<'_> {
+    /// Applies one proposal. If its request ID has a remembered outcome, the proposal is a
+    /// repetition, and gets that outcome without being applied again.
     fn apply(&mut self, proposal: &Proposal) -> Result<Outcome, Rejection> {
         let id = proposal.request_id;
         if let Some(remembered) = self.state.answers.get(&StoredRequestOutcome::name(id)) {
@@ -65,12 +73,15 @@ impl Batch<'_> {
         }
 
         self.check_preconditions(id, &proposal.op)?;
+        // KV secrets are stored like keys. Reject an operation that treats one as the other.
         check_separation(&proposal.op)?;
+        // `with_erasure` schedules an erasure if the operation deletes a key.
         let result = self.with_erasure(|batch| batch.perform(id, &proposal.op));
         self.remember_if_needed(proposal, &result);
         result
     }
 
+    /// Carries out `op` for the request `id`. The preconditions have been checked.
     fn perform(&mut self, id: RequestId, op: &Op) -> Result<Outcome, Rejection> {
         let outcome = match op {
             Op::Bootstrap {
@@ -78,6 +89,8 @@ impl Batch<'_> {
                 root,
                 keys_elsewhere,
             } => self.bootstrap_cluster(*cluster_id, root, *keys_elsewhere),
+            // A `Copy` operation is the variant for a migration between keystores. It only differs
+            // in its preconditions.
             Op::CreateKey { name, record } | Op::CreateCopy { name, record, .. } => {
                 self.create_key(id, name, record)
             }
@@ -127,6 +140,8 @@ impl Batch<'_> {
             Op::BeginMigration { into_cluster } => self.begin_migration(id, *into_cluster),
             Op::CompleteMigration { id } => self.complete_migration(*id),
             Op::EndMigration { id, cut_over } => {
+                // Unlike `CutOver`, this operation has no time to record for the keys that leave
+                // the cluster.
                 self.end_migration(*id, *cut_over, Timestamp::ZERO)
             }
             Op::CutOver { id, at } => self.cut_over(*id, *at),
@@ -274,6 +289,8 @@ impl Batch<'_> {
             }
         }?;
 
+        // Some operations reveal that a key may have had uses that this cluster didn't record. The
+        // time for which the key is known to be unused must then start again.
         self.restart_use_recording(op);
         Ok(outcome)
     }
@@ -283,6 +300,7 @@ impl Batch<'_> {
         &mut self,
         change: impl FnOnce(&mut Batch<'_>) -> Result<(), Rejection>,
     ) -> Result<(), Rejection> {
+        // The clone is cheap, because it shares the records with the original.
         let mut state = self.state.clone();
         let mut trial = Batch {
             state: &mut state,
@@ -301,7 +319,8 @@ impl Batch<'_> {
     /// 2. Its feature level allows the operation.
     /// 3. A restore is in progress if and only if the operation loads a record for it.
     /// 4. The operation suits the place where keys are stored, and doesn't conflict with keys that
-    ///    a pending merge may still add.
+    ///    a pending merge may still add. A merge is pending after a *takeover*, in which a second
+    ///    site has replaced a lost one whose newest keys it may lack.
     ///
     /// An arm that returns `Ok` exempts its operations from all later checks.
     fn check_preconditions(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
@@ -377,8 +396,9 @@ impl Batch<'_> {
     fn raise_level(&mut self, level: Level) -> Outcome {
         let header = Header::clone(&self.state.header);
         // Below `ERASURE_LEVEL`, deletions schedule no erasure of their remains on disk, so catch
-        // up on that now. Any deletion has raised the delete epoch, and a key version can only have
-        // expired if the cluster clock has advanced.
+        // up on that now. Every deletion has raised the delete epoch. A key version can also have
+        // expired, but only if the cluster clock (`hours`) has advanced. `schedule_erasure` does
+        // nothing if the new level is still too low.
         let may_have_deleted_keys =
             header.level < ERASURE_LEVEL && (header.delete_epoch > 0 || header.hours > 0);
 
@@ -391,6 +411,8 @@ impl Batch<'_> {
         Outcome::Done
     }
 
+    /// Excludes `nodes` from the cluster for good, as a disaster recovery does with the lost
+    /// members.
     fn exclude(&mut self, nodes: &[u64]) -> Result<Outcome, Rejection> {
         let mut header = Header::clone(&self.state.header);
         let new: Vec<u64> = nodes
@@ -424,6 +446,7 @@ impl Batch<'_> {
 
         let id = RecordId::new(T::KIND, name);
         self.changes.insert(id, Some(value));
+        // Update the data that the state derives from records of this type.
         T::index(self.state, name, Some(&record));
         T::map(self.state).insert_mut(name.to_owned(), record);
         Ok(())

@@ -10,6 +10,8 @@ use crate::outcome::{Outcome, Rejection};
 use crate::record::{ClaimRecord, Digest32, PendingKeyChange, Sealed};
 
 impl Batch<'_> {
+    /// Acquires the claim on `name` for the request `request_id`. An existing claim is not a
+    /// rejection: the outcome reports whether this request holds it, as it does after a retry.
     pub(crate) fn acquire_claim(
         &mut self,
         request_id: RequestId,
@@ -26,6 +28,7 @@ impl Batch<'_> {
         if self.is_paused() {
             return Err(Rejection::Paused);
         }
+        // The key of a pending creation must be encrypted with a root key that is still in use.
         if let Some(sealed) = claim_record.sealed() {
             self.check_sealed(sealed)?;
         }
@@ -39,6 +42,7 @@ impl Batch<'_> {
         Ok(Outcome::Claimed { own: true })
     }
 
+    /// Releases the claim on `name`. Fails with `Changed` unless `holder` holds it.
     pub(crate) fn release(&mut self, name: &str, holder: RequestId) -> Result<Outcome, Rejection> {
         let claim = self.claim_record(name)?;
         if claim.holder != holder {
@@ -46,16 +50,20 @@ impl Batch<'_> {
         }
 
         self.remove::<ClaimRecord>(name)?;
-        // Reject any retry of the request that acquired the lock. Only the external keystore knows
-        // whether the requested change took effect.
+        // Reject any retry of the request that acquired the claim, which would otherwise acquire it
+        // again. The retry can't be reported as a success, because only the external keystore knows
+        // whether the change took effect.
         self.remember_outcome(claim.request_id, Outcome::Rejected(Rejection::Changed));
         if claim.change == PendingKeyChange::Delete {
+            // Make the nodes drop the key from their caches.
             self.count_deletion();
             // The earlier claim that created this key contained the encrypted key, and may still be
             // in the nodes' files.
             self.schedule_erasure();
         }
 
+        // A migration may have been waiting for this claim. The state machine has no wall clock, so
+        // the claim's creation time stands in for the current time.
         self.advance_migration_if_no_claims(claim.created_at);
         Ok(Outcome::Done)
     }
@@ -78,6 +86,8 @@ impl Batch<'_> {
         Ok(Outcome::Claimed { own: true })
     }
 
+    /// Replaces the encrypted key in the claim on `name` with `sealed`, which is the same key
+    /// encrypted with the current root key. `expected` is the digest of the ciphertext to replace.
     pub(crate) fn reseal_claim(
         &mut self,
         name: &str,
@@ -87,6 +97,7 @@ impl Batch<'_> {
         let claim = self.claim_record(name)?;
         let old = claim.sealed().ok_or(Rejection::NotFound)?;
 
+        // An earlier attempt has already replaced the ciphertext.
         if old == sealed {
             return Ok(Outcome::Done);
         }

@@ -43,7 +43,8 @@ pub enum CodecError {
     /// Unexpected bytes follow the decoded value. Holds the number of bytes.
     #[error("{0} bytes follow the encoded value")]
     TrailingBytes(usize),
-    /// A command has different numbers of request IDs and operations.
+    /// A command (a batch of operations, each with a request ID) has different numbers of request
+    /// IDs and operations.
     #[error("the command has different numbers of requests and operations")]
     Unequal,
     /// A stored record has an invalid ID. Holds the length of the ID.
@@ -71,6 +72,7 @@ impl CodecError {
             Self::Decode(_) | Self::TrailingBytes(_) | Self::UnknownRecord(_) => {
                 DecodeErrorCause::Unknown
             }
+            // A newer release would not write a lower version, so such a version means corruption.
             Self::UnknownVersion(_)
             | Self::Encode(_)
             | Self::TooLarge { .. }
@@ -158,6 +160,7 @@ pub(crate) fn decode_rest<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, Code
     }
 }
 
+/// Decodes one value without a version byte, and returns it together with the remaining bytes.
 fn decode_part<T: DeserializeOwned>(encoded: &[u8]) -> Result<(T, &[u8]), CodecError> {
     let config = config::standard().with_limit::<DECODER_MEMORY_MAX>();
     let (value, length) =

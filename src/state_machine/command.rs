@@ -2,6 +2,26 @@
 //!
 //! Commands are persisted and sent with [`crate::codec`], so add new operations at the end of
 //! [`Op`] and never remove one.
+//!
+//! The operations use these terms:
+//!
+//! - The *root key* encrypts all stored keys. Data that it has encrypted is *sealed*. Each root key
+//!   has an *epoch*, which a rotation increases by one.
+//! - The cluster's feature *level* decides which operations are allowed. It is raised after all
+//!   nodes have been upgraded.
+//! - A key's *ID* is the request ID of the proposal that created it. The ID tells apart keys that
+//!   have had the same name. The *secrets* of a key are the key material of its versions.
+//! - A *removed* key or version is deleted, but can be restored until it is *purged*. A removed key
+//!   can also be *added* to the current key of the same name. It is then a *part* of that key,
+//!   which uses it to decrypt old ciphertexts.
+//! - The *cluster clock* counts the hours that the cluster has been running. Retention periods are
+//!   measured on it.
+//! - A *migration* moves all keys between the cluster and an external keystore. It ends with a
+//!   *cut-over* to the new place, or with a rollback.
+//! - A *snapshot file* is a backup. A *restore* loads it into an empty cluster, and a *merge* adds
+//!   its keys to a cluster that is in use.
+//! - An *essential* key is one with which a node also encrypts while it has no quorum. The record
+//!   that makes a key essential is its *mark*.
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{ClusterId, Epoch};
@@ -169,7 +189,7 @@ pub enum Op {
         claim_record: ClaimRecord,
     },
     /// Releases a claim (lock on a key name). Releasing a claim for a deletion also invalidates
-    /// cached keys, by incrementing the delete epoch.
+    /// cached keys, by incrementing the *delete epoch*, a counter that the nodes watch.
     ///
     /// Rejections: `NotFound` if there is no claim, `Changed` if it has another holder.
     ReleaseClaim {
@@ -647,8 +667,8 @@ pub enum Op {
     },
     /// Creates, moves or deletes an alias. Requires level 3.
     ///
-    /// Rejections: those of [`Self::EditKey`], `Exists` if a new alias is taken, `NotFound` if
-    /// another alias doesn't exist, `Changed` if it doesn't belong to `from`.
+    /// Rejections: those of [`Self::EditKey`], `Exists` if a new alias is taken, `NotFound` if the
+    /// alias to move or delete doesn't exist, `Changed` if it doesn't belong to `from`.
     ChangeAlias {
         /// The alias, without the prefix `alias/`.
         alias: String,
@@ -689,19 +709,20 @@ pub enum Op {
         /// Request ID of the proposal that created the key.
         key: RequestId,
     },
-    /// Stores the record of a member. Requires level 4.
+    /// Stores the record of a member, which states for how long the member may serve keys while it
+    /// is cut off from the cluster. The record outlives the member's removal. Requires level 4.
     PutMember {
         /// The new record.
         record: MemberRecord,
     },
-    /// Records that a former member has stopped serving keys. Only the address of an excluded
-    /// member is kept. Requires level 4.
+    /// Records that a former member has stopped serving keys, which ends its record. If the member
+    /// was excluded, its address is kept. Requires level 4.
     ConfirmMemberStopped {
         /// ID of the former member.
         node: u64,
     },
-    /// Purges a key that was removed without a retention period, before the current hour ends.
-    /// Requires level 4.
+    /// Purges a key that was removed without a retention period, without waiting for the next hour
+    /// of the cluster clock. Requires level 4.
     ///
     /// Rejections: `NotFound` if there is no such removed key, `Changed` if it must be kept for
     /// longer.
@@ -711,9 +732,10 @@ pub enum Op {
         /// Request ID of the proposal that created the key.
         key: RequestId,
     },
-    /// Ends the record of a former member like [`Self::ConfirmMemberStopped`], because its
-    /// `cluster.stale_reads` has passed. It has not confirmed that it stopped serving, and may
-    /// still use the essential keys. Requires level 4.
+    /// Ends the record of a former member like [`Self::ConfirmMemberStopped`], because the time for
+    /// which it may serve keys without a quorum (`cluster.stale_reads`) has passed. The member has
+    /// not confirmed that it stopped serving, and may still use the essential keys. Requires level
+    /// 4.
     ExpireMember {
         /// ID of the former member.
         node: u64,
@@ -728,12 +750,13 @@ pub enum Op {
         /// The change to the key's mark.
         change: EssentialChange,
     },
-    /// Changes what the cluster knows about its sites. Requires level 4.
+    /// Changes what the cluster knows about its sites, which are groups of members in one location.
+    /// Requires level 4.
     ChangeSites {
         /// The change to make.
         change: SiteChange,
     },
-    /// Makes an identity a named admin. Requires level 6.
+    /// Makes an identity a named admin, which has its rights without a policy. Requires level 6.
     ///
     /// Rejections: `Exists` if the name or the identity has other rights, `TooMany`.
     AddAdmin {

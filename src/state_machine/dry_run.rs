@@ -32,6 +32,8 @@ impl<'a> RestoreDryRun<'a> {
     ///
     /// [`Rejection`] if the cluster can't be bootstrapped.
     pub fn new(snapshot: &'a State) -> Result<Self, Rejection> {
+        // The zeros are placeholders: the restore replaces the cluster ID and the root keys with
+        // those of the snapshot.
         let bootstrap = Op::Bootstrap {
             cluster_id: ClusterId([0; 16]),
             root: RootKeyInfo {
@@ -58,8 +60,10 @@ impl<'a> RestoreDryRun<'a> {
     /// The first [`Rejection`] of an operation.
     pub fn apply(&mut self, ops: Vec<Op>) -> Result<(), Rejection> {
         let proposals = ops.into_iter().map(|op| {
-            // The state machine tracks the start and end of a restore by request ID, so those two
-            // need distinct IDs. The other operations can share one.
+            // The state machine remembers the outcomes of the start and end of a restore by request
+            // ID, and would take a second operation with such an ID for a repetition. So those two
+            // need their own IDs. The outcomes of the other operations are not remembered, so they
+            // can share one.
             let request_id = match &op {
                 Op::BeginRestore { .. } => 1,
                 Op::EndRestore { .. } => 2,
@@ -87,6 +91,7 @@ impl<'a> RestoreDryRun<'a> {
             + release(&mut scratch.settings, &snapshot.settings)?
             + release(&mut scratch.deleted, &snapshot.deleted)?
             + release(&mut scratch.removed_versions, &snapshot.removed_versions)?;
+        // The count and size of the KV secrets are derived from the records that were just dropped.
         scratch.secret_usage = SecretUsage::default();
         Ok(())
     }
@@ -98,6 +103,8 @@ impl<'a> RestoreDryRun<'a> {
     ///
     /// [`Rejection::DigestMismatch`] if a record was not restored.
     pub fn finish_keys(&self) -> Result<Digest32, Rejection> {
+        // Take the records of keys out of a copy of the snapshot, and count them. What remains must
+        // equal the scratch state.
         let mut rest = self.snapshot.clone();
         let expected = take(&mut rest.keys).size()
             + take(&mut rest.versions).size()

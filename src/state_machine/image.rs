@@ -13,9 +13,10 @@
 //! SHA-256 of all earlier bytes                                32
 //! ```
 //!
-//! Each version adds record kinds or key types, and an image has the lowest version that can hold
-//! its records. Older releases must reject a later version: they would encrypt with the wrong key
-//! version, use a disabled one, or delete a protected key.
+//! Each format version adds record kinds or key types, and an image has the lowest version that can
+//! hold its records. Older releases must reject a later format version instead of skipping what
+//! they don't know. They would otherwise encrypt with the wrong key version, use a disabled one, or
+//! delete a protected key.
 //!
 //! Integers are big endian. The digest detects corruption, not forgery. Authenticity comes from the
 //! transport or from the enclosing snapshot file.
@@ -41,8 +42,8 @@ use crate::state::{Record as _, RecordCounts, State};
 
 const MAGIC: [u8; 8] = *b"kes-imag";
 
-/// The image format versions, each with the number of record kinds that it supports. A version
-/// with `n` kinds supports the first `n` of [`RecordKind::ALL`].
+/// The image format versions, each with the number of record kinds that it supports. A version with
+/// `n` kinds supports the first `n` of [`RecordKind::ALL`]. Version 6 adds only a key type.
 const VERSIONS: [(u8, usize); 7] = [
     (1, 6),
     (2, 11),
@@ -74,6 +75,8 @@ fn kinds(version: u8) -> Option<&'static [RecordKind]> {
 
 /// Returns the lowest image format version that supports all records of `state`.
 fn lowest_version(state: &State) -> u8 {
+    // A new key type needs a new version, although it has no record kind of its own. Map the
+    // highest feature level that any key or policy needs to the image version of the same release.
     let version_for_key_types = match state.level_of_key_types() {
         SECRETS_LEVEL.. => SECRETS_VERSION,
         SIGNING_KEYS_LEVEL => SIGNING_KEYS_VERSION,
@@ -98,8 +101,11 @@ pub const PARTS: u64 = 8;
 /// Memory of a record in addition to its encoded size, roughly.
 const RECORD_OVERHEAD_BYTES: u64 = 256;
 
-/// The records of an image that [`read_sharing`] keeps. The variants other than `All` limit its
-/// memory use: an image that is too large for `AllWithin` can be read part by part.
+/// The records of an image that [`read_sharing`] keeps. That function shares memory with a
+/// *similar* state, which is already loaded.
+///
+/// The variants other than `All` limit its memory use: an image that is too large for `AllWithin`
+/// can be read part by part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Selection {
     /// All records.
@@ -121,6 +127,7 @@ impl Selection {
             return true;
         };
 
+        // Every `DefaultHasher::new()` hashes alike, so a name is in the same part in each read.
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         hasher.finish() % PARTS == number
@@ -260,6 +267,7 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
             RecordKind::ClaimRecord => counts.claims = number,
             RecordKind::Version => counts.versions = number,
             RecordKind::Deleted => counts.deleted = number,
+            // `RecordCounts` has no fields for these kinds.
             RecordKind::Header
             | RecordKind::Answer
             | RecordKind::Settings
@@ -315,6 +323,7 @@ fn count(state: &State, kind: RecordKind) -> u64 {
     count as u64
 }
 
+/// Returns the maximum number of records of `kind`. An image that announces more is rejected.
 fn count_max(kind: RecordKind) -> u64 {
     match kind {
         RecordKind::Header | RecordKind::Sites => 1,
@@ -328,6 +337,8 @@ fn count_max(kind: RecordKind) -> u64 {
         RecordKind::Answer => CLUSTER_RESPONSES_MAX as u64,
         RecordKind::Version | RecordKind::RemovedVersion => CLUSTER_VERSIONS_MAX as u64,
         RecordKind::Settings => CLUSTER_KEYS_MAX as u64,
+        // Each version has a record of its last use, including the first version of each key. Each
+        // key has one more, which says since when its uses are recorded.
         RecordKind::Use => (2 * CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX) as u64,
         RecordKind::Deleted => CLUSTER_REMOVED_MAX as u64,
         RecordKind::Attributes => KeyAttributes::COUNT_MAX as u64,
@@ -396,7 +407,8 @@ fn read_records<R: Read>(
         for _ in 0..*count {
             let (id, value) = read_record(input)?;
 
-            // Remove the records of `similar` before `id` that no selected record has matched.
+            // Any record of `similar` that is still pending before `id` is either absent from the
+            // image or not selected. Remove it.
             while let Some((absent, _)) = similar_records.next_if(|(other, _)| *other < id) {
                 state.set_record(&absent, None)?;
             }

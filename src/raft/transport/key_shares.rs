@@ -1,4 +1,8 @@
 //! gRPC service through which nodes exchange root key shares while the cluster is being unsealed.
+//!
+//! A root key can be split into *shares*, which their holders enter on a node. A node is *sealed*
+//! until it has obtained its root key. A running node serves the shares through [`NodeServer`], and
+//! a sealed node through [`SealedServer`].
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -42,6 +46,7 @@ impl Dialer {
         };
 
         let links = self.links(node.id, node.member);
+        // Opening the connection may take the whole timeout of the call.
         let call = links.calls.call(timeout, timeout, |channel| async move {
             let mut client = KeyShareServiceClient::new(channel);
             client
@@ -49,6 +54,7 @@ impl Dialer {
                 .await
         });
 
+        // A node without shares responds with empty bytes.
         let shares = call.await.ok()?.shares;
         (!shares.is_empty()).then(|| shares.to_vec())
     }
@@ -83,6 +89,7 @@ impl KeyShareService for SealedServer {
 impl SealedServer {
     /// Serves `listener`. Dropping the future closes all connections.
     pub(crate) async fn serve(self, listener: TcpListener) -> Infallible {
+        // The close signal is never sent. Its sender is only kept, and dropped with this future.
         let (_close_sender, close_signal) = watch::channel(false);
         let incoming = Acceptor::new(listener, self.tls.clone(), close_signal).into_stream();
         let services = ServiceRouter {
@@ -94,12 +101,15 @@ impl SealedServer {
         if let Err(error) = server.await {
             tracing::error!("cluster listener failed: {error}");
         }
+        // Never return, not even after the listener has failed.
         std::future::pending().await
     }
 }
 
-/// Service that rejects every call because the node is sealed. It must not return "unimplemented",
-/// because callers would assume an older release and count their pre-vote as granted.
+/// Service that rejects every call because the node is sealed.
+///
+/// It must not return "unimplemented". A node that requests a pre-vote (trial election) would take
+/// that for an older release without pre-votes, and count the pre-vote as granted.
 #[derive(Clone)]
 struct SealedFallback;
 
@@ -118,6 +128,9 @@ impl Service<http::Request<Body>> for SealedFallback {
     }
 }
 
+/// Checks that the calling node is a member, and responds with the result of `shares` for that
+/// member. The response is empty if there are no shares, or if the requested root key ID is
+/// malformed.
 fn handle_shares_request(
     tls: &ClusterTls,
     storage: &StorageHandle,

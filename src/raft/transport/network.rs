@@ -62,7 +62,9 @@ use full_member::StallInterrupter;
 use silence::SilenceTracker;
 
 /// How long a candidate waits for objections from other voters if it, or the node that voted for
-/// it, has just started. A running node with a more recent log responds within this time.
+/// it, has just started. A voter *objects* if it knows that the candidate has lost data, for
+/// example because the candidate's disk is an older copy. A running voter responds within this
+/// time.
 const FIRST_VOTE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Lowest speed at which a Raft snapshot is sent within its timeout, in bytes per second.
@@ -72,15 +74,21 @@ const SNAPSHOT_SPEED_MIN: u64 = 256 << 10;
 pub(crate) struct Network {
     dialer: Dialer,
     blocking: BlockingJobs,
+    /// Trace contexts of proposals, which are sent along with their log entries.
     traced: TracedProposals,
+    /// Facts about this node's log, with which a member checks that its own log doesn't diverge.
     history: LogHistory,
+    /// Collects the objections to this node's current election. See [`FIRST_VOTE_TIMEOUT`].
     first_vote: VoteResponseTracker,
     applied: Published<AppliedState>,
     /// State for each other node. It outlives the clients, which openraft recreates on every
     /// membership change.
     peers: HashMap<NodeId, Arc<Mutex<PeerReplicationStatus>>>,
     contact: Arc<QuorumContactTracker>,
+    /// Records the members that have lost log entries after acknowledging them.
     log_loss: Arc<LogLossTracker>,
+    /// Duration of recent disk writes, by which timeouts are extended. It includes the calls that
+    /// make another node write.
     write_delay: WriteDelay,
 }
 
@@ -110,8 +118,11 @@ impl Network {
 
 /// openraft's client for one other node. All clients for the same node share its connections.
 pub(crate) struct NodeClient {
+    /// ID of this node.
     own: NodeId,
+    /// Name of the other node.
     name: String,
+    /// Connections to the other node, whose ID is `links.node`.
     links: Arc<NodeLinks>,
     status: Arc<Mutex<PeerReplicationStatus>>,
     blocking: BlockingJobs,
@@ -171,7 +182,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = NodeClient;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> NodeClient {
-        // Bound the map, which would otherwise keep former members forever.
+        // Bound the map, which would otherwise keep former members forever. Existing clients keep
+        // their status, because they hold their own reference to it.
         if self.peers.len() > 2 * CLUSTER_NODES_MAX {
             self.peers.clear();
         }
@@ -205,6 +217,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
+        // If this is the call of a read barrier, it counts as in flight until the token is dropped.
         let _barrier_token = self
             .count_barrier_call(&request)
             .map_err(RPCError::Unreachable)?;
@@ -230,6 +243,8 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         }
 
         let response = self.send_entries(&request, &option).await?;
+        // If a member with a full disk keeps refusing the same entries, return an error instead of
+        // its response. openraft then builds a new request from the current log.
         let log_end = self.history.sizes().end();
         self.stall
             .check(&request, &response, log_end)
@@ -259,11 +274,14 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             }
         };
 
+        // `unconfirmed` means that the voter has been neither follower nor leader since it started.
         let is_voter_newly_started = response.unconfirmed;
         let voter_committed = response.committed.map(convert::log_id_from);
         let mut response = convert::vote_response_from(response).map_err(invalid_response_error)?;
 
         if response.vote_granted {
+            // The voter has written its vote to disk, so the duration of the call includes one
+            // write.
             self.write_delay.record(started.elapsed());
             self.first_vote.record_no_objection(own_vote);
 
@@ -282,6 +300,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
 
         // The vote was refused. The voter also objects to the whole election if its response shows
         // that this node has lost data: an earlier leadership in this term, or committed entries.
+        // openraft marks a vote as `committed` once its candidate has won the election.
         let was_leader_in_term =
             response.vote.committed && response.vote.leader_id == own_vote.leader_id;
         let has_newer_commits = voter_committed > request.last_log_id;
@@ -299,7 +318,8 @@ impl RaftNetwork<TypeConfig> for NodeClient {
 
         if was_leader_in_term {
             // This node was already leader in this term, but its disk has lost the record of that.
-            // Force a later term.
+            // Leading again in the same term would reuse log IDs. Pretend that the voter campaigns
+            // in the next term, so that openraft gives up this one.
             response.vote = Vote::new(own_vote.leader_id.term + 1, self.links.node);
         } else if response.vote > own_vote {
             response.vote = self.replace_own_vote(response.vote);
@@ -317,6 +337,8 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let limit = SNAPSHOT_SEND_TIMEOUT
             + Duration::from_secs(snapshot.snapshot.bytes() / SNAPSHOT_SPEED_MIN);
         let last_log_id = snapshot.meta.last_log_id;
+        // Send the list of the leaders that wrote the snapshot's entries. The member uses it to
+        // check that the snapshot includes the entries that it has committed.
         let leaders = last_log_id.map_or_else(LeaderHistory::default, |last_log_id| {
             self.history.leaders_up_to(last_log_id)
         });
@@ -355,16 +377,21 @@ impl NodeClient {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Wraps `message` in a request. Its header states how many nodes this node knows to be
+    /// excluded by disaster recoveries, so that the receiver can recognize calls from an abandoned
+    /// cluster.
     fn request<T>(&self, message: T, timeout: Duration) -> tonic::Request<T> {
         let mut request = request_with_timeout(message, timeout);
         recovery_header::insert(&mut request, self.own, &self.applied.load());
         request
     }
 
-    /// Redirects a vote for this node to the peer, keeping the term. Returns other votes unchanged.
+    /// If `vote` is for this node, returns a vote for the peer in the same term. Returns other
+    /// votes unchanged.
     ///
-    /// A higher vote for this node means that its disk has lost the record of an election. openraft
-    /// would otherwise consider itself leader without a new election, and would reuse log IDs.
+    /// If the peer reports a higher vote for this node, this node's disk has lost the record of an
+    /// election. Given that vote, openraft would consider itself leader without a new election, and
+    /// would reuse log IDs.
     fn replace_own_vote(&self, vote: Vote) -> Vote {
         if vote.leader_id.node_id == self.own {
             Vote::new(vote.leader_id.term, self.links.node)
@@ -384,6 +411,7 @@ impl NodeClient {
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
+        // openraft's soft time limit is used as the timeout for opening a connection.
         let rpc = |channel| rpc(client(channel));
         let call = self
             .links
@@ -410,6 +438,7 @@ impl NodeClient {
         })
     }
 
+    /// Logs why the member rejects this node as leader, unless the same reason was logged last.
     fn log_refusal(&self, reason: String) {
         let mut status = self.peer_state();
         if status.refusal.as_ref() != Some(&reason) {
@@ -424,7 +453,8 @@ impl NodeClient {
     }
 }
 
-/// Returns the timeout for a call with a vote, a heartbeat or log entries.
+/// Returns the timeout for a call with a vote, a heartbeat or log entries. It is at least
+/// [`RAFT_CALL_TIMEOUT`], which allows for slow disks, even if openraft requests less.
 fn call_timeout(option: &RPCOption) -> Duration {
     option.hard_ttl().max(RAFT_CALL_TIMEOUT)
 }

@@ -1,5 +1,8 @@
 //! Converts between cluster errors and gRPC statuses. The error kind is encoded in the status
 //! details.
+//!
+//! A [`Refusal`] is that encoded kind together with a text. It shows that the other node has
+//! handled the call, whereas the status of a transport failure has no details.
 
 use bytes::Bytes;
 use keswick_wire::released_texts::absence_of_refusal;
@@ -38,7 +41,8 @@ pub(super) fn wrong_sender() -> Status {
     refusal_status(Code::PermissionDenied, Kind::WrongSender, text)
 }
 
-/// Returns the gRPC status for a caller that sends policies without proving that it has a root key.
+/// Returns the gRPC status for a calling node that sends policy changes without proving that it has
+/// a root key.
 pub(super) fn no_common_root_key() -> Status {
     let text = "the two nodes have no root key in common, so policies are not accepted; \
                 `cluster.root_key` must be the same on all nodes";
@@ -74,6 +78,8 @@ pub(crate) fn error_status(error: ClusterError) -> Status {
         }
     };
 
+    // For the first four errors, send only the node names, from which the receiver builds its own
+    // error. The receiver also puts its own explanation in front of a local failure.
     let text = match error {
         ClusterError::DiskFull(names)
         | ClusterError::DiskFullForRevocation(names)
@@ -148,7 +154,8 @@ pub(super) fn excludes_caller(status: &Status) -> bool {
     refusal_of(status).is_some_and(|(kind, _)| kind == Kind::Excluded)
 }
 
-/// Converts a remote or transport error into a `ClusterError`.
+/// Converts a remote or transport error into a `ClusterError`. The called node is assumed to be the
+/// leader, so a node that can't be reached yields `LeaderUnreachable`.
 pub(super) fn cluster_error(error: &CallError) -> ClusterError {
     let status = match error {
         CallError::Failed(status) => status,
@@ -157,6 +164,8 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
             return ClusterError::LeaderUnreachable(reason.clone());
         }
     };
+    // Without a refusal, only the message is known. `absence_of_refusal` derives the cause from it,
+    // for example that the node is sealed.
     let Some((kind, text)) = refusal_of(status) else {
         return ClusterError::LeaderUnreachable(absence_of_refusal(status.message().to_owned()));
     };

@@ -6,6 +6,10 @@
 //!
 //! A *disaster recovery* continues a cluster without its lost members, and *excludes* them for
 //! good. A *revocation* is an operation that takes rights away, such as the deletion of a policy.
+//!
+//! The cluster's *feature level* decides which formats and rules its nodes use. It is raised after
+//! all nodes have been upgraded. A *join secret* admits a node to the cluster without giving it the
+//! root key, which encrypts the stored keys.
 
 mod control_calls;
 mod raft_calls;
@@ -70,8 +74,8 @@ pub(crate) trait ControlRpc: Send + Sync + 'static {
     /// stopping.
     fn report(&self, scope: ReportScope) -> Option<NodeReport>;
 
-    /// Lists this node's scheduled snapshot files. `newer_than` requests one whose name has a later
-    /// Unix time.
+    /// Lists the snapshot files (backups) that this node writes on a schedule. `newer_than` is a
+    /// Unix time, and requests a file whose name has a later time.
     fn list_snapshot_files(&self, newer_than: Option<i64>) -> RpcFuture<'_, MemberSnapshots>;
     /// Reads the chunk at `offset` of the listed file `name`.
     fn read_snapshot_file(
@@ -180,7 +184,8 @@ impl NodeServer {
         Ok(caller)
     }
 
-    /// Returns the calling node after the checks of [`caller`], with the proofs of its certificate.
+    /// Returns the calling node after the checks of [`caller`]. The result includes the proofs in
+    /// its certificate that it has a root key.
     fn peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
         self.caller(request)?;
         request
@@ -193,7 +198,8 @@ impl NodeServer {
     /// Returns the caller of a Raft call like [`Self::peer`].
     ///
     /// The members that a disaster recovery has excluded may live on as a cluster, and add new
-    /// nodes. Fails for such a node, which has seen fewer exclusions than this node.
+    /// nodes, whose IDs are not excluded. Fails for such a node too. It is recognized by knowing of
+    /// fewer excluded nodes than this node.
     fn raft_peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
         let peer = self.peer(request)?;
         let excluded = self.storage.applied().load().state.excluded_count();
@@ -210,8 +216,8 @@ impl NodeServer {
             Some(excluded_by_caller) if excluded_by_caller < excluded => {
                 Err(error_status(ClusterError::Excluded))
             }
-            // Older releases don't send the header. A node that is in contact with a quorum needs
-            // no other leader.
+            // Older releases don't send the header, so the caller may be either. Reject it if this
+            // node is in contact with a quorum, and therefore needs no other leader.
             None if self.contact.is_continuous() => Err(not_member),
             _ => Ok(peer),
         }
@@ -318,6 +324,9 @@ impl NodeServer {
 
     /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft
     /// would otherwise overwrite. Returns whether the leader is known to have all of them.
+    ///
+    /// After a conflict, this node rejects all calls of that leader. The rejection ends when
+    /// another leader is found to have all committed entries.
     fn check_log_divergence(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -353,6 +362,8 @@ impl NodeServer {
         };
 
         self.leader_rejection.reject(*vote, name, contradiction);
+        // The check returns the error for the rejection that was just recorded. It passes only if a
+        // concurrent call has ended or replaced that rejection.
         match self.leader_rejection.check_leader(vote) {
             Err(error) => error_status(error),
             Ok(()) => unavailable_status("the leader has changed"),
@@ -396,8 +407,10 @@ fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     }
 }
 
-/// Returns the number of entries up to the last revocation. Returns 0 if the request lacks
-/// committed entries, so that a node that lags far behind keeps its reserve.
+/// Returns the number of entries of `request` up to and including its last revocation.
+///
+/// Returns 0 if the request ends before the leader's last committed entry. This node is then still
+/// catching up, and must not spend its reserved disk space on old entries.
 fn end_of_revocations(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let entries = &request.entries;
     let reaches_commit = request
@@ -422,6 +435,7 @@ pub(super) fn caller<T>(
     storage: &StorageHandle,
     request: &Request<T>,
 ) -> Result<NodeId, Status> {
+    // The listener attaches the `Peer` from the TLS handshake to each request of the connection.
     let peer = request
         .extensions()
         .get::<Peer>()
@@ -437,7 +451,8 @@ pub(super) fn caller<T>(
     }
 }
 
-/// Limits a call to `limit`, regardless of the timeout that the caller requested.
+/// Limits a call to `limit`, regardless of the timeout that the calling node requested. `limit`
+/// itself is capped at the longest time that any call may take.
 async fn with_time_limit<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, Status>>,

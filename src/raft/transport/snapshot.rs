@@ -28,8 +28,9 @@ const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of parts that are read from the file ahead of sending.
 const PARTS_AHEAD: usize = 2;
 
-/// Returns a channel that streams `snapshot` from its file, part by part. `leaders` is the leader
-/// history up to the snapshot's last entry.
+/// Returns a channel that streams `snapshot` from its file, part by part. `leaders` lists the first
+/// entry of each leader up to the snapshot's last entry. The receiver uses it to check that the
+/// snapshot includes the entries that it has committed.
 pub(super) fn parts(
     jobs: BlockingJobs,
     vote: &Vote,
@@ -104,9 +105,11 @@ fn read_chunk(
 pub(super) struct ReceivedSnapshot {
     pub(super) vote: Vote,
     pub(super) snapshot: Snapshot,
-    /// Whether the snapshot could be a later version of this node's state.
+    /// Whether the snapshot could be a later version of this node's state. It can't if it lacks
+    /// more of this node's keys than were deleted in between.
     pub(super) is_possible_successor: bool,
-    /// Whether the snapshot has named admins.
+    /// Whether the snapshot has named admins, which are identities with admin rights. The sender
+    /// must then prove that it has a root key.
     pub(super) has_admins: bool,
     /// History of the leaders that wrote the log entries in the snapshot.
     pub(super) leaders: LeaderHistory,
@@ -152,6 +155,7 @@ pub(super) async fn receive(
                 }
 
                 digest.update(&chunk);
+                // The file moves into the blocking job, which returns it after the write.
                 file = run_blocking(storage, move || file.append(&chunk).map(|()| file)).await?;
             }
             Part::Trailer(trailer) => {
@@ -239,6 +243,8 @@ async fn next_part(parts: &mut Streaming<InstallSnapshotRequest>) -> Result<Part
     }
 }
 
+/// Runs `work` on a blocking thread. Any failure is this node's own, and is reported as
+/// unavailable.
 async fn run_blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     storage: &StorageHandle,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,

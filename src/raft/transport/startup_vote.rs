@@ -6,7 +6,8 @@
 //! become leader, so that no entry is lost. A single old disk can cause this: its node has lost the
 //! last entry, and so votes for a candidate that lacks it too.
 //!
-//! Nodes that have been follower or leader since they started don't need to wait.
+//! There is no delay if both the candidate and the node that votes for it have been follower or
+//! leader since they started. Their logs have then been compared with the cluster's.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ struct VoteResponses {
     vote: Vote,
     /// Number of nodes that have responded or are unreachable.
     count: usize,
-    /// Whether a responding node has committed entries that this node lacks.
+    /// Whether a voter has objected, because this node has lost data.
     is_overruled: bool,
 }
 
@@ -61,6 +62,7 @@ impl VoteResponseTracker {
                 return;
             }
 
+            // The first response to a new election resets the count.
             if responses.vote != vote {
                 *responses = VoteResponses {
                     vote,

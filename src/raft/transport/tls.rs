@@ -11,6 +11,9 @@
 //!
 //! Only TLS 1.3 is supported. Sessions are not resumed, because that would skip the certificate
 //! checks.
+//!
+//! The *root key* encrypts the stored keys. A *join secret* only admits a node to the cluster, so a
+//! certificate also carries proofs of the root keys that its node has; see [`root_key_proofs`].
 
 mod authority;
 mod node_uri;
@@ -107,11 +110,13 @@ struct TlsGeneration {
     generation: u64,
     /// This node, as its certificate presents it.
     own: Peer,
+    /// Keys that create this node's proofs of its root keys, and verify those of its peers.
     proof_keys: ProofKeys,
     trust: Arc<TrustedAuthorities>,
     certificate: Arc<OwnCertificate>,
     issued_at: UnixTime,
-    /// Expiry times of the node certificate and the CA certificate, as Unix timestamps.
+    /// Expiry times of the node certificate and the CA certificate, as Unix timestamps. Each comes
+    /// with a label that names the certificate.
     expiries: [(&'static str, i64); 2],
     server: Arc<ServerConfig>,
 }
@@ -139,6 +144,7 @@ impl ClusterTls {
     ) -> Result<Self, TlsError> {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
         let provider = Arc::new(aws_lc_rs::default_provider());
+        // The certificate proves no root keys until `prove_root_keys` is called.
         let proof_keys = ProofKeys::default();
         let current = TlsGeneration::new(node, &authorities, proof_keys, &clock, &provider, 1)?;
 
@@ -158,9 +164,10 @@ impl ClusterTls {
 
     /// Replaces the trusted CAs, and issues a new certificate from the first.
     ///
-    /// A root key rotation takes three steps, each on all nodes: trust the new CA (old, new),
-    /// present its certificates (new, old), and drop the old CA (new). Calls are rejected once
-    /// their connection's CA is no longer trusted.
+    /// A root key rotation calls this three times, each time on all nodes. With `[old, new]`, the
+    /// nodes trust the new CA too. With `[new, old]`, they present certificates from the new CA.
+    /// With `[new]`, they drop the old CA. Calls are rejected once their connection's CA is no
+    /// longer trusted.
     ///
     /// # Errors
     ///
@@ -248,8 +255,9 @@ impl ClusterTls {
         }
     }
 
-    /// Issues a new certificate. It proves the same root keys as the current one, unless `keys`
-    /// replaces them.
+    /// Issues a new certificate from the first of `authorities`, and makes it and the trusted CAs
+    /// current. It proves the same root keys as the previous one, unless `keys` replaces them. The
+    /// caller must hold the lock of the authorities.
     fn publish(
         &self,
         authorities: &[Arc<Authority>],
@@ -310,6 +318,8 @@ impl ClusterTls {
         let verifier = PeerCertificateVerifier::new(Arc::clone(&current.trust), expected);
         let certificate: Arc<dyn ResolvesClientCert> = current.certificate.clone();
 
+        // `dangerous` is how rustls allows a custom verifier, which checks node IDs instead of host
+        // names.
         let mut config = ClientConfig::builder_with_details(Arc::clone(&shared.provider), clock)
             .with_protocol_versions(&[&version::TLS13])?
             .dangerous()
@@ -339,6 +349,7 @@ impl ClusterTls {
             .split_first()
             .ok_or(PeerCertificateError::NoCertificate)?;
 
+        // webpki has no error for an unreadable clock, so use its error for an invalid time.
         let now = self.now().map_err(|_| webpki::Error::BadDerTime)?;
         let trust = Arc::clone(&self.0.current.load().trust);
         trust.verify(certificate, intermediates, presented_by, now)

@@ -67,6 +67,8 @@ pub(super) fn inject_trace_context(span: &Span, headers: &mut MetadataMap) {
 pub(super) struct ReplicationSpans(Vec<(RequestId, Span)>);
 
 impl ReplicationSpans {
+    /// Starts a span for each of `proposals`, up to the limit for one message. `peer` and `address`
+    /// are the name and address of the follower. The spans end when the result is dropped.
     pub(super) fn begin(
         proposals: Vec<(RequestId, TraceContext)>,
         peer: &str,
@@ -140,6 +142,7 @@ fn to_header_value(text: &str) -> Option<MetadataValue<tonic::metadata::Ascii>> 
     MetadataValue::try_from(text).ok()
 }
 
+/// Splits `address` for the attributes of a span. The port is 0 if it is missing or invalid.
 fn host_and_port(address: &str) -> (&str, i64) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     (host, port.parse::<u16>().map(i64::from).unwrap_or_default())

@@ -6,8 +6,11 @@
 //! a late deletion could delete a newer key with the same name, and a late creation could bring
 //! back a deleted key.
 //!
-//! From [`FINAL_REJECTIONS_LEVEL`] on, the state also remembers the rejections that clients take as
-//! final.
+//! From the feature level [`FINAL_REJECTIONS_LEVEL`] on, the state also remembers the rejections
+//! that are reported to clients. Otherwise a delayed attempt could succeed after the client has
+//! learned that its request failed.
+//!
+//! The remembered outcomes are called *answers* in the stored records.
 
 use keswick_base::limits::CLUSTER_RESPONSES_MAX;
 use keswick_base::stored_name::StoredName;
@@ -19,7 +22,8 @@ use crate::outcome::{Outcome, Rejection};
 use crate::record::{Header, RecordId, RecordKind, StoredRequestOutcome};
 use crate::{RecordCounts, State, codec, state};
 
-/// Number of successful outcomes that are kept when the limit is reached.
+/// Number of successful outcomes that are kept when the number of all outcomes reaches
+/// [`CLUSTER_RESPONSES_MAX`], and the older ones are dropped.
 const SUCCESSES_KEPT: usize = CLUSTER_RESPONSES_MAX / 2;
 
 /// Number of rejections that are kept when the limit is reached. They are counted separately, so
@@ -29,7 +33,8 @@ const REJECTIONS_KEPT: usize = CLUSTER_RESPONSES_MAX / 8;
 impl State {
     /// Returns whether the cluster has never stored a key, a policy or an identity.
     pub fn is_unused(&self) -> bool {
-        // Every deletion leaves an outcome, and the latest successful outcomes are always kept.
+        // Nothing is stored now, and nothing was deleted: every deletion leaves a successful
+        // outcome, and the latest of those are always kept.
         self.counts() == RecordCounts::default()
             && self.answers.values().all(|stored| stored.is_rejection())
     }
@@ -47,7 +52,7 @@ impl State {
 }
 
 impl Batch<'_> {
-    /// Remembers the result of `proposal` if a repetition could have another one.
+    /// Remembers the result of `proposal` if a repetition of it could have a different result.
     pub(super) fn remember_if_needed(
         &mut self,
         proposal: &Proposal,
@@ -167,10 +172,11 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::ChangeEssentialKey { .. }
         | Op::ChangeSites { .. }
         | Op::EndRestore { .. } => true,
-        // These operations are safe to repeat. A repeated key creation or claim (name lock) is
-        // recognized by its request ID, which is remembered after the key or claim is removed. The
-        // other operations name their exact target: an epoch, ciphertext, restore, migration, lock
-        // holder or key. The leader corrects a member record that a repetition has changed.
+        // These operations are safe to repeat. A key or a claim (lock on a key name) stores the
+        // request ID that created it, so a repeated creation is recognized. When the key or claim
+        // is removed, an outcome is remembered for that ID. The other operations name their exact
+        // target: an epoch, ciphertext, restore, migration, lock holder or key. If a repetition
+        // changes a member record, the leader corrects the record.
         Op::Bootstrap { .. }
         | Op::CreateKey { .. }
         | Op::CreateCopy { .. }
@@ -216,9 +222,11 @@ fn must_remember_outcome(op: &Op) -> bool {
 /// would allow it by then.
 fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
     let is_final = match &proposal.op {
+        // `MergeKeys` counts only if a client uses it to create a key, as in an import.
         Op::CreateKey { .. } | Op::MergeKeys { .. } => {
             proposal.op.key_created_by(proposal.request_id).is_some()
         }
+        // For a KV secret, adding a version is the client's write of a new value.
         Op::AddVersion { name, .. } => StoredName::decode(name).is_secret(),
         Op::DeleteKey { .. }
         | Op::RemoveKey { .. }
@@ -287,7 +295,7 @@ fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
         Op::Note { .. } => false,
     };
 
-    // After `WrongEpoch`, the node encrypts the key again and proposes it under the same request
-    // ID.
+    // `WrongEpoch` means that the root key has changed. The node then encrypts the key again and
+    // proposes it under the same request ID, which must be able to succeed.
     is_final && rejection != Rejection::WrongEpoch
 }

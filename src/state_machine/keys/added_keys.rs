@@ -7,6 +7,9 @@
 //! Every key has its own HMAC key, but can use that of one of its parts instead, so that the HMACs
 //! of a removed key stay valid. That part then *provides* the HMAC key. Keys of the same name are
 //! told apart by their IDs: the ID of the request that created each of them.
+//!
+//! A *removed* key is deleted, but still stored so that it can be restored. The *secrets* of a key
+//! are the encrypted key material of its versions, not KV secrets.
 
 use keswick_crypto::version_mark::FIRST_VERSION;
 
@@ -28,6 +31,7 @@ impl State {
     /// Looks up the record for a version of the removed key `key`, if that key is part of another
     /// key. The first version only has a record if it is disabled, removed or erased.
     pub fn added_version(&self, name: &str, key: RequestId, number: u32) -> Option<&VersionRecord> {
+        // Return `None` unless the removed key is a part.
         self.removed_record(name, key)?.stage.added_to()?;
         let version = self
             .removed_versions
@@ -36,7 +40,7 @@ impl State {
     }
 
     /// Returns the ID of the key whose HMAC key the removed key `key` used at the time of its
-    /// removal.
+    /// removal. That is `key` itself, unless one of its parts provided the HMAC key.
     fn hmac_source(&self, name: &str, key: RequestId, stage: RemovedStage) -> RequestId {
         let source = match stage {
             // The key still has its own parts, of which one may provide the HMAC key.
@@ -70,6 +74,8 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, to)?;
         if gives_hmac {
+            // A node without a quorum may go on creating HMACs with an essential key, and would not
+            // learn of the switch.
             self.check_not_essential(name)?;
         }
 
@@ -161,9 +167,11 @@ impl Batch<'_> {
             .filter_map(|(id, _)| self.state.removed_key(name, id))
             .collect();
 
+        // Move the parts first, because `restore_key_as` rejects a key that still has parts.
         self.atomically(|batch| {
             for mut part in parts {
                 let id = part.key.id();
+                // If the name stays the same, the record that is found is this part itself.
                 if batch.state.removed_record(to, id).is_some() && to != name {
                     return Err(Rejection::Exists);
                 }
@@ -201,6 +209,7 @@ impl Batch<'_> {
             Some(version) if version.stage == VersionStage::Erased => {
                 return Err(Rejection::NotFound);
             }
+            // For the same reason, removing its record enables the first version.
             Some(_) if number == FIRST_VERSION => self.remove::<RemovedVersion>(&id)?,
             Some(version) => {
                 let stage = VersionStage::Used;
@@ -229,9 +238,11 @@ impl Batch<'_> {
             .clone();
         let version = match self.state.added_version(name, key, number) {
             Some(version) => version.clone(),
+            // Without a record, the first version is enabled.
             None if number == FIRST_VERSION => return Err(Rejection::NotRemoved),
             None => return Err(Rejection::NotFound),
         };
+        // This fails unless the version may be erased, and returns false if it already is.
         if !self.needs_erasing(version.stage, wipes)? {
             return Ok(Outcome::Done);
         }

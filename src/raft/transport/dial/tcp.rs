@@ -53,6 +53,8 @@ impl Connector for TcpConnector {
     }
 }
 
+/// Connects to `address`. Accepts only the node `expected` there, or any node of the cluster if
+/// that is `None`.
 async fn connect(
     address: &str,
     tls: &ClusterTls,
@@ -65,7 +67,7 @@ async fn connect(
         .await
         .map_err(tcp_error)?;
 
-    let (config, issued) = tls.client_config(expected)?;
+    let (config, own_certificate) = tls.client_config(expected)?;
     let stream = TlsConnector::from(config)
         .connect(placeholder_server_name(), tcp)
         .await
@@ -75,8 +77,11 @@ async fn connect(
     if !speaks_h2(connection) {
         return Err(DialError::OtherProtocol(address.to_owned()));
     }
-    let peer = tls.peer_of(connection, true)?;
+    let has_dialed = true;
+    let peer = tls.peer_of(connection, has_dialed)?;
 
+    // The channel takes ownership of the stream, and drops it when the connection ends. `is_open`
+    // reports that drop to the `Connection`.
     let stream = DialedStream {
         tls: stream,
         is_open: watch::Sender::new(true),
@@ -88,7 +93,7 @@ async fn connect(
     Ok(Connection::new(
         Channel::new(channel),
         peer,
-        issued,
+        own_certificate,
         is_open,
     ))
 }
@@ -96,6 +101,7 @@ async fn connect(
 /// Creates a gRPC channel over `stream` that never reconnects, so that only the dialer decides when
 /// and where to connect.
 async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transport::Error> {
+    // tonic calls the connector for every connection attempt. Only the first call gets the stream.
     let mut stream = Some(TokioIo::new(stream));
     let single_use_connector = tower::service_fn(move |_: http::Uri| {
         let unused = stream

@@ -42,8 +42,8 @@ impl NodeClient {
         request: &AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
-        // Count the member as silent until it responds, because openraft may cancel this future
-        // first.
+        // Count the member as silent from now until it responds. Waiting for an error would not
+        // work, because openraft may cancel this future before the call fails.
         self.record_call(request.vote);
         let acknowledged = self.peer_state().last_acknowledged(&request.vote);
 
@@ -52,6 +52,8 @@ impl NodeClient {
         let fingerprints = prev_log_id.map_or_else(Vec::new, |prev_log_id| {
             self.history.fingerprints_up_to(prev_log_id)
         });
+        // A request that can't be encoded fails like an invalid response, so that openraft backs
+        // off.
         let mut message = convert::append_request_to(request, fingerprints, APPEND_BYTES_MAX)
             .map_err(invalid_response_error)?;
         message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
@@ -73,6 +75,8 @@ impl NodeClient {
         if result.is_ok() {
             self.record_response(request.vote);
             if sent_count > 0 {
+                // The member has written entries, so the duration of the call includes a disk
+                // write.
                 self.write_delay.record(started.elapsed());
             }
         }
@@ -83,14 +87,20 @@ impl NodeClient {
         let response = match self.record_acknowledgement(request, &response, acknowledged) {
             Ok(()) => response,
             Err(_) if self.needs_members_with_log_loss() => {
-                // Force a new term, in which the leader has no record of this member's log and
-                // brings it up to date.
+                // The member has lost entries that it had acknowledged, and this leader has no
+                // majority without it. openraft never sends acknowledged entries again. Fake a
+                // higher vote to force a new term, whose leader has no record of the member's log
+                // and brings it up to date.
                 let next_term = request.vote.leader_id.term + 1;
                 AppendEntriesResponse::HigherVote(Vote::new(next_term, self.links.node))
             }
+            // The member has lost entries, but the other members form a majority.
             Err(error) => return Err(RPCError::Unreachable(Unreachable::new(&error))),
         };
 
+        // A higher vote ends openraft's replication task for the member. If openraft is about to
+        // give that task a Raft snapshot, it then stops this node. Hide the vote for now: the
+        // member repeats it when it gets the snapshot or entries.
         if is_higher_vote_too_early(request, &response) {
             return Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)));
         }
@@ -123,15 +133,17 @@ impl NodeClient {
     /// Returns how long this leader has had no response from a majority, or 0 if that time is
     /// within [`LEADER_QUORUM_TIMEOUT`].
     ///
-    /// With slow disks, a leader keeps its role beyond that timeout. The member adds the returned
-    /// time to the age of its state, so that such a leader doesn't make it count as up to date.
+    /// With slow disks, a leader keeps its role beyond that timeout, although another leader may
+    /// have been elected. The member therefore treats the message as being this old, and doesn't
+    /// conclude from it that its own state is up to date.
     fn overdue_quorum_age_ms(&self, vote: Vote) -> u32 {
         // Find the time of the first call to the member in the current leadership.
         let first_call = &mut self.peer_state().first_call;
         first_call.take_if(|(call_vote, _)| *call_vote != vote);
         let (_, first_call_at) = first_call.get_or_insert_with(|| (vote, Instant::now()));
 
-        // Count at most from that call, also if no majority has ever responded.
+        // A new leader has had no time to get responses, so count from that call at the earliest.
+        // This also limits the age if no majority has ever responded.
         let since_quorum = self.contact.age().unwrap_or(Duration::MAX);
         let age = since_quorum.min(first_call_at.elapsed());
         if age > LEADER_QUORUM_TIMEOUT {

@@ -25,7 +25,8 @@ pub(super) struct SearchInterruptedError;
 /// Ends each step of openraft's search for the end of a member's log after one call.
 #[derive(Default)]
 pub(super) struct SearchInterrupter {
-    /// The member's last acknowledged entry at the last interruption.
+    /// The member's last acknowledged entry at the last interruption, or `None` before the first
+    /// one.
     interrupted_at: Option<LogId>,
 }
 
@@ -39,7 +40,8 @@ impl SearchInterrupter {
     ) -> Result<(), SearchInterruptedError> {
         let continues_step =
             begins_with_old_committed_entry(request) && request.prev_log_id == acknowledged;
-        // Interrupt only once at each position, because the next step may begin at the same entry.
+        // Interrupt only once at each position. openraft's next step may begin at the same entry,
+        // and would otherwise be interrupted forever.
         let was_interrupted_here = self.interrupted_at == acknowledged;
         if !continues_step || was_interrupted_here {
             return Ok(());
@@ -70,6 +72,7 @@ fn is_committed(log_id: LogId, request: &AppendEntriesRequest<TypeConfig>) -> bo
 pub(super) fn without_committed_entries(
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
+    // The last entry is never omitted.
     let (_, all_but_last) = request.entries.split_last()?;
     if !begins_with_old_committed_entry(request) {
         return None;

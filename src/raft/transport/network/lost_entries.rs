@@ -31,6 +31,7 @@ impl NodeClient {
     ) -> Result<(), LostEntriesError> {
         let prev_log_id = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id);
+        // Find the last entry that the response shows to be in the member's log, if there is one.
         let matching = match response {
             AppendEntriesResponse::Success => last.or(prev_log_id),
             AppendEntriesResponse::PartialSuccess(matching) => *matching,
@@ -53,8 +54,10 @@ impl NodeClient {
         Ok(())
     }
 
-    /// Returns whether this leader has been without a majority for too long, and must bring back
-    /// the members that lost log entries. Without a majority, it can't even remove them.
+    /// Returns whether this leader has been without a majority for too long, and so needs the
+    /// members that lost log entries. Without a majority, it can't even remove them.
+    ///
+    /// Logs a warning if it returns true, because the caller then forces a new election.
     pub(super) fn needs_members_with_log_loss(&self) -> bool {
         let lacks_majority = self
             .contact
@@ -71,6 +74,7 @@ impl NodeClient {
         lacks_majority
     }
 
+    /// Records that the member has lost entries in `term`, and logs an error unless that was known.
     fn report_log_loss(&self, term: u64) {
         if self.log_loss.record(self.links.node, term) {
             tracing::error!(

@@ -1,5 +1,9 @@
 //! Serves the calls that are not part of openraft, such as status queries, forwarded proposals and
 //! membership changes.
+//!
+//! Every handler first authenticates the calling node. `caller` accepts any node with a trusted
+//! certificate, unless a *disaster recovery* has excluded it by continuing the cluster without it.
+//! `calling_member` and `ensure_member` also require that the node is a member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +48,7 @@ impl ControlService for NodeServer {
 
         let description = self.control.describe().await;
         let settings = description.settings;
+        // A *fresh* node has never been part of a cluster.
         let state = if description.is_fresh {
             State::Fresh
         } else {
@@ -110,11 +115,14 @@ impl ControlService for NodeServer {
             Scope::Bundle => ReportScope::Bundle,
         };
         if scope == ReportScope::Bundle {
-            // A join secret alone must not reveal this node's settings and log.
+            // A support bundle contains this node's settings and log. A node that was admitted with
+            // only a join secret must not read them, so require the same proof of a root key as for
+            // a policy change.
             self.ensure_may_change_policies(&peer, NO_FEATURE_LEVEL)?;
         }
 
-        // The facts are computed from the whole state, which must not delay the heartbeats.
+        // The facts are computed from the whole state. Do that in a blocking job, so that it
+        // doesn't delay the heartbeats.
         let control = Arc::clone(&self.control);
         let report = move || serde_json::to_vec(&control.report(scope)?).ok();
         let json = match scope {
@@ -127,6 +135,7 @@ impl ControlService for NodeServer {
                 job.await.unwrap_or_default()
             }
         };
+        // The response is empty if there is no report, as while this node is starting or stopping.
         Ok(Response::new(proto::ReportResponse {
             json: json.unwrap_or_default().into(),
         }))
@@ -174,6 +183,7 @@ impl ControlService for NodeServer {
         let request = request.into_inner();
         let command = match LoggedCommand::decode(&request.command) {
             Ok(LoggedCommand::Known(command)) => command,
+            // The command comes from a newer release, and this node can't read it.
             Ok(LoggedCommand::Newer(newer)) => {
                 return Err(error_status(ClusterError::Outdated(
                     newer.requirement().to_string(),
@@ -281,7 +291,8 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::RemoveResponse>, Status> {
         let caller = self.caller(&request)?;
         let request = request.into_inner();
-        // A leaving node retries if the response is lost, and may no longer be a member by then.
+        // A node that removes itself need not be a member. It retries if the response is lost, and
+        // its first attempt may have removed it by then.
         if request.node_id != Some(caller) {
             self.ensure_member(caller)?;
         }
@@ -302,6 +313,7 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::PreVoteRequest>,
     ) -> Result<Response<proto::PreVoteResponse>, Status> {
+        // A pre-vote is a trial election: the candidate asks whether this node would vote for it.
         let candidate = self.caller(&request)?;
         let request = request.into_inner();
         let last_log_id = request.last_log_id.map(convert::log_id_from);
@@ -325,6 +337,9 @@ impl ControlService for NodeServer {
         let timeout =
             Duration::from_millis(request.timeout_ms.into()).min(CLUSTER_CALL_TIMEOUT_MAX);
 
+        // The calling node wants to know whether this node can connect to it. An empty `error`
+        // means that it can, or that this is unknown. `LeaderUnreachable` stands for any node that
+        // can't be reached, whether or not it is the leader.
         let error = match self
             .elections
             .call_back(caller, Some(request.process_id), timeout)
@@ -342,6 +357,8 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::ForgetLeaderRequest>,
     ) -> Result<Response<proto::ForgetLeaderResponse>, Status> {
+        // The calling leader is transferring its leadership. This node must forget that leader
+        // before it can vote for the successor.
         let leader = self.caller(&request)?;
         let handler = async {
             self.elections
@@ -369,6 +386,7 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::NotifyRemovalRequest>,
     ) -> Result<Response<proto::NotifyRemovalResponse>, Status> {
+        // The handler decides itself whether to trust the sender, which may be a former member.
         let sender = self.caller(&request)?;
         self.control.handle_removal_notification(sender).await;
         Ok(Response::new(proto::NotifyRemovalResponse {}))
@@ -392,7 +410,8 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::RequestRootKeyRequest>,
     ) -> Result<Response<proto::RequestRootKeyResponse>, Status> {
-        // Don't check membership here: the handler does so after a read barrier.
+        // Don't check membership here: `root_key_for` does so after it has caught up with the
+        // leader. The response has an empty root key if the request is malformed or refused.
         let node = self.caller(&request)?;
         let Some(request) = root_keys::request_from(request.get_ref()) else {
             return Ok(Response::new(proto::RequestRootKeyResponse::default()));

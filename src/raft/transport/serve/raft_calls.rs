@@ -1,4 +1,7 @@
 //! Serves openraft's own calls, and validates them before passing them on.
+//!
+//! A *feature level* is the set of formats and rules that the cluster uses. From a certain level
+//! on, a node that sends policy changes must prove with its certificate that it has a root key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,9 +48,9 @@ impl RaftApi {
         }
     }
 
-    /// Appends the entries up to the first one that this release can't decode. The request still
-    /// counts as a heartbeat, so that nodes awaiting an upgrade don't force the leader to step
-    /// down.
+    /// Appends `request`, which was cut off before the first entry that this release can't decode,
+    /// and reports a partial success. The request still counts as a heartbeat, so that nodes
+    /// awaiting an upgrade don't force the leader to step down.
     async fn append_decodable(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -85,12 +88,14 @@ impl RaftApi {
             .is_ok()
     }
 
-    /// Returns whether the disk has space for a Raft snapshot of `bytes`, and for a new table with
-    /// its state.
+    /// Returns whether the disk has space for a Raft snapshot of `bytes`, and for the new database
+    /// table into which its state is written.
     async fn has_space_for_snapshot(&self, bytes: u64) -> bool {
         let storage = &self.node.storage;
-        let output = installation_bytes(bytes, storage.is_nearly_full());
-        storage.measure_space_for(DiskUse::Compaction, output).await
+        let needed_bytes = installation_bytes(bytes, storage.is_nearly_full());
+        storage
+            .measure_space_for(DiskUse::Compaction, needed_bytes)
+            .await
     }
 
     fn log_outdated_release(&self, decode_error: &CodecError) {
@@ -138,8 +143,9 @@ impl RaftService for RaftApi {
                 .await
                 .map_err(error_status)?;
 
-            // A candidate gives way to a voter that reports later committed entries. Report none if
-            // this node rejects its leader: it then doesn't campaign, so no node would be elected.
+            // A candidate gives up its election if a voter reports later committed entries, so that
+            // the voter can become leader. Report none if this node rejects its leader because
+            // their logs diverge. This node then doesn't campaign, so no node would be elected.
             let committed = if self.node.leader_rejection.rejects_leader() {
                 None
             } else {
@@ -162,6 +168,8 @@ impl RaftService for RaftApi {
         let peer = self.node.raft_peer(&request)?;
         let traced = received_proposal_spans(&request);
         let mut request = request.into_inner();
+        // `marks` holds fingerprints of the leader's entries up to `prev_log_id`. They reveal
+        // different entries at the same log position.
         let fingerprints = std::mem::take(&mut request.marks);
         let received_at = self.node.contact.now();
         // Time since the leader last heard from a quorum, or zero if that was recently.
@@ -178,6 +186,8 @@ impl RaftService for RaftApi {
         self.node.record_leader_contact(&request.vote);
         let is_leader_verified = self.node.check_log_divergence(&request, &fingerprints)?;
 
+        // Register the trace contexts, so that the storage can continue the traces of the
+        // proposals.
         for (id, trace_context, _) in &traced {
             self.node
                 .storage
@@ -186,6 +196,8 @@ impl RaftService for RaftApi {
         }
 
         let handler = async {
+            // The leader sends nothing while it waits for this call. The guard keeps this node from
+            // taking that silence as a reason for an election.
             let _in_progress = self.node.elections.begin_call().await;
             let vote = request.vote;
             let last = last_log_id_of(&request);
@@ -211,6 +223,7 @@ impl RaftService for RaftApi {
                 AppendEntriesResponse::PartialSuccess(stored) => leader_commit <= *stored,
                 _ => false,
             };
+            // The storage is outdated if an entry needs a newer release, and then applies no more.
             let can_apply = !self.node.storage.is_outdated();
             if has_committed_entries
                 && is_leader_verified
@@ -218,8 +231,9 @@ impl RaftService for RaftApi {
                 && let Some(committed) = reliable_commit
                 && self.has_caught_up_since_start(committed).await
             {
-                // This node has everything that the leader has committed, so its state is not
-                // stale.
+                // This node has everything that the leader had committed. Record how old that
+                // knowledge is: the leader's own time without a quorum, plus the duration of this
+                // call.
                 let waited = self.node.contact.now().saturating_sub(received_at);
                 self.node.contact.record_message(quorum_age + waited);
             }
@@ -250,6 +264,7 @@ impl RaftService for RaftApi {
         let mut parts = request.into_inner();
         let header = snapshot::receive_header(&mut parts).await?;
         if !self.has_space_for_snapshot(header.image_bytes).await {
+            // The snapshot is refused, but the call still shows that the leader is alive.
             NodeServer::ensure_sender(&header.vote, peer.node)?;
             self.node.record_leader_contact(&header.vote);
             let name = self.node.control.describe().await.member.name;
@@ -269,13 +284,15 @@ impl RaftService for RaftApi {
             has_admins,
             leaders,
         } = transfer.await?;
-        // Named admins require a feature level at which the sender must prove a root key. An empty
-        // node doesn't know the cluster's level, so the first check may have skipped that proof.
+        // Named admins, the identities with admin rights that the state stores, exist only at a
+        // feature level at which the sender must prove a root key. An empty node doesn't know the
+        // cluster's level, so the first check may have skipped that proof.
         if has_admins {
             self.node
                 .ensure_may_change_policies(&peer, NAMED_ADMINS_LEVEL)?;
         }
 
+        // Refuse the snapshot if installing it would discard entries that this node has committed.
         self.node
             .leader_rejection
             .check_leader(&vote)

@@ -128,6 +128,7 @@ impl Authority {
         proof_keys: &ProofKeys,
         now: UnixTime,
     ) -> Result<(CertifiedKey, RootKeyProofs), TlsError> {
+        // An `ApiKey` is an Ed25519 key pair. It serves here as the key of the certificate.
         let key = ApiKey::generate()?;
         let proofs = proof_keys.prove(key.public_key());
 
@@ -163,6 +164,7 @@ pub(super) fn authority_params(id: AuthorityId) -> CertificateParams {
     subject.push(DnType::CommonName, format!("kes cluster {}", id.short()));
     params.distinguished_name = subject;
     params.serial_number = Some(SerialNumber::from_slice(&[1]));
+    // A path length of 0 forbids intermediate CAs.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params
@@ -189,7 +191,8 @@ pub(super) fn node_params(node: NodeId, now: UnixTime) -> Result<CertificatePara
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
 
-    // Don't use `IsCa::ExplicitNoCa`, which would add a subject key identifier.
+    // Mark the certificate as not being a CA. The extension is built by hand, because rcgen's
+    // `IsCa::ExplicitNoCa` would also add a subject key identifier.
     let mut no_ca = CustomExtension::from_oid_content(&BASIC_CONSTRAINTS, EMPTY_SEQUENCE.to_vec());
     no_ca.set_criticality(true);
     params.custom_extensions = vec![no_ca];
@@ -210,6 +213,7 @@ impl Signer {
             .expand(KEY_LABEL, derived.as_mut_slice())
             .map_err(|_| TlsError::Derivation)?;
 
+        // "Unchecked" only means that there is no known public key to compare the result with.
         let key_pair = Ed25519KeyPair::from_seed_unchecked(derived.as_slice())
             .map_err(|_| TlsError::Derivation)?;
         let mut public_key = [0; 32];

@@ -1,8 +1,11 @@
 //! Proofs in a node's certificate that the node has a root key.
 //!
-//! A join secret admits a node, but must not be enough to change policies, which would give access
-//! to all keys. Each proof is an HMAC of the certificate's public key, so it is useless in any
-//! other certificate.
+//! A node can get a valid certificate from a join secret, without having the root key that encrypts
+//! the stored keys. That must not be enough to change policies, which would give access to all
+//! keys.
+//!
+//! Each proof is an HMAC of the certificate's public key, under a key that is derived from one root
+//! key. It is therefore useless in any other certificate.
 
 use keswick_base::secret::Key256;
 use keswick_crypto::at_rest::Keyring;
@@ -20,7 +23,8 @@ const OCTET_STRING: u8 = 0x04;
 
 const PROOF_BYTES: usize = 16;
 
-/// Maximum number of proofs. They fit into a string whose DER length has one byte.
+/// Maximum number of proofs; any further ones are dropped. Seven proofs take 112 bytes, and DER
+/// encodes a length below 128 in one byte.
 const PROOFS_MAX: usize = 7;
 
 /// Keys that create and verify proofs, one for each root key of this node.
@@ -57,8 +61,8 @@ impl ProofKeys {
     }
 }
 
-/// The unverified proofs of one certificate. They are verified at each use, because a reload
-/// changes the root keys.
+/// The unverified proofs of one certificate. They are verified at each use, because this node's
+/// root keys can change while a connection is open. The default value has no proofs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct RootKeyProofs {
     public_key: [u8; 32],
@@ -90,6 +94,7 @@ impl RootKeyProofs {
 
     pub(super) fn to_extension(self) -> CustomExtension {
         let proofs: Vec<u8> = self.iter().flatten().copied().collect();
+        // The conversion can't fail, because of `PROOFS_MAX`.
         let length = u8::try_from(proofs.len()).unwrap_or_default();
         CustomExtension::from_oid_content(&EXTENSION, [&[OCTET_STRING, length], &*proofs].concat())
     }

@@ -31,7 +31,8 @@ pub struct Peer {
     pub node: NodeId,
     /// Certificate authority that issued the node's certificate.
     pub authority: AuthorityId,
-    /// Proofs in the certificate that the node has root keys.
+    /// Proofs in the certificate that the node has root keys, and not only a join secret. This
+    /// module reads them, but doesn't verify them.
     pub(super) root_key_proofs: RootKeyProofs,
 }
 
@@ -120,7 +121,7 @@ impl From<PeerCertificateError> for Error {
 }
 
 /// Returns why `PeerCertificateVerifier` rejected a certificate, or `None` if `error` didn't come
-/// from that verifier.
+/// from that verifier. Reverses the conversion above, so that the operator gets the same message.
 pub(super) fn rejection_reason(error: &CertificateError) -> Option<String> {
     let error = match error {
         CertificateError::UnknownIssuer => webpki::Error::UnknownIssuer,
@@ -212,10 +213,13 @@ impl TrustedAuthorities {
         Ok(Peer {
             node: node_of(&parsed)?,
             authority,
+            // A certificate without the extension, as older releases issue it, proves no root key.
             root_key_proofs: RootKeyProofs::read(&parsed).unwrap_or_default(),
         })
     }
 
+    /// Returns the trusted CA that issued `certificate`. Tries the CAs one by one to find out which
+    /// it is.
     fn issuer_of(
         &self,
         certificate: &CertificateDer<'_>,
