@@ -28,7 +28,7 @@ const RELEASES: &[&str] = &[
     "999.0.0",
 ];
 
-/// Feature level of this release.
+/// Feature level of this release: the highest of the levels below.
 const RELEASE_LEVEL: Level = NAMED_ADMINS_LEVEL;
 
 /// Feature level that introduced key versions.
@@ -40,9 +40,10 @@ pub const KEY_MERGES_LEVEL: Level = 3;
 /// Feature level from which the state remembers the rejections of clients' requests.
 pub const FINAL_REJECTIONS_LEVEL: Level = 3;
 
-/// Feature level that introduced the current rules for removed keys: restorable removals, the order
-/// of removals, which key is purged at the limit, and changes to removed keys that are part of
-/// another key.
+/// Feature level that introduced the current rules for removed keys, which were deleted but can
+/// still be restored. They cover removals that fail rather than become permanent, the order of
+/// removals, which key is purged at the limit, and changes to removed keys that are part of another
+/// key.
 pub const REMOVED_KEY_RULES_LEVEL: Level = 3;
 
 /// Feature level from which a migration out of the cluster keeps the keys as removed keys.
@@ -66,10 +67,11 @@ pub const MEMBER_RECORDS_LEVEL: Level = 4;
 /// Feature level that introduced keys with versions from Vault.
 pub const IMPORTED_KEYS_LEVEL: Level = 4;
 
-/// Feature level that introduced essential keys.
+/// Feature level that introduced essential keys, with which a node also encrypts without a quorum.
 pub const ESSENTIAL_KEYS_LEVEL: Level = 4;
 
-/// Feature level that introduced sites, demotions and takeovers.
+/// Feature level that introduced sites (groups of members in one location), the demotion of voters
+/// to learners, and the takeover by one site after the loss of another.
 pub const SITES_LEVEL: Level = 4;
 
 /// Feature level from which removed keys can be restored before a takeover has ended.
@@ -78,7 +80,8 @@ pub const TAKEOVER_RESTORES_LEVEL: Level = 5;
 /// Feature level from which scheduled rotations follow each other without an additional hour.
 pub(crate) const PUNCTUAL_ROTATIONS_LEVEL: Level = 5;
 
-/// Feature level from which the state knows since when the uses of each key are recorded.
+/// Feature level from which the state stores, for each key, the hour after which all of its uses
+/// are recorded.
 pub(crate) const USE_RECORDING_LEVEL: Level = 5;
 
 /// Feature level that introduced signing keys.
@@ -87,7 +90,8 @@ pub const SIGNING_KEYS_LEVEL: Level = 5;
 /// Feature level that introduced named admins.
 pub const NAMED_ADMINS_LEVEL: Level = 6;
 
-/// Feature level from which the state knows that a new node replaces a voter.
+/// Feature level from which the state records that a joining node replaces a voter, so that the
+/// leader promotes it.
 pub const REPLACEMENTS_LEVEL: Level = 6;
 
 /// Feature level from which deleted and expired keys are erased from the disks without a purge.
@@ -139,6 +143,7 @@ pub struct MinimumRelease {
 impl MinimumRelease {
     /// Returns the requirement for `level`, or `None` for level 0, which all releases support.
     pub fn of(level: Level) -> Option<Self> {
+        // `RELEASES` starts with level 1, so the subtraction yields the `None` for level 0.
         let index = usize::try_from(level.checked_sub(1)?).ok()?;
         // Callers never pass an unknown level, so the fallback is only a safeguard.
         let release = RELEASES.get(index).or(RELEASES.last())?;

@@ -1,5 +1,8 @@
 //! Encoding of commands in the Raft log and between nodes.
 //!
+//! The format depends on the *feature level* that the command requires, which stands for the oldest
+//! release that can apply it. The first format has no header, and the second has a `Head`:
+//!
 //! ```text
 //! level 0       `super::codec`, version 1: the command
 //! from 1 on     version 2: the required level and release ‖ the ids of the requests ‖ their operations
@@ -71,6 +74,8 @@ impl LoggedCommand {
 
     /// Returns the request IDs of the command's proposals, in order.
     pub fn request_ids(&self) -> impl Iterator<Item = RequestId> {
+        // One of the two slices is always empty. Chaining them gives both variants the same
+        // iterator type.
         let (known, newer): (&[Proposal], &[RequestId]) = match self {
             Self::Known(command) => (&command.proposals, &[]),
             Self::Newer(newer) => (&[], &newer.head.requests),
@@ -114,6 +119,7 @@ impl LoggedCommand {
     ///
     /// [`CodecError`] if `bytes` is not a valid command of this or a newer release.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        // Any other version must be the format of level 0, or else `codec::decode` rejects it.
         if codec::version(bytes)? != VERSION {
             return codec::decode(bytes).map(Self::Known);
         }
@@ -128,6 +134,7 @@ impl LoggedCommand {
     }
 }
 
+/// Decodes the operations that follow `head`, and pairs each with its request ID.
 fn decode_ops(head: &Head, ops: &[u8]) -> Result<Command, CodecError> {
     let ops: Vec<Op> = codec::decode_rest(ops)?;
     if ops.len() != head.requests.len() {
@@ -159,6 +166,7 @@ impl Command {
     ///
     /// [`CodecError`] if [`codec::encode`] fails, for example because the command is too large.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        // A command of level 0 has no requirement, and is encoded without a header.
         let Some(requirement) = MinimumRelease::of(self.level()) else {
             return codec::encode(self);
         };

@@ -39,8 +39,9 @@ const ENTRIES_PER_TAG_NODE: usize = 6;
 impl State {
     /// Returns the most memory that a node needs for this state.
     ///
-    /// The peak is reached while the node reads a snapshot. The snapshot shares its unchanged
-    /// records with the state, and the estimate allows for two thirds of the records to differ.
+    /// The peak is reached while the node reads a snapshot, and so holds a second state. Records
+    /// that are equal in both states share their memory. The estimate allows for two thirds of the
+    /// records to differ.
     ///
     /// The estimate also includes the last-use records that don't exist yet. Using a key creates
     /// them, and is never refused for lack of memory.
@@ -85,8 +86,9 @@ impl State {
             state_bytes + snapshot_bytes + count * INDEX_BYTES
         });
 
-        // A key can have two last-use records, for its first version and for the start of the
-        // recording, and one more for each later version. KV secrets don't count as keys here.
+        // Each key can have one last-use record for its first version, and one that stores the hour
+        // after which all of its uses are recorded. Each later version can have one more. The map
+        // `keys` also holds the KV secrets, which are subtracted here.
         let key_count = keys.size() - secret_usage.count;
         let possible_uses = 2 * key_count + versions.size();
         let use_bytes = uses.memory_bytes().max(possible_uses * USE_BYTES);
@@ -97,6 +99,7 @@ impl State {
 
 impl HeapSize for Sealed {
     fn heap_bytes(&self) -> usize {
+        // The ciphertext is in an `Arc`, whose allocation starts with two counters.
         let reference_counts = 2 * size_of::<usize>();
         allocated(reference_counts + self.len())
     }
@@ -166,6 +169,7 @@ impl HeapSize for KeyAttributes {
     }
 }
 
+// No heap memory is counted for these types: they own none, or a cluster has only a few of them.
 impl HeapSize for AdminRecord {}
 impl HeapSize for EssentialMark {}
 impl HeapSize for KeySettings {}

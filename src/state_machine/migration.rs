@@ -1,11 +1,13 @@
 //! Applies migrations of all keys between the cluster and an external keystore. A single log entry
-//! switches all nodes to the other keystore.
+//! switches all nodes to the other keystore. That switch is the *cut-over*.
 //!
-//! A migration starts and ends only when no claim (lock on a key name) is held, so no change to a
-//! key spans the switch. While the migration waits for that, new claims are rejected.
+//! A node changes a key in an external keystore only while it holds a *claim*, a replicated lock on
+//! the key's name. A migration starts and ends only when no claim is held, so no change to a key
+//! spans the switch. While the migration waits for that, new claims are rejected.
 //!
 //! The steps are `Starting`, `Copying`, `Complete` and `CuttingOver`. Any of them can be followed
-//! by `RollingBack` instead, which leaves the keys where they were.
+//! by `RollingBack` instead, which leaves the keys where they were. A migration is identified by
+//! the ID of the request that started it.
 
 use keswick_base::clock::Timestamp;
 
@@ -26,7 +28,8 @@ const KEPT_AFTER_MIGRATION_HOURS: u32 = 30 * 24;
 
 impl State {
     /// Returns whether a cut-over to the external keystore would keep all keys of the cluster as
-    /// removed keys.
+    /// removed keys, which can be restored for a while. That needs the feature level, and enough
+    /// space.
     pub fn can_keep_keys_after_migration(&self) -> bool {
         // Each claim (lock on a key name) may still create a key before the migration ends.
         let counts = self.counts();
@@ -36,8 +39,8 @@ impl State {
 }
 
 impl Batch<'_> {
-    /// Checks that the current key location (cluster or external keystore) allows `op`. The keys
-    /// may have been migrated since the operation was proposed.
+    /// Checks that the current key location (cluster or external keystore) allows `op`, which the
+    /// request `id` has proposed. The keys may have been migrated since then.
     pub(crate) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let location = self.state.key_location();
         // Accept the retry of a creation that succeeded before the migration started.
@@ -115,16 +118,19 @@ impl Batch<'_> {
 
     /// Checks that all keys can move to an external keystore.
     fn check_keys_can_leave(&self) -> Result<(), Rejection> {
+        // Nodes without a quorum may still encrypt with an essential key, so it must stay.
         if !self.state.essential.is_empty() {
             return Err(Rejection::Essential);
         }
-        // An external keystore can only hold one version of each key.
+        // An external keystore holds only one value per name. That rules out rotated keys, and also
+        // others, such as disabled keys and signing keys. All are rejected as `Rotated`.
         if !self.state.multi_value_key_names().is_empty() {
             return Err(Rejection::Rotated);
         }
         Ok(())
     }
 
+    /// Records that all keys have been copied. The keys stay where they are until the cut-over.
     pub(crate) fn complete_migration(&mut self, id: RequestId) -> Result<Outcome, Rejection> {
         let migration = self.migration(id)?;
         match migration.step {
@@ -135,6 +141,9 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Switches to the new keystore like [`Self::end_migration`], but fails with `TooMany` if the
+    /// keys that leave the cluster can't all be kept as removed keys. `at` is their time of
+    /// removal.
     pub(crate) fn cut_over(&mut self, id: RequestId, at: Timestamp) -> Result<Outcome, Rejection> {
         if self.migration(id)?.into_cluster || self.state.can_keep_keys_after_migration() {
             self.end_migration(id, true, at)
@@ -144,6 +153,7 @@ impl Batch<'_> {
     }
 
     /// Switches to the new keystore if `cut_over` is set, and otherwise rolls the migration back.
+    /// Either takes effect only once no claim is held.
     pub(crate) fn end_migration(
         &mut self,
         id: RequestId,
@@ -196,6 +206,7 @@ impl Batch<'_> {
 
     /// Drops the cluster's current keys, and records that the external keystore has the keys.
     fn switch_to_external_keystore(&mut self) {
+        // There are no version records to drop, because a migrated key has only one version.
         self.clear::<KeyRecord>();
         self.clear::<KeySettings>();
         self.clear::<LastUse>();
@@ -203,6 +214,8 @@ impl Batch<'_> {
         self.set_key_location(KeyLocation::Elsewhere);
     }
 
+    /// Returns the migration in progress. Fails with `Changed` if there is none, or if the request
+    /// `id` didn't start it.
     fn migration(&self, id: RequestId) -> Result<Migration, Rejection> {
         match self.state.key_location() {
             KeyLocation::Migrating(migration) if migration.id == id => Ok(migration),

@@ -2,6 +2,10 @@
 //! ciphertexts and its size.
 //!
 //! The matches have no wildcards, so a new operation doesn't compile until it is listed here.
+//!
+//! A node changes a key in an external keystore only while it holds a *claim*, a replicated lock on
+//! the key's name. The `Load…` operations restore a snapshot file into an empty cluster, and the
+//! `Merge…` operations add keys to a running cluster.
 
 use crate::PendingKeyChange;
 use crate::command::{Op, RequestId};
@@ -65,8 +69,9 @@ impl Op {
     /// Returns the name of the key that this operation creates for the client's request `id`, or
     /// `None` if it creates none.
     pub fn key_created_by(&self, id: RequestId) -> Option<&str> {
-        // A merge normally adds existing keys, which keep their request IDs. It creates a key if
-        // the key is from Vault or of a kind that only the cluster stores, and has this request's
+        // `MergeKeys` has two uses. A merge from a snapshot file adds existing keys, which keep the
+        // IDs of the requests that created them. But a client's request also uses it to create a
+        // key from Vault, or of a kind that only the cluster stores. That key has this request's
         // ID.
         let is_import = |key: &MergedKey| {
             let key = key.key();
@@ -220,6 +225,9 @@ impl Op {
         }
     }
 
+    /// Returns what this operation does to keys. Purging or re-encrypting a removed (deleted, but
+    /// restorable) key is `Independent`, because removed keys stay in the cluster when the other
+    /// keys migrate to an external keystore.
     pub(crate) fn key_effect(&self) -> KeyEffect<'_> {
         match self {
             Self::CreateKey { .. }
@@ -303,6 +311,7 @@ impl Op {
     pub fn level(&self) -> Level {
         match self {
             Self::RaiseLevel { level } => *level,
+            // Level 1, which introduced the levels themselves, has no named constant.
             Self::Exclude { .. } => 1,
             Self::ExpireMember { .. } | Self::ChangeEssentialKey { .. } => ESSENTIAL_KEYS_LEVEL,
             Self::ChangeSites { change } => change.level(),

@@ -1,4 +1,8 @@
 //! Outcomes of proposals. A rejection is a normal outcome, because applying a command never fails.
+//!
+//! A *proposal* is one requested change. A *command* is a Raft log entry with a batch of proposals.
+//! A *removed* key or version was deleted, but can still be restored. A *level* is a feature level,
+//! which decides the formats that the nodes of the cluster may write.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +23,8 @@ pub enum Outcome {
     Deleted,
     /// The requested change is in effect.
     Done,
-    /// The key name is claimed (locked) for a change in the external keystore.
+    /// The key name is claimed (locked) for a change in the external keystore, either by this
+    /// proposal or by an earlier one.
     Claimed {
         /// Whether this proposal holds the lock on the key name.
         own: bool,
@@ -60,8 +65,8 @@ pub enum Rejection {
     /// The cluster is not bootstrapped yet.
     #[error("cluster is not bootstrapped yet")]
     NotBootstrapped,
-    /// The root key epoch is not valid for this operation. Encrypt the record again with the
-    /// current root key.
+    /// The epoch (sequence number) of the root key is not valid for this operation. Encrypt the
+    /// record again with the current root key.
     #[error("the root key is not in use")]
     WrongEpoch,
     /// The record or claim (lock) is no longer in the state that the proposal expects.
@@ -104,8 +109,8 @@ pub enum Rejection {
     /// The operation needs a higher feature level than the cluster has. Exists since level 1.
     #[error("the feature level of the cluster is too low for this change")]
     LevelTooLow,
-    /// A key has several versions, but an external keystore holds only one value per key. Exists
-    /// since level 2.
+    /// A key needs more than the one value that an external keystore holds per key, usually because
+    /// it has several versions. Exists since level 2.
     #[error("keys that have been rotated cannot be moved to an external keystore")]
     Rotated,
     /// The version can't be disabled because it encrypts new data. Exists since level 2.
@@ -143,8 +148,8 @@ pub enum Rejection {
          first run 'kes cluster essential-key rm NAME'"
     )]
     Essential,
-    /// A site has taken over, and the keys of the other site may still be merged. Exists since
-    /// level 4.
+    /// The members of one site have taken over from a lost site, and the operation could conflict
+    /// with keys of the lost site that have yet to be merged. Exists since level 4.
     #[error(
         "a site has taken over and may lack the newest keys; merge the keys of the other site, \
          then run 'kes cluster site end-takeover'"

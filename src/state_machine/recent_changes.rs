@@ -1,5 +1,8 @@
 //! Tracks recently changed records, so that consumers can update incrementally instead of rereading
 //! all records.
+//!
+//! A consumer remembers the *revision* that it has seen last, which is a position in the Raft log,
+//! and asks for the records that have changed since then.
 
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
@@ -51,6 +54,7 @@ impl TrackedKinds for Versions {
             | RecordKind::Settings
             | RecordKind::Deleted
             | RecordKind::RemovedVersion => true,
+            // A change without a value deletes the record, which releases the claim.
             RecordKind::ClaimRecord => change.value.is_none(),
             _ => false,
         }
@@ -62,9 +66,11 @@ impl TrackedKinds for Versions {
 /// The revision of a change is the index of its log entry plus one.
 #[derive(Clone, Debug, Default)]
 pub struct RecentChanges<K> {
+    /// Revision of the last tracked change, or the one at which the history started.
     revision: u64,
     /// The history is complete for all changes after this revision.
     complete_after: u64,
+    /// IDs of the changed records, by revision.
     changes: RedBlackTreeMapSync<u64, Vec<RecordId>>,
     /// Total number of record IDs in [`Self::changes`].
     count: usize,
@@ -99,6 +105,7 @@ impl<K: TrackedKinds + Default> RecentChanges<K> {
         self.count += ids.len();
         self.changes.insert_mut(revision, ids);
 
+        // Drop the oldest revisions until the history is within its limit again.
         while self.count > RECENT_CHANGES_MAX
             && let Some((&oldest, ids)) = self.changes.first()
         {

@@ -1,4 +1,9 @@
 //! Rotates the root key, and checks that records are encrypted with a root key that is in use.
+//!
+//! A root key encrypts (*seals*) the key material in the records, and is identified by its *epoch*,
+//! a sequence number. A rotation has three steps: it adds a root key with the next epoch, *reseals*
+//! each record with that key, and then retires the older root keys. The state machine never has a
+//! root key itself, so the proposer supplies the new ciphertexts.
 
 use keswick_crypto::at_rest::{Epoch, FIRST_EPOCH};
 
@@ -10,9 +15,11 @@ use crate::record::{Digest32, Header, RootKeyInfo, Sealed};
 pub(crate) const CLUSTER_ROOTS_MAX: usize = 8;
 
 impl Batch<'_> {
+    /// Makes `root` the current root key. The older root keys stay in use.
     pub(crate) fn begin_rotation(&mut self, root: &RootKeyInfo) -> Result<Outcome, Rejection> {
         let mut header = Header::clone(&self.state.header);
         let current = header.roots.last();
+        // The proposal was repeated.
         if current == Some(root) {
             return Ok(Outcome::Done);
         }
@@ -28,6 +35,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Replaces the ciphertext of a key version, whose digest must be `expected`, with `sealed`.
     pub(crate) fn reseal(
         &mut self,
         name: &str,
@@ -36,6 +44,7 @@ impl Batch<'_> {
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
         let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
+        // The first version is stored in the key's record. Later versions have their own records.
         let in_key_record = record
             .versions
             .iter_mut()
@@ -51,8 +60,9 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Validates a record's re-encryption. Returns true if the new ciphertext `sealed` must replace
-    /// `old`, and false if it already has.
+    /// Validates a record's re-encryption. `expected` is the digest of the ciphertext that the
+    /// proposer has re-encrypted. Returns true if the new ciphertext `sealed` must replace the
+    /// stored one, `old`, and false if it already has.
     pub(crate) fn check_resealed(
         &self,
         old: &Sealed,
@@ -73,11 +83,14 @@ impl Batch<'_> {
         }
     }
 
+    /// Retires all root keys but the current one, whose epoch must be `epoch`. Fails if a record
+    /// still needs an older root key.
     pub(crate) fn end_rotation(&mut self, epoch: Epoch) -> Result<Outcome, Rejection> {
         let mut header = Header::clone(&self.state.header);
         if self.current_epoch() != Some(epoch) {
             return Err(Rejection::WrongEpoch);
         }
+        // With only one root key, no record can have another epoch, so skip reading all records.
         if header.roots.len() > 1
             && self
                 .state

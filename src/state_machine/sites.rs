@@ -49,9 +49,10 @@ pub struct Sites {
 pub enum SiteChange {
     /// Replaces the sites of all members.
     SetLabels(BTreeMap<u64, String>),
-    /// Announces that this voter will become a learner, or that this node replaces a learner.
+    /// Announces that the node with this ID is to be a learner: either it is a voter that will lose
+    /// its vote, or it is about to join and replaces a learner.
     AnnounceDemotion(u64),
-    /// Announces that this member will be removed.
+    /// Announces that the member with this ID will be removed.
     AnnounceRemoval(u64),
     /// Records a takeover. If the keys are in an external keystore, there is nothing to merge, and
     /// no [`Self::EndTakeover`] is needed.
@@ -61,9 +62,9 @@ pub enum SiteChange {
         /// The other members of the site that has taken over.
         future_voters: BTreeSet<u64>,
     },
-    /// Declares that no more keys will be merged, so that names and version numbers are free again.
+    /// Declares that no more keys will be merged. New keys and versions can then be created again.
     EndTakeover,
-    /// Announces that this node, which is about to join, replaces a voter.
+    /// Announces that the node with this ID, which is about to join, replaces a voter.
     AnnouncePromotion(u64),
 }
 
@@ -82,7 +83,8 @@ impl SiteChange {
 }
 
 impl Sites {
-    /// Returns the [`Self::future_voters`] that have the same site as `leader`.
+    /// Returns the [`Self::future_voters`] that have the same site as `leader`. Those of other
+    /// sites must not be promoted, because the voters may have moved away from their site since.
     pub fn future_voters_beside(&self, leader: u64) -> BTreeSet<u64> {
         self.future_voters
             .iter()
@@ -137,6 +139,7 @@ impl Batch<'_> {
             } => {
                 sites.future_voters = future_voters.clone();
                 sites.demoted.clear();
+                // With an external keystore, the excluded members have no keys to merge.
                 if self.state.key_location() == KeyLocation::InCluster {
                     // Add to the names of an earlier takeover that hasn't ended, without
                     // duplicates.
@@ -155,7 +158,7 @@ impl Batch<'_> {
     }
 
     /// Rejects operations that conflict with the keys that a merge may still add after a takeover.
-    /// The operations of the merge itself pass.
+    /// The operations of the merge itself pass. `id` is the request that has proposed `op`.
     pub(crate) fn check_takeover(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         if !self.state.awaits_merge() {
             return Ok(());
@@ -163,14 +166,17 @@ impl Batch<'_> {
 
         let is_unknown = |name: &str| self.state.key(name).is_none();
         let must_wait = match op {
-            // Exception to the next arm: the cluster has a removed key that it can restore.
+            // From `TAKEOVER_RESTORES_LEVEL` on, a removed (deleted, but restorable) key that this
+            // cluster has can be restored at once. The next arm would make that wait, because the
+            // name has no current key.
             Op::RestoreKey { name, .. } | Op::RestoreKeyDisabled { name, .. }
                 if self.state.level() >= TAKEOVER_RESTORES_LEVEL
                     && self.state.removed_keys_of(name).next().is_some() =>
             {
                 false
             }
-            // The lost site may have a key or a version that this cluster doesn't know.
+            // The lost site may have a key or a version that this cluster doesn't know. These
+            // operations would wrongly report it as missing, or give its name to another key.
             Op::DeleteKey { name }
             | Op::RemoveKey { name, .. }
             | Op::RemoveKeyRestorably { name, .. }

@@ -1,5 +1,10 @@
 //! The replicated state. Its maps share structure between clones, so cloning is cheap and a reader
 //! can keep an unchanging copy while commands are applied.
+//!
+//! Some terms recur. A *removed* key was deleted but can still be restored, unlike a *current* key,
+//! which is in use. A key's ID is the ID of the request that created it. A KV secret is stored like
+//! a key. A *feature level* decides which formats the nodes may write, so that older releases in
+//! the cluster can still read them.
 
 mod encoding;
 mod record_types;
@@ -42,17 +47,21 @@ pub struct State {
     /// policy.
     pub(crate) assignees: RedBlackTreeSetSync<(String, String)>,
     pub(crate) keys: Map<KeyRecord>,
+    /// Locks on key names in an external keystore.
     pub(crate) claims: Map<ClaimRecord>,
     /// Remembered outcomes of recent requests, by request ID.
     pub(crate) answers: Map<StoredRequestOutcome>,
+    /// Versions of the current keys. The first version of a key is stored in `keys`.
     pub(crate) versions: Map<VersionRecord>,
     pub(crate) settings: Map<KeySettings>,
+    /// When each key version was last used.
     pub(crate) uses: Map<LastUse>,
     /// Removed keys, which can still be restored.
     pub(crate) deleted: Map<RemovedKeyRecord>,
     pub(crate) removed_versions: Map<RemovedVersion>,
     pub(crate) attributes: Map<KeyAttributes>,
     pub(crate) members: Map<MemberRecord>,
+    /// Marks of the keys with which a node also encrypts while it has no quorum.
     pub(crate) essential: Map<EssentialMark>,
     pub(crate) sites: Map<Sites>,
     pub(crate) admins: Map<AdminRecord>,
@@ -151,7 +160,8 @@ impl State {
         self.header.excluded.contains(&node)
     }
 
-    /// Returns the number of excluded nodes. Each disaster recovery increases it.
+    /// Returns the number of excluded nodes. It increases whenever the cluster continues without
+    /// lost members after a disaster.
     pub fn excluded_count(&self) -> usize {
         self.header.excluded.len()
     }
@@ -199,7 +209,8 @@ impl State {
     /// Returns whether a key was deleted, given the ID of the request that created it. Only recent
     /// deletions are remembered.
     pub fn has_deleted(&self, creation_request: RequestId) -> bool {
-        // The outcome of a successful creation is stored only when its key is deleted.
+        // While a key exists, its own record identifies a retry of its creation. The outcome of a
+        // successful creation is therefore stored only when the key is deleted.
         let name = StoredRequestOutcome::name(creation_request);
         self.answers.contains_key(&name) && !self.has_rejected(creation_request)
     }
@@ -254,6 +265,8 @@ impl State {
 
     /// Iterates over the identities assigned to `policy`, in bytewise order.
     pub fn assignees<'a>(&'a self, policy: &'a str) -> impl Iterator<Item = &'a str> {
+        // The empty string sorts before every identity, so the range starts at the policy's first
+        // pair.
         let first = (policy.to_owned(), String::new());
         self.assignees
             .range::<(String, String), _>(first..)
@@ -283,7 +296,8 @@ impl State {
         }
     }
 
-    /// Returns whether any record requires the feature level that introduced key versions.
+    /// Returns whether any record requires the feature level that introduced key versions. Key
+    /// settings and removed keys came with the same level.
     pub fn needs_versions(&self) -> bool {
         self.versions.size() + self.settings.size() + self.deleted.size() > 0
     }

@@ -18,7 +18,8 @@ pub struct StoredSize {
 const VERSION_OVERHEAD_BYTES: usize = 128;
 
 impl State {
-    /// Returns the size of all records. A Raft snapshot and a snapshot file have about that size.
+    /// Returns the size of all records, except for the header and the records of members, essential
+    /// keys, sites and admins. A Raft snapshot and a snapshot file have about that size.
     pub fn stored_size(&self) -> StoredSize {
         let Self {
             header: _,
@@ -62,8 +63,9 @@ impl State {
         }
     }
 
-    /// Returns the size of the key versions that `op` moves or deletes. Such an operation is small
-    /// in the log, but can change many megabytes of records.
+    /// Returns the size of the key versions that `op` moves or deletes. Removing a key, or
+    /// restoring a removed key, moves each version to a record with another ID. Such an operation
+    /// is small in the log, but can change many megabytes of records.
     pub fn bytes_moved_by(&self, op: &Op) -> usize {
         let size = |(_, version)| version_bytes(version);
         if let Op::DeleteKey { name }
@@ -83,6 +85,7 @@ impl State {
 
     /// Returns the most bytes that one operation can move or delete. Reads all key versions.
     pub fn largest_key_bytes(&self) -> usize {
+        // The empty string sorts before every ID, so both iterators yield all versions.
         let current = self
             .versions_from("")
             .map(|(name, _, version)| ((name, None), version));

@@ -3,6 +3,10 @@
 //! After a power cut, a node doesn't know which entries at the end of its log are committed. It
 //! uses only its applied state, and leaves out everything that one of the later entries removes or
 //! restricts.
+//!
+//! What is left out is called *withdrawn*. A node without a quorum may decrypt with the remaining
+//! keys. It also encrypts with a key that has a *mark*, a record that makes the key *essential*,
+//! unless that mark has been ended.
 
 use std::collections::BTreeSet;
 
@@ -88,6 +92,8 @@ impl UnconfirmedState {
         let after = &self.later;
         let name = id.name.as_str();
 
+        // A policy or an assignment that only the later state has is withdrawn too. That does no
+        // harm, because only the applied state is used.
         let is_kept = match id.kind {
             RecordKind::Policy => before
                 .policy(name)
@@ -115,8 +121,10 @@ impl UnconfirmedState {
     /// Returns the name of the key that must not be used after a record of the key `changed` has
     /// changed, or `None` if all keys stay usable.
     fn withdrawn_key<'a>(&self, changed: &'a str) -> Option<&'a str> {
-        // The secrets of AWS KMS clients are derived from a key, the clients key. They are replaced
-        // by creating another key with a special name, which makes the earlier secrets invalid.
+        // The secrets with which AWS KMS clients sign their requests are derived from one key, the
+        // clients key. To replace a secret, the cluster creates another key, whose special name
+        // contains the name of the clients key. If such a key is new, the applied state would still
+        // accept the replaced secret, so withdraw the clients key.
         if let Some((clients_key, _)) = parse_name(changed)
             && self.applied.key(changed).is_none()
         {
@@ -151,6 +159,8 @@ impl UnconfirmedState {
     }
 }
 
+/// Returns whether `state` holds all keys: the cluster is bootstrapped, stores its keys itself, and
+/// is not in the middle of a restore.
 fn has_all_keys(state: &State) -> bool {
     state.cluster_id().is_some()
         && state.key_location() == KeyLocation::InCluster

@@ -4,6 +4,11 @@
 //! Without a stored alias, `alias/NAME` refers to the key `NAME`. An alias therefore can't take the
 //! name of a key. A key can take the name of an alias, and the alias then still refers to its own
 //! key.
+//!
+//! A *removed* key was deleted but can still be restored, and keeps its aliases. A new key can take
+//! its name in the meantime. Keys that have had the same name are told apart by their ID, which is
+//! the ID of the request that created the key. A removed key can also be *added* to another key of
+//! the same name: it becomes a part of that key, which then decrypts its ciphertexts.
 
 use std::cmp::Reverse;
 use std::ops::Bound;
@@ -19,8 +24,8 @@ use crate::state::State;
 pub struct AliasTarget {
     /// Name of the key, which may be removed.
     pub name: String,
-    /// Whether the key is removed and its name selects an unrelated key: a current one, or one that
-    /// was removed later. The alias must not be used for that other key.
+    /// Whether the alias belongs to a removed key, and `name` now leads to an unrelated key: a
+    /// current one, or one that was removed later. The alias must not be used for that other key.
     pub is_replaced: bool,
 }
 
@@ -29,7 +34,8 @@ impl State {
     pub fn alias_target(&self, alias: &str) -> Option<AliasTarget> {
         let (name, key) = self.alias_owner(alias)?;
 
-        // The name selects the current key, or else the key that was removed last.
+        // Find the key that a request for `name` would get: the current key, or else the key that
+        // was removed last.
         let selected = self
             .key(name)
             .map(|current| current.request_id)
@@ -76,6 +82,8 @@ impl State {
 
     /// Returns the name and the ID of the key that has `alias`, or `None` if no key has it.
     fn alias_owner(&self, alias: &str) -> Option<(&str, RequestId)> {
+        // The index holds the name of the attributes record. That name has the format of a removed
+        // key's record name, even if the key is current.
         parse_removed_id(self.aliases.get(alias)?)
     }
 }
@@ -94,6 +102,7 @@ impl Batch<'_> {
             None => None,
             Some(expected_name) => {
                 let (name, key) = self.state.alias_owner(alias).ok_or(Rejection::NotFound)?;
+                // The alias has moved to another key since this change was proposed.
                 if name != expected_name {
                     return Err(Rejection::Changed);
                 }

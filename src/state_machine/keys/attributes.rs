@@ -1,9 +1,13 @@
 //! Attributes of a key: description, tags, aliases and protection against deletion. They require
 //! feature level 3.
 //!
-//! The record is stored under the name and the ID of its key ([`removed_id`]), so it stays with the
-//! key when the key is removed and restored. Attributes are not secret, and are stored unencrypted
-//! like key names.
+//! A key is either *current*, or *removed*: deleted, but still restorable. A parameter `key:
+//! RequestId` is the ID of the request that created the key, which tells it apart from other keys
+//! that had the same name.
+//!
+//! The record is stored under the name and the ID of its key ([`removed_id`]), even while the key
+//! is current. It thus stays with the key when the key is removed and restored. Attributes are not
+//! secret, and are stored unencrypted like key names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +34,11 @@ const CLUSTER_BYTES_MAX: usize = 64 << 20;
 /// Bytes that count towards the limits for each record, tag and alias, in addition to its text.
 const OVERHEAD_BYTES: usize = 32;
 
-/// Attributes of a current or removed key. A key that never had attributes has no record. A merge
-/// uses that to tell attributes that are missing from those that were deleted.
+/// Attributes of a current or removed key.
+///
+/// A key that never had attributes has no record, whereas a key whose attributes were all deleted
+/// keeps an empty one. When a snapshot file is merged into the cluster, only keys without a record
+/// get their attributes from the file, so deleted attributes don't come back.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyAttributes {
     /// Free text that describes the key.
@@ -84,7 +91,8 @@ impl KeyAttributes {
         aliases.is_empty() && !is_protected
     }
 
-    /// Returns these attributes with the changes of `edit`.
+    /// Returns these attributes with the changes of `edit`. Ignores the rotation schedule in
+    /// `edit`, which is stored in the key's settings.
     pub fn edited(mut self, edit: &KeyEdit) -> Self {
         let KeyEdit {
             description,
@@ -105,6 +113,7 @@ impl KeyAttributes {
 impl KeyEdit {
     /// Estimates the encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
+        // The 4 bytes allow for the length prefix of each name.
         let removed = self.removed_tags.iter().map(|name| name.len() + 4);
         KeyAttributes::default().edited(self).bytes() + removed.sum::<usize>()
     }
@@ -126,8 +135,9 @@ impl Record for KeyAttributes {
         if let Some(old) = state.attributes.get(id) {
             state.attribute_bytes -= old.bytes();
             for alias in &old.aliases {
-                // The alias already points elsewhere if its key is being restored under another
-                // name.
+                // When a key is restored under another name, its new record is stored before the
+                // old one is removed. The alias then already points to the new record, and must
+                // stay.
                 if state.aliases.get(alias).is_some_and(|owner| owner == id) {
                     state.aliases.remove_mut(alias);
                 }
@@ -185,6 +195,7 @@ impl State {
 }
 
 impl Batch<'_> {
+    /// Applies `edit` to the attributes and the rotation schedule of the current key `name`.
     pub(crate) fn edit_key(
         &mut self,
         name: &str,
@@ -246,7 +257,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Checks that the current key `name` exists and is not protected against deletion.
+    /// Checks that the current key `name` exists, and is neither protected against deletion nor
+    /// essential (in use on nodes without a quorum).
     pub(crate) fn check_deletion_allowed(&self, name: &str) -> Result<(), Rejection> {
         let key = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.check_not_essential(name)?;

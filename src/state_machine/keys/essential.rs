@@ -1,10 +1,11 @@
 //! Essential keys: keys with which a node also encrypts, and generates data keys and HMACs, while
 //! it has no quorum.
 //!
-//! Such a node may use an essential key for ever, so neither the key nor one of its versions can be
-//! removed. The record that makes a key essential, its *mark*, is therefore removed in two steps.
-//! First it is *ended*, and the nodes stop relying on it. It is deleted once all nodes have
-//! confirmed that.
+//! A node without a quorum learns of no changes, so it may go on encrypting with an essential key
+//! for ever. Neither the key nor one of its versions can therefore be removed. The record that
+//! makes a key essential is its *mark*. The mark is removed in two steps. First it is *ended*, and
+//! each node stops encrypting without a quorum once it has applied that change. The mark is deleted
+//! when all nodes have confirmed this.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +19,8 @@ use crate::state::{Record, State};
 /// Maximum number of essential keys in a cluster.
 pub const ESSENTIAL_KEYS_MAX: usize = 64;
 
-/// Maximum number of names in [`EssentialMark::former_members`]. One name is enough to require the
-/// operator's confirmation.
+/// Maximum number of names in [`EssentialMark::former_members`]. Further names can be dropped
+/// safely: as long as the list is not empty, the operator must confirm the removal of the mark.
 const FORMER_MEMBERS_MAX: usize = 16;
 
 /// The record that makes a key essential.
@@ -68,6 +69,8 @@ impl State {
 }
 
 impl Batch<'_> {
+    /// Applies `change` to the mark of the key `name`. `id` is the ID of the request that asks for
+    /// the change.
     pub(crate) fn change_essential(
         &mut self,
         id: RequestId,
@@ -79,12 +82,14 @@ impl Batch<'_> {
         match (change, self.state.essential_mark(name).cloned()) {
             (EssentialChange::Mark(key), mark) => {
                 self.check_key(name, key)?;
+                // If the key already has a mark, cancel its end, and keep its former members.
                 let mark = EssentialMark {
                     ended_by: None,
                     ..mark.unwrap_or_default()
                 };
                 self.put(name, mark)?;
             }
+            // The key is not essential, which is what the request asks for.
             (EssentialChange::End | EssentialChange::Delete(_), None) => {}
             (EssentialChange::End, Some(mut mark)) => {
                 // A mark that has already ended keeps the ID of the first request.
@@ -111,6 +116,7 @@ impl Batch<'_> {
 
     /// Adds `member` to the former members that may still use each essential key.
     pub(crate) fn add_former_user(&mut self, member: &str) -> Result<(), Rejection> {
+        // Iterate over a cheap clone of the map, because the loop changes the original.
         for (name, mark) in self.state.essential.clone().iter() {
             let names = &mark.former_members;
             if names.len() < FORMER_MEMBERS_MAX && !names.iter().any(|other| other == member) {

@@ -1,5 +1,9 @@
 //! Applies the operations that add keys and versions from a snapshot file to a running cluster.
 //! They require feature level 3. The import of a key from Vault is such an operation too.
+//!
+//! A key is either *current*, or *removed*: deleted, but still restorable. Keys that have had the
+//! same name are told apart by their ID, which is the ID of the request that created the key. A
+//! merged key keeps the ID that it has in the snapshot file.
 
 use keswick_base::limits::{KEY_REMOVED_MAX, KEY_VERSIONS_MAX};
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -43,7 +47,7 @@ impl MergedKey {
         }
     }
 
-    /// Returns the encrypted secrets. The value of an erased version is empty.
+    /// Returns the encrypted key material of each version. It is empty for an erased version.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let first = self.key().versions.iter().map(|version| &version.sealed);
         let later = self.versions.iter().map(|(_, version)| &version.sealed);
@@ -52,6 +56,7 @@ impl MergedKey {
 }
 
 impl Batch<'_> {
+    /// Adds `keys`, which all have the name `name`. If one of them is rejected, none is added.
     pub(crate) fn merge_keys(
         &mut self,
         name: &str,
@@ -63,10 +68,12 @@ impl Batch<'_> {
 
     fn merge_key(&mut self, name: &str, merged: &MergedKey) -> Result<(), Rejection> {
         let id = merged.key().request_id;
-        // The proposal was repeated after its response was lost.
+        // The cluster already has the key, for example because the proposal was repeated after its
+        // response was lost.
         if self.state.has_key(name, id) {
             return Ok(());
         }
+        // The key has been deleted permanently in this cluster, and a merge must not bring it back.
         if self.state.has_deleted(id) {
             return Err(Rejection::Changed);
         }
@@ -76,9 +83,11 @@ impl Batch<'_> {
             self.check_version(*number, version)?;
         }
 
+        // KV secrets are stored like keys, and have a limit on their total size.
         let bytes = merged.sealed().map(|sealed| sealed.len()).sum();
         self.check_secret_capacity(name, bytes)?;
 
+        // Attributes are merged by a separate operation.
         let whole_key = |settings| WholeKey {
             record: merged.key().clone(),
             versions: merged.versions.clone(),
@@ -97,8 +106,9 @@ impl Batch<'_> {
                     stage: deleted.stage,
                 };
 
-                // Remember the key's request ID, as every removal does. This stops a later merge or
-                // a delayed request from recreating the key after it is purged.
+                // Remember the key's creation, as every removal does. `has_deleted` finds this
+                // record, which stops a later merge or a delayed request from recreating the key
+                // after it is purged.
                 self.remember_outcome(id, Outcome::Created);
                 self.put_removed(name, removed)
             }
@@ -137,6 +147,8 @@ impl Batch<'_> {
         }
     }
 
+    /// Adds the version `number` to the current or removed key with the ID `key`. Succeeds without
+    /// a change if the key already has this very version.
     pub(crate) fn merge_version(
         &mut self,
         name: &str,
@@ -144,6 +156,7 @@ impl Batch<'_> {
         number: u32,
         record: &VersionRecord,
     ) -> Result<Outcome, Rejection> {
+        // The first version is part of the key's own record, so it can't be merged separately.
         if number <= FIRST_VERSION || number > KEY_VERSIONS_MAX {
             return Err(Rejection::InvalidRecord);
         }

@@ -1,7 +1,13 @@
 //! Removed keys: deleted keys that can still be restored.
 //!
-//! A removed key is kept with all its versions until its retention period ends. It can also be
-//! added to the current key of the same name, which can then decrypt the removed key's ciphertexts.
+//! A removed key is kept with all its versions until its retention period ends. Then it is
+//! *purged*, which deletes it permanently.
+//!
+//! In the meantime, a client may create a new key with the same name, the *current* key. The
+//! removed key then can't be restored under that name, but it can be *added* to the current key: it
+//! becomes a part of that key, which decrypts its ciphertexts from then on. A key can also use the
+//! HMAC key of one of its parts instead of its own, so that the HMACs of the removed key stay
+//! valid.
 //!
 //! Several removed keys can have the same name. Each is identified by the ID of the request that
 //! created it. The records are stored under these names, in which `STEM` is the key's name as
@@ -30,8 +36,9 @@ use crate::outcome::{Outcome, Rejection};
 use crate::record::{Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord};
 use crate::state::{Record, State};
 
-/// Headroom below `CLUSTER_REMOVED_MAX` that is required to accept a restorable deletion. It leaves
-/// space for concurrent deletions that commit first.
+/// Number of records that must remain free below the cluster's limits for
+/// [`State::can_keep_removed`] to succeed. It leaves space for concurrent deletions that commit
+/// between that check and the deletion.
 const CLUSTER_REMOVED_RESERVE: usize = 1000;
 
 /// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by
@@ -69,8 +76,8 @@ pub enum RemovedStage {
         /// Whether the key to which this removed key now belongs uses its HMAC key.
         gives_hmac: bool,
     },
-    /// Like [`Self::Added`], for a key that did not use its own HMAC key when it was removed.
-    /// Requires level 3.
+    /// Like [`Self::Added`], for a key that used the HMAC key of one of its own parts when it was
+    /// removed. Requires level 3.
     AddedWithHmacOf {
         /// Request ID that created the key to which this removed key now belongs.
         to: RequestId,
@@ -89,7 +96,8 @@ impl RemovedStage {
     }
 
     /// Returns this stage for a key that is now part of the key `to`. `gives_hmac` is whether `to`
-    /// uses its HMAC key.
+    /// uses the HMAC key of this key. It is ignored for [`Self::AddedWithHmacOf`], because such a
+    /// key didn't use its own HMAC key.
     pub fn as_part_of(self, to: RequestId, gives_hmac: bool) -> Self {
         match self {
             Self::Kept { .. } | Self::Added { .. } => Self::Added { to, gives_hmac },
@@ -165,9 +173,12 @@ impl State {
     }
 
     /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from
-    /// the name `start` on. A name is repeated for each of its removed keys. Skips KV secrets.
+    /// the name `start` on. A name is repeated for each of its removed keys. Skips KV secrets,
+    /// which are stored like keys.
     pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
         let start = start.map_or_else(String::new, |name| removed_id(name, 0));
+        // `Stem` encloses some names in tildes, so the matching record names can form two ranges,
+        // each with a prefix of its own.
         let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
             // Begin at the first ID with this prefix, or at `start` if that comes later.
             let first = Ord::max(&prefix, &start).clone();
@@ -303,13 +314,17 @@ impl Batch<'_> {
     /// Stores every current key as a removed key. The caller must remove the current keys.
     pub(crate) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
         for (name, key) in self.state.keys.clone().iter() {
+            // `now` may be zero, because not every operation that ends a migration carries a time.
+            // The `max` keeps a key from being removed before its creation.
+            //
             // Ignore the error: space is lacking only if the operator has forced the end of a
             // migration out of the cluster.
             let _ = self.keep_as_removed(name, now.max(key.created_at), hours);
         }
     }
 
-    /// Stores the current key `name` as a removed key. The caller must remove the current key.
+    /// Stores the current key `name` as a removed key, for `hours`. If the name has reached its
+    /// limit of removed keys, first purges one of them. The caller must remove the current key.
     fn keep_as_removed(
         &mut self,
         name: &str,
@@ -332,6 +347,8 @@ impl Batch<'_> {
         self.put_removed(name, removed)
     }
 
+    /// Removes the current key `name` like [`Self::remove_key`], but fails with `TooMany` where
+    /// that function would delete the key permanently or purge another removed key.
     pub(crate) fn remove_key_restorably(
         &mut self,
         name: &str,
@@ -378,8 +395,8 @@ impl Batch<'_> {
     /// shortest time. A client that creates and deletes the name again and again then displaces
     /// only its own keys.
     ///
-    /// Below level 3 the key that expires first is purged, because all members must choose the same
-    /// key.
+    /// Below level 3 the key that expires first is purged. That is the rule of older releases,
+    /// which may still run on some members, and all members must choose the same key.
     fn purge_one_if_full(&mut self, name: &str) -> Result<(), Rejection> {
         let counts_lifetime = self.state.level() >= REMOVED_KEY_RULES_LEVEL;
         let restorable: Vec<_> = self
@@ -409,6 +426,8 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Makes the removed key `key` the current key `name` again. It keeps its ID, so the keys that
+    /// were added to it remain its parts.
     pub(crate) fn restore_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
         let deleted = self.restorable_key(name, key)?;
         if self.state.key(name).is_some() {
@@ -421,6 +440,9 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Restores the removed key `key` under the name `to`, with the new ID `request_id`. Encrypted
+    /// key material is bound to the key's name, so `sealed` has the material of all versions,
+    /// encrypted for the new name.
     pub(crate) fn restore_key_as(
         &mut self,
         request_id: RequestId,
@@ -445,8 +467,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Returns `key` with its secrets replaced by `sealed`, which must have them all in ascending
-    /// version order.
+    /// Returns `key` with its encrypted key material replaced by `sealed`, which must have the
+    /// material of all versions in ascending order.
     pub(crate) fn with_secrets(
         &self,
         mut key: WholeKey,
@@ -489,6 +511,9 @@ impl Batch<'_> {
         Ok(Outcome::Deleted)
     }
 
+    /// Purges a key that was removed with a retention period of 0 hours. Such a key would otherwise
+    /// be kept until the current hour ends. Fails with `Changed` if the key must be kept for
+    /// longer.
     pub(crate) fn complete_deletion(
         &mut self,
         name: &str,
@@ -506,6 +531,8 @@ impl Batch<'_> {
         Ok(Outcome::Deleted)
     }
 
+    /// Replaces the ciphertext of a removed key's version, whose digest must be `expected`, with
+    /// `sealed`: the same material encrypted with the current root key.
     pub(crate) fn reseal_removed(
         &mut self,
         name: &str,
@@ -545,6 +572,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Stores a removed key during the restore of a snapshot file.
     pub(crate) fn load_removed_key(
         &mut self,
         name: &str,
@@ -556,6 +584,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Stores a version of a removed key during the restore of a snapshot file.
     pub(crate) fn load_removed_version(
         &mut self,
         name: &str,
@@ -601,6 +630,8 @@ impl Batch<'_> {
         }
     }
 
+    /// Deletes the records of a removed key and of its versions, but not the keys that were added
+    /// to it. Its attributes stay if the key has just been restored under the same name.
     pub(crate) fn drop_removed_key(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
         self.remove::<RemovedKeyRecord>(&removed_id(name, key))?;
         self.drop_orphaned_attributes(name, key);
@@ -613,7 +644,8 @@ impl Batch<'_> {
     }
 }
 
-/// Checks that there is space for `count` more records of type `T`.
+/// Checks that there is space for `count` more records of type `T`. Changes nothing: `state` is
+/// only mutable because [`Record::map`] requires it.
 fn check_capacity<T: Record>(state: &mut State, count: usize) -> Result<(), Rejection> {
     if T::map(state).size() + count > T::COUNT_MAX {
         Err(Rejection::TooMany)

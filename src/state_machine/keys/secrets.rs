@@ -1,5 +1,8 @@
 //! The rules for KV secrets. A secret has the records of a key, under a name that no key can have
 //! ([`StoredName`]). Secrets require feature level 6.
+//!
+//! Each value that is written to a secret becomes a version. Like a key, a secret is either
+//! *current*, or *removed*: deleted, but still restorable.
 
 use keswick_base::limits::{CLUSTER_SECRET_BYTES_MAX, MANY_SECRET_VERSIONS};
 use keswick_base::stored_name::StoredName;
@@ -22,7 +25,8 @@ pub struct SecretUsage {
     pub count: usize,
     /// Encrypted size of all versions of the current and the removed secrets.
     pub bytes: usize,
-    /// Names of the current secrets that have at least [`MANY_SECRET_VERSIONS`].
+    /// Names of the current secrets that have at least [`MANY_SECRET_VERSIONS`] versions, and so
+    /// are close to their limit.
     pub with_many_versions: RedBlackTreeSetSync<String>,
 }
 
@@ -55,7 +59,8 @@ impl State {
             .filter_map(|(id, bytes)| Some((secret_path_of_id(id)?, bytes)))
     }
 
-    /// Returns whether the request `id` has added a version to a secret that is removed now.
+    /// Returns whether the request `id` has added the version `number` to a secret that is removed
+    /// now. `key` is the ID of the request that created the secret.
     pub(crate) fn has_removed_secret_version(
         &self,
         id: RequestId,
@@ -83,15 +88,16 @@ pub(crate) fn update_usage<T: Record>(
         return;
     }
 
-    let old = T::map(state).get(id).map(size);
+    let old_bytes = T::map(state).get(id).map(size);
     let usage = &mut state.secret_usage;
-    usage.bytes = usage.bytes - old.unwrap_or(0) + new.map_or(0, size);
+    usage.bytes = usage.bytes - old_bytes.unwrap_or(0) + new.map_or(0, size);
 
     if T::KIND == RecordKind::Key {
-        usage.count = usage.count - usize::from(old.is_some()) + usize::from(new.is_some());
+        usage.count = usage.count - usize::from(old_bytes.is_some()) + usize::from(new.is_some());
     }
 
-    // A secret has many versions while the record of the version with that number exists.
+    // Instead of counting a secret's versions, watch the one version whose number is
+    // `MANY_SECRET_VERSIONS`. The secret has many versions while that record exists.
     if T::KIND == RecordKind::Version
         && let Some((name, number)) = parse_version_id(id)
         && number == MANY_SECRET_VERSIONS
@@ -129,6 +135,7 @@ pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
         Op::RestoreKeyAs { name, to, .. } | Op::RestoreKeyGroupAs { name, to, .. } => {
             is_key(name) && is_key(to)
         }
+        // These operations exist only for keys.
         Op::AddRemovedKey { name, .. }
         | Op::RestoreKeyDisabled { name, .. }
         | Op::EditKey { name, .. }
@@ -205,8 +212,8 @@ pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
 
 impl VersionChange {
     /// Returns the stage of a secret's version after this change, or `None` if it keeps its
-    /// `stage`. Unlike with keys, the highest version can be disabled, and any version can be
-    /// removed.
+    /// `stage`. Unlike with keys, the highest version can be disabled, and a version can be removed
+    /// without being disabled first.
     pub fn stage_of_secret(self, state: &State, stage: VersionStage) -> Option<VersionStage> {
         use VersionStage::{Added, Disabled, Removed, Used};
 

@@ -1,4 +1,5 @@
-//! Settings of a key: whether it is disabled, and its rotation schedule.
+//! Settings of a key: whether it is disabled, and its rotation schedule. Also the *cluster clock*,
+//! a replicated count of hours in which schedules and retention periods are measured.
 
 use serde::{Deserialize, Serialize};
 
@@ -57,15 +58,17 @@ impl State {
             .map(|(name, settings)| (name.as_str(), settings))
     }
 
-    /// Returns the cluster clock: the number of hours that the cluster has been running, as counted
-    /// by its leaders. It never goes backward, is not affected by a wrong wall clock, and stops
-    /// while the cluster is down.
+    /// Returns the cluster clock: the number of hours that the cluster's leaders have counted. It
+    /// never goes backward, and is not affected by a wrong wall clock. It stops while the cluster
+    /// is down, and while nothing depends on it ([`Self::has_deadlines`]).
     pub fn hours(&self) -> u64 {
         self.header.hours
     }
 
     /// Returns whether any record may have a deadline that depends on the cluster clock.
     pub fn has_deadlines(&self) -> bool {
+        // `needs_versions` is true if there are key versions, settings or removed keys, which are
+        // the records with deadlines. An erasure clears the remains of deleted keys from the disks.
         self.needs_versions() || self.hours_until_erasure().is_some()
     }
 
@@ -79,6 +82,7 @@ impl State {
 }
 
 impl Batch<'_> {
+    /// Changes a setting of the key `name`, which must have been created by the request `key`.
     pub(crate) fn change_setting(
         &mut self,
         name: &str,
@@ -128,11 +132,13 @@ impl Batch<'_> {
         };
 
         let now = self.state.hours();
+        // A rotation counts as scheduled if it was due. Below `PUNCTUAL_ROTATIONS_LEVEL` none does,
+        // because all members must compute the same hour as older releases.
         let is_scheduled =
             self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now);
         let next = if is_scheduled {
-            // A scheduled rotation happens at the beginning of an hour, so that hour counts in
-            // full.
+            // A scheduled rotation happens at the beginning of an hour, so it doesn't need the
+            // additional hour that `hour_after` adds.
             now.saturating_add(every.into())
         } else {
             self.state.hour_after(every)
@@ -149,7 +155,8 @@ impl Batch<'_> {
     }
 
     /// Advances the cluster clock, but only if its current value is `hour`. This makes duplicate
-    /// proposals harmless.
+    /// proposals harmless. Also counts down to the scheduled erasure of deleted keys from the
+    /// disks.
     pub(crate) fn advance_cluster_clock(&mut self, hour: u64) -> Outcome {
         if self.state.hours() == hour {
             let mut header = crate::record::Header::clone(&self.state.header);

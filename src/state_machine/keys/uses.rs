@@ -64,9 +64,11 @@ impl State {
         self.uses.get(&version_id(name, number)).copied()
     }
 
-    /// Returns whether the key `name` has no [`RECORDING_START`], and can get one.
+    /// Returns whether the key `name` lacks the record that says since when all of its uses are
+    /// recorded ([`RECORDING_START`]), and can get that record now. KV secrets never get one.
     pub fn needs_recording_start(&self, name: &str) -> bool {
-        // During a migration and after a takeover, clients may use the key in another place.
+        // The cluster may miss uses while the keys are in an external keystore or are being
+        // migrated, and while the keys of a lost site have yet to be merged after a takeover.
         let sees_all_uses = self.key_location() == KeyLocation::InCluster && !self.awaits_merge();
         self.level() >= USE_RECORDING_LEVEL
             && sees_all_uses
@@ -86,6 +88,8 @@ impl State {
 }
 
 impl Batch<'_> {
+    /// Merges the reported `uses` into the stored records. A report with the number
+    /// [`RECORDING_START`] stores the hour after which all uses of its key are recorded.
     pub(crate) fn record_uses(&mut self, uses: &[KeyUse]) -> Result<Outcome, Rejection> {
         for key_use in uses {
             let is_recordable = match key_use.number {
@@ -96,8 +100,8 @@ impl Batch<'_> {
             let recorded = self.state.last_use(&key_use.name, key_use.number);
             let last = recorded.map_or(key_use.last, |recorded| recorded.merged_with(key_use.last));
 
-            // Skip a version that was deleted after its use, a start of the recording that isn't
-            // needed, and a report that changes nothing.
+            // Skip a version that was deleted after its use, a `RECORDING_START` that the key
+            // already has or can't get, and a report that changes nothing.
             if is_recordable && recorded != Some(last) {
                 self.put(&version_id(&key_use.name, key_use.number), last)?;
             }
@@ -124,7 +128,8 @@ impl Batch<'_> {
     /// had uses that this cluster didn't record, so that its recording starts again.
     pub(crate) fn restart_use_recording(&mut self, op: &Op) {
         match op {
-            // The excluded nodes may have served any key.
+            // The cluster continues without the excluded nodes, which may have served any key
+            // without reporting it.
             Op::Exclude { .. } => {
                 for name in self.state.keys.clone().keys() {
                     self.remove_recording_start(name);

@@ -12,7 +12,11 @@
 //!
 //! A KV secret is stored like a key, with one version for each of its values. A parameter
 //! `key: RequestId` is the ID of the request that created the key, which tells it apart from other
-//! keys that had the same name.
+//! keys that had the same name. Apart from the term *KV secret*, a *secret* in this file is the
+//! encrypted key material of a version.
+//!
+//! A version that is no longer needed is first *disabled*, and then *removed*. A removed version
+//! can be restored until its retention period ends. Then its key material is *erased*.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -72,8 +76,9 @@ pub(crate) fn parse_number(digits: &str) -> Option<u32> {
 }
 
 impl VersionChanges {
-    /// Returns the names of the keys whose versions changed after `revision`, or `None` if any key
-    /// may have changed.
+    /// Returns the names of the keys whose versions changed after `revision`, a position in the
+    /// Raft log. Returns `None` if the history doesn't cover `revision`, so that any key may have
+    /// changed.
     pub fn keys_changed_since(&self, revision: u64) -> Option<BTreeSet<&str>> {
         let changed = self.since(revision)?;
         Some(changed.into_iter().filter_map(RecordId::key_name).collect())
@@ -150,9 +155,10 @@ impl State {
 
     /// Returns the next version number for the key `name`, or `None` if there is no such key.
     ///
-    /// A removed key can be added to the current key of the same name, which then also decrypts its
-    /// ciphertexts. The number exceeds the version numbers of those added keys too. Otherwise a
-    /// node that lacks the new version would use an added key's version with the same number.
+    /// The key may have *added keys*: deleted keys of the same name that have become part of it, so
+    /// that it decrypts their ciphertexts too. The number also exceeds all of their version
+    /// numbers. Otherwise a node that hasn't received the new version yet would mistake an added
+    /// key's version with the same number for it.
     pub fn next_version(&self, name: &str) -> Option<u32> {
         let key = self.key(name)?.request_id;
         let added = self
@@ -166,13 +172,16 @@ impl State {
 
     /// Returns the highest version number of the key `name`, or `None` if there is no such key.
     pub fn latest_version(&self, name: &str) -> Option<u32> {
-        let first = self.key(name)?.latest().map_or(1, |first| first.version);
-        let later = self.versions_of(name).next_back();
-        Some(later.map_or(first, |(number, _)| number))
+        // The key's own record holds the first version. All later versions have separate records.
+        let in_key_record = self.key(name)?.latest().map_or(1, |stored| stored.version);
+        let last_separate = self.versions_of(name).next_back();
+        Some(last_separate.map_or(in_key_record, |(number, _)| number))
     }
 }
 
 impl Batch<'_> {
+    /// Stores `record` as the version `number`, which must exceed the key's other version numbers.
+    /// `request_id` identifies this request, so that a retry succeeds without a second change.
     pub(crate) fn add_version(
         &mut self,
         request_id: RequestId,
@@ -201,13 +210,15 @@ impl Batch<'_> {
         }
 
         let latest = self.state.latest_version(name);
-        // Version numbers may have gaps, see `State::next_version`.
+        // Accept any higher number, not only `latest + 1`, because `State::next_version` skips the
+        // numbers that added keys use.
         if latest.is_none_or(|latest| number <= latest) {
             return Err(Rejection::Changed);
         }
 
-        // A removed key with this version number has become part of the key since the number was
-        // chosen.
+        // Reject the number if a key that has versions up to this number was added to the key after
+        // the number was chosen. Below `REMOVED_KEY_RULES_LEVEL`, accept it as older releases do,
+        // because all members must reach the same outcome.
         let next = self.state.next_version(name);
         if self.state.level() >= REMOVED_KEY_RULES_LEVEL && next.is_some_and(|next| number < next) {
             return Err(Rejection::Changed);
@@ -227,6 +238,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Lets a newly added version encrypt, and restarts the key's rotation schedule.
     pub(crate) fn use_version(
         &mut self,
         name: &str,
@@ -252,6 +264,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Stores a version during the restore of a snapshot file.
     pub(crate) fn load_version(
         &mut self,
         name: &str,
@@ -277,6 +290,8 @@ impl Batch<'_> {
         self.check_key(name, key)?;
 
         let stage = self.state.stage(name, number).ok_or(Rejection::NotFound)?;
+        // An erased version can't be restored. Check that here, because `stage_of_secret` rejects
+        // nothing.
         if change == VersionChange::Restore && stage == VersionStage::Erased {
             return Err(Rejection::NotFound);
         }
@@ -308,11 +323,12 @@ impl Batch<'_> {
                 Err(Rejection::Encrypts)
             }
             (Disable, Added | Used) | (Restore, Removed { .. }) => Ok(Some(Disabled)),
-            // A version that has never been used for encryption must not become active here.
-            // Members that haven't applied this change would reject its ciphertexts.
+            // A version above the encrypting one goes back to `Added`. As `Used` it would encrypt
+            // at once, and members that still see it as disabled would reject its ciphertexts.
             (Enable, Disabled) if number > self.state.encrypting_version(name) => Ok(Some(Added)),
             (Enable, Disabled) => Ok(Some(Used)),
             (Remove(hours), Disabled) => {
+                // A node without a quorum may still encrypt with any version of an essential key.
                 self.check_not_essential(name)?;
                 let until = self.state.hour_after(hours);
                 Ok(Some(Removed { until }))
@@ -331,9 +347,13 @@ impl Batch<'_> {
         }
     }
 
-    /// Erases the key material of a removed version. `placeholder` replaces the material of a first
-    /// version. `wipes` is set for an explicit purge, which doesn't wait for the retention period
-    /// and makes all nodes clean their disks immediately.
+    /// Erases the key material of a removed version.
+    ///
+    /// The secret of the first version also holds data that the whole key needs, such as the HMAC
+    /// key. It is therefore replaced with `placeholder`, which has only that data.
+    ///
+    /// `wipes` is set for an explicit purge, which doesn't wait for the retention period and makes
+    /// all nodes clean their disks immediately.
     pub(crate) fn purge_version(
         &mut self,
         name: &str,
@@ -354,6 +374,8 @@ impl Batch<'_> {
             self.put(name, record)?;
         }
 
+        // The version record stays, without its secret. A first version has such a record too at
+        // this point, because it is removed.
         let erased = self
             .state
             .version(name, number)
@@ -389,8 +411,8 @@ impl Batch<'_> {
         }
     }
 
-    /// Erases the first version in `record`. `placeholder` keeps the key's HMAC key, creation time
-    /// and owner.
+    /// Erases the first version in `record` by replacing its secret with `placeholder`, which holds
+    /// only the key's HMAC key, creation time and owner. Fails if `placeholder` is `None`.
     pub(crate) fn replace_first_secret(
         &self,
         record: &mut KeyRecord,
@@ -411,6 +433,8 @@ impl Batch<'_> {
             return self.remove::<VersionRecord>(&id);
         }
 
+        // Only the first version can lack a record. Its new record holds nothing but the stage. The
+        // other fields stay zero or empty, because the key's own record has their values.
         let stored = self
             .state
             .version(name, number)

@@ -2,6 +2,10 @@
 //!
 //! Code that copies or compares keys destructures these types without `..`, so a new field does not
 //! compile until all of that code handles it. `scripts/tidy` checks this.
+//!
+//! A name has at most one *current* key, and can have several *removed* keys, which were deleted
+//! but can still be restored. A removed key can be *added* to another key of its name: it becomes a
+//! part of that key, which then decrypts its ciphertexts. A KV secret is stored like a key.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +35,7 @@ pub struct NamedKeys {
     pub removed: Vec<RemovedKey>,
 }
 
-/// A key with all its versions and settings. The secrets are encrypted.
+/// A key with all its versions and settings. The key material is encrypted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WholeKey {
     /// The first version, which contains the HMAC key.
@@ -75,7 +79,7 @@ impl WholeKey {
     }
 
     /// Iterates over the version numbers and their encrypted material, in ascending order. Skips
-    /// erased versions other than the first.
+    /// erased versions, except for the first version, whose material still holds the HMAC key.
     pub fn material_mut(&mut self) -> impl Iterator<Item = (u32, &mut Sealed)> {
         let Self {
             record,
@@ -112,8 +116,9 @@ impl WholeKey {
         }
     }
 
-    /// Returns whether the key fits into a keystore that stores only one value per name. `removed`
-    /// are the removed keys with the same name.
+    /// Returns whether the key fits into a keystore that stores only one value per name, which a
+    /// migration to an external keystore requires. `removed` are the removed keys with the same
+    /// name.
     pub fn fits_one_value(&self, removed: &[RemovedKey]) -> bool {
         // Ignore the rotation schedule, the last uses, the description and the tags, because a
         // migration drops them.
@@ -210,6 +215,7 @@ impl State {
         let mut names = self.names_with_several_records();
         names.retain(|name| !self.named_keys(name).fits_one_value());
 
+        // Signing keys and KV secrets never fit, even if they have only one record.
         let by_kind = self.keys.iter().filter(|(_, key)| key.needs_cluster());
         names.extend(by_kind.map(|(name, _)| name.as_str()));
         names
@@ -292,8 +298,8 @@ impl Batch<'_> {
         }
 
         for (number, version) in versions {
-            let id = removed_version_id(name, id, number);
-            self.put(&id, RemovedVersion(version))?;
+            let record_name = removed_version_id(name, id, number);
+            self.put(&record_name, RemovedVersion(version))?;
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use crate::level::Level;
 /// can thus read a header that doesn't use them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Header {
+    /// ID of the cluster, or `None` until it is bootstrapped.
     pub(crate) cluster_id: Option<ClusterId>,
     /// Root keys in use, with consecutive ascending epochs. The last one is current.
     pub(crate) roots: Vec<RootKeyInfo>,
@@ -38,13 +39,15 @@ pub(crate) struct Header {
     /// IDs of the nodes that are permanently excluded from the cluster.
     #[serde(skip)]
     pub(crate) excluded: Vec<u64>,
-    /// The cluster clock: hours that the cluster has been running.
+    /// The cluster clock: the hours that the leaders have counted. Schedules and retention periods
+    /// are measured with it.
     #[serde(skip)]
     pub(crate) hours: u64,
-    /// Number of purges that asked all nodes to wipe a key or version from their disks.
+    /// Number of erasures requested so far. Whenever it increases, each node rewrites its files to
+    /// wipe the remains of deleted keys and versions from its disk.
     #[serde(skip)]
     pub(crate) purges: u64,
-    /// Hours until `purges` increases because of deleted keys, or 0 if there are none to erase.
+    /// Hours until the scheduled erasure increases `purges`, or 0 if no erasure is scheduled.
     #[serde(skip)]
     pub(crate) hours_until_erasure: u8,
     /// Text stored by [`Op::Note`](crate::Op::Note).
@@ -85,6 +88,7 @@ impl Header {
         if self.hours > 0 || self.purges > 0 {
             return codec::encode_as(HOURS_VERSION, &(self, extension()));
         }
+        // `excluded` needs no check of its own, because nodes can only be excluded from level 1 on.
         if self.level > 0 {
             return codec::encode_as(LEVEL_VERSION, &(self, self.level, &self.excluded));
         }
@@ -126,6 +130,7 @@ impl Header {
                     ..header.with_extension(extension)
                 })
             }
+            // The first format has no appended fields. `codec::decode` rejects unknown versions.
             _ => codec::decode(bytes),
         }
     }

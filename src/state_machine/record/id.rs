@@ -1,4 +1,7 @@
 //! The ID of a record, and the bytes under which the record is stored.
+//!
+//! A *removed* key was deleted, but can still be restored. A KV secret is stored in the same kinds
+//! of records as a key, under a name that no key can have.
 
 use keswick_base::name::{is_valid_key_name, is_valid_name};
 use keswick_base::secret_path::is_valid_secret_name;
@@ -18,9 +21,11 @@ pub enum RecordKind {
     Identity,
     /// A [`KeyRecord`](crate::KeyRecord), stored by key name.
     Key,
-    /// A [`ClaimRecord`](crate::ClaimRecord), stored by key name.
+    /// A [`ClaimRecord`](crate::ClaimRecord), which locks a key name in an external keystore. It is
+    /// stored by key name.
     ClaimRecord,
-    /// The outcome of a past request, stored by hex-encoded request ID.
+    /// The outcome of a past request, which a retry of that request gets again. It is stored by
+    /// hex-encoded request ID.
     Answer,
     /// A [`VersionRecord`](crate::VersionRecord), stored by [`version_id`](crate::version_id).
     Version,
@@ -78,6 +83,7 @@ impl RecordKind {
             | Self::Sites
             | Self::Admin => is_valid_name(name),
             Self::Key => is_valid_key_name(name) || is_valid_secret_name(name),
+            // KV secrets have no records of these kinds.
             Self::ClaimRecord | Self::Settings | Self::Essential => is_valid_key_name(name),
             Self::Version | Self::Use => parse_version_id(name).is_some(),
             Self::Deleted | Self::Attributes => parse_removed_id(name).is_some(),

@@ -1,6 +1,10 @@
 //! The records of a key and of its versions.
 //!
 //! These types are persisted: never move, remove or retype a field or a variant.
+//!
+//! The first version of a key is stored in its [`KeyRecord`], and each later version in a
+//! [`VersionRecord`]. A KV secret uses the same records. *Sealed* means encrypted with a root key.
+//! The *proposer* is the node that proposed the change to the Raft log.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEY_VERSIONS_MAX, SIGNING_KEY_VERSIONS_MAX};
@@ -36,8 +40,10 @@ impl KeyRecord {
         }
     }
 
-    /// Returns the type of a signing key, or `None` for an encryption key. [`Self::kind`] is not
-    /// encrypted, so signing and encrypting rely on the encrypted versions instead.
+    /// Returns the type of a signing key, or `None` for any other key.
+    ///
+    /// The result comes from [`Self::kind`], which is not encrypted. The code that signs or
+    /// encrypts doesn't rely on it, but on the type inside the encrypted versions.
     pub fn signing_type(&self) -> Option<SigningKeyType> {
         match self.kind {
             KeyKind::Signing(key_type) => Some(key_type),
@@ -127,7 +133,7 @@ pub struct VersionRecord {
 }
 
 impl VersionRecord {
-    /// Returns this record without its secret.
+    /// Returns this record in the stage `Erased`, without its key material.
     pub fn erased(&self) -> Self {
         Self {
             stage: VersionStage::Erased,

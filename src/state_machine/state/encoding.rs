@@ -113,6 +113,8 @@ impl State {
         }
     }
 
+    /// Decodes `value` as a `T` and stores it as the record `name`, or removes that record if
+    /// `value` is `None`. Also updates the indexes that are derived from such records.
     fn set_as<T: Record>(&mut self, name: &str, value: Option<&[u8]>) -> Result<(), CodecError> {
         let record = value.map(codec::decode).transpose()?;
         T::index(self, name, record.as_ref());

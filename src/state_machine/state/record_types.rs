@@ -1,4 +1,7 @@
 //! Connects each type of record to its kind, its limit, its map in the state, and its indexes.
+//!
+//! A KV secret is stored in the same records as a key. The types that hold encrypted values
+//! therefore call `update_usage`, which tracks the number and the total size of the KV secrets.
 
 use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX};
 use serde::Serialize;
@@ -25,6 +28,7 @@ pub(crate) trait Record: Serialize + DeserializeOwned + Clone + HeapSize {
     /// Maximum number of records of this type.
     const COUNT_MAX: usize;
 
+    /// Returns the map in which `state` holds the records of this type.
     fn map(state: &mut State) -> &mut Map<Self>;
 
     /// Updates secondary indexes. Called before the record `name` is set to `new`, or removed if
@@ -117,6 +121,8 @@ impl Record for KeySettings {
 
 impl Record for LastUse {
     const KIND: RecordKind = RecordKind::Use;
+    // Each key can have one record for its first version, and one that stores the hour after which
+    // all of its uses are recorded. Each later version can have one more.
     const COUNT_MAX: usize = 2 * CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX;
 
     fn map(state: &mut State) -> &mut Map<Self> {

@@ -1,4 +1,7 @@
 //! The part of the state that a snapshot file saves, and the digests that compare states.
+//!
+//! A *snapshot file* is a backup, which can be restored into another cluster. Unlike a Raft
+//! snapshot, it leaves out records such as those of the members.
 
 use std::sync::Arc;
 
@@ -64,8 +67,11 @@ impl State {
         }
     }
 
-    /// Returns the state to save in a snapshot file. Keys are omitted during a migration into the
-    /// cluster, because they are only a copy of the external keystore and may be incomplete.
+    /// Returns the state to save in a snapshot file: the records that a restore loads, and also the
+    /// claims and the remembered outcomes of successful requests.
+    ///
+    /// Keys are omitted during a migration into the cluster, because they are only a copy of the
+    /// external keystore and may be incomplete.
     pub fn for_snapshot(&self) -> Self {
         let keys = match self.key_location() {
             KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
@@ -77,6 +83,8 @@ impl State {
         let header = Header {
             level: 0,
             excluded: Vec::new(),
+            // The deadlines in key versions, settings and removed keys refer to the cluster clock,
+            // so keep it if there are such records. Older releases can't read those anyway.
             hours: if self.needs_versions() {
                 self.hours()
             } else {

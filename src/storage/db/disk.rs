@@ -7,6 +7,8 @@
 //!
 //! After the first failed write or fsync the storage is *failed*: it writes and acknowledges
 //! nothing more.
+//!
+//! A parameter `action` describes the operation for error messages, such as "sync the database".
 
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -64,11 +66,13 @@ pub(crate) struct Disk {
 struct Shared {
     /// The database, or `None` once it is closed. Closing waits for operations in progress.
     db: RwLock<Option<DurableDb>>,
+    /// Second copy of the Raft log and the vote, outside the database.
     mirror: LogMirror,
     failed: watch::Sender<FailureReason>,
     hooks: Arc<dyn DiskHooks>,
     blocking: BlockingJobs,
     metrics: DiskMetrics,
+    /// Start times of the writes in progress, which reveal a disk that hangs.
     pending_writes: PendingWrites,
     space: DiskSpace,
     change_recorder: ChangeRecorder,
@@ -353,6 +357,7 @@ impl Disk {
     /// operations fail with [`DbError::Closed`]. Closing twice is harmless.
     pub(crate) async fn close(&self) -> Result<(), DbError> {
         let sync_result = match self.barrier().await {
+            // An earlier call has closed the database.
             Err(DbError::Closed) => return Ok(()),
             sync_result => sync_result,
         };
@@ -391,6 +396,7 @@ impl Shared {
     }
 
     fn fail(&self, error: &DbError) {
+        // Neither is a new failure: the storage was closed on purpose, or has already failed.
         if matches!(error, DbError::Closed | DbError::Failed(_)) {
             return;
         }
@@ -419,6 +425,8 @@ impl Shared {
         catch_panic(action, || work(db))
     }
 
+    /// Runs `work` on the calling thread, unless the storage has failed. An error marks the storage
+    /// as failed.
     fn write<T>(
         &self,
         action: &'static str,
@@ -443,7 +451,8 @@ impl Shared {
                 .before_fsync(DiskFile::Database)
                 .map_err(DbError::io("sync the database"))?;
             db.barrier()?;
-            // An fsync also succeeds for a deleted file.
+            // An fsync also succeeds for a deleted file, so check that the data file is still in
+            // its place. If it isn't, the node rejects further changes, but this sync succeeds.
             self.space.check_directory(db)
         });
 
@@ -470,12 +479,13 @@ impl Shared {
 /// Main loop of the state thread.
 async fn write_state(blocking: BlockingJobs, mut queue: mpsc::Receiver<StateThreadJob>) {
     while let Some(work) = queue.recv().await {
+        // `before` only lets a simulated disk spend its latency.
         blocking.0.before(DiskOperation::Write).await;
         work();
     }
 }
 
-/// Main loop of the disk thread.
+/// Main loop of the disk thread. It has a thread to itself, so it may block although it is `async`.
 async fn write_log(shared: Arc<Shared>, mut queue: mpsc::Receiver<Job>) {
     let executor = &shared.blocking.0;
     let mut group = Vec::new();
@@ -501,6 +511,7 @@ async fn write_log(shared: Arc<Shared>, mut queue: mpsc::Receiver<Job>) {
 
         let _pending = shared.pending_writes.begin();
         executor.before(DiskOperation::Fsync).await;
+        // One fsync makes all jobs of the group durable.
         let outcome = shared.barrier();
         for durable in waiting {
             durable(outcome.clone());

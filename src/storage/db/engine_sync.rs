@@ -42,14 +42,16 @@ pub(super) struct DataFile {
     file: File,
     /// Identifies the file by its device and inode.
     stat: Stat,
-    /// Each sync holds a read lock until it has stored its error.
+    /// Lets [`Self::check`] wait for the syncs in progress. Each sync holds a read lock until it
+    /// has stored its error.
     syncs: RwLock<()>,
     /// Error number of the first sync that failed.
     failure: OnceLock<c_int>,
 }
 
 impl DataFile {
-    /// Syncs all further writes to the same file through `file`.
+    /// Makes [`sync_file_range`] sync the data file through the descriptor `file` instead of sled's
+    /// own, until the returned value is dropped.
     pub(super) fn register(file: File) -> io::Result<Arc<Self>> {
         let registered = Arc::new(Self {
             stat: fstat(&file)?,
@@ -67,6 +69,7 @@ impl DataFile {
     /// Returns an error if any sync has failed. Waits for the syncs in progress, because one of
     /// them may have received the error of a write whose own sync succeeded.
     pub(super) fn check(&self) -> io::Result<()> {
+        // The write lock is only granted once every sync in progress has released its read lock.
         drop(self.syncs.write());
         match self.failure.get() {
             Some(errno) => Err(io::Error::from_raw_os_error(*errno)),
@@ -130,11 +133,12 @@ fn sync_engine_file(file: BorrowedFd<'_>) -> Result<(), c_int> {
 
     match registered {
         Some(registered) => registered.sync(),
-        // The database is being opened or closed.
+        // The database is being opened or closed, so it has no `DataFile`. Use sled's descriptor.
         None => sync_descriptor(file),
     }
 }
 
+/// Calls `fdatasync`, again if a signal interrupts it. Returns the error number on failure.
 fn sync_descriptor(file: BorrowedFd<'_>) -> Result<(), c_int> {
     while fdatasync(file.as_raw_fd()) != 0 {
         let error = io::Error::last_os_error();

@@ -8,10 +8,11 @@
 //!   files are therefore written to disk again before sled opens them: a vote that was read must
 //!   never be lost later.
 //! * sled fails to open if its auxiliary files are corrupted. They hold nothing essential, so they
-//!   are quarantined.
+//!   are quarantined: moved to a separate directory.
 //! * If the data file is corrupted, sled may silently open without the newest writes.
-//!   `storage::log::witness` detects that. sled also overwrites those writes, so a start first
-//!   verifies a copy of the database (`db::trial`).
+//!   A file outside the database records what it must contain, which reveals the loss
+//!   (`storage::log::witness`). While it opens, sled also overwrites the writes that it has
+//!   dropped. A starting node therefore first verifies a copy of the database (`db::trial`).
 
 pub(crate) mod disk;
 pub(crate) mod engine;
@@ -41,7 +42,8 @@ pub(crate) use trial::read_copy;
 const LOG_TABLE: &str = "log";
 const META_TABLE: &str = "meta";
 
-/// Name prefix of the tables that hold the applied state. A generation number is appended to it.
+/// Name prefix of the tables that hold the applied state. A generation number is appended to it, so
+/// that a new state can be written to its own table while the current one stays intact.
 const STATE_TABLE_PREFIX: &str = "state-";
 
 /// Name of sled's data file.
@@ -57,6 +59,8 @@ const SUMMARY_PREFIX: &str = "snap.";
 pub(crate) struct DurableDb {
     engine: Arc<dyn Engine>,
     tables: Tables,
+    /// A separate descriptor of sled's data file. It shows whether the file is still in its place,
+    /// and when sled has released it.
     file: File,
     /// Declared last, so that the directory stays locked until sled is closed.
     dir: DataDir,
@@ -112,8 +116,8 @@ impl DurableDb {
     /// process hasn't seen such a sync yet.
     fn check_engine_sync(&self) -> Result<(), DbError> {
         if !self.engine.syncs_before_overwriting() {
-            // Force a write by creating a dummy table. If a crash leaves the table behind, the next
-            // start removes it.
+            // Force a write by creating and removing a state table whose generation number no real
+            // state reaches. If a crash leaves the table behind, the next start removes it.
             drop(self.tables.state(u64::MAX)?);
             self.tables.drop_state(u64::MAX)?;
             self.barrier()?;
@@ -170,6 +174,7 @@ impl DurableDb {
         let Self {
             tables, file, dir, ..
         } = self;
+        // This drops the handles to sled, whose threads may go on writing for a moment.
         drop(tables);
 
         let close_result = wait_for_engine(&file)

@@ -1,5 +1,6 @@
-//! A second database that is filled and then replaces the node's database. Used by
-//! `storage::repair::renewal` and `storage::repair::rebuild`.
+//! A second database that is filled and then replaces the node's database.
+//! `storage::repair::renewal` uses it to get rid of the remains of deleted records, and
+//! `storage::repair::rebuild` to replace a corrupted database.
 
 use std::fs::File;
 use std::io;
@@ -16,6 +17,8 @@ use crate::repair::working_copy::exchange;
 pub(crate) struct ReplacementDb {
     engine: Arc<dyn Engine>,
     tables: Tables,
+    /// A separate descriptor of sled's data file, with which [`Self::close`] waits for sled to
+    /// release the file.
     file: File,
     path: PathBuf,
 }
@@ -111,6 +114,8 @@ impl DurableDb {
                 .map_err(DbError::io(action))?;
         }
 
+        // Open the database that is now in the data directory: the new one, or the old one if the
+        // swap failed.
         let reopened_db =
             Self::open(engine, dir).map_err(|error| io::Error::other(error.to_string()));
         let swap_result = swap_result.map_err(|error| DbError::io(action)(io::Error::other(error)));

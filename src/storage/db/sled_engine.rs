@@ -1,4 +1,5 @@
-//! Implements the engine traits with sled.
+//! Implements the engine traits with sled. A *tree* is sled's term for an ordered map in the
+//! database.
 
 use std::fs::File;
 use std::io;
@@ -16,11 +17,11 @@ use crate::error::{DbError, to_io_error};
 /// replication reads the newest entries.
 const DB_CACHE_BYTES: u64 = 4 << 20;
 
-/// Bytes that a scan reads for each additional access to its current page.
+/// Number of scanned bytes after which a scan makes a dummy lookup, so that sled evicts pages.
 ///
-/// sled evicts pages only after 64 accesses to one of the 256 parts of its cache, and a scan
-/// accesses each page once. It would therefore keep 16,000 pages of up to 68 KiB in memory. These
-/// accesses limit that to about 32 MiB.
+/// sled's cache has 256 parts, and evicts pages from a part only after 64 accesses to it. A scan
+/// accesses each page only once, so sled would keep 16,000 pages of up to 68 KiB in memory. The
+/// dummy lookups count as accesses, and limit that to about 32 MiB.
 const SCAN_BYTES_PER_ACCESS: usize = 2 << 10;
 
 /// Number of removals after which the removal of a tree waits for the disk. sled would otherwise
@@ -39,6 +40,7 @@ pub(crate) struct SledEngine;
 
 struct SledDatabase {
     db: sled::Db,
+    /// Keeps the data file registered with `engine_sync`, and remembers a failed sync.
     file: Arc<DataFile>,
 }
 
@@ -51,7 +53,8 @@ impl Engine for SledEngine {
             // Keep the background thread enabled: nothing else reclaims space in the data file.
             .flush_every_ms(Some(interval_ms));
 
-        // sled panics on some kinds of corruption.
+        // sled panics on some kinds of corruption. It reports others as I/O errors about truncated
+        // or invalid data, which therefore count as damage too.
         let db = catch_unwind(AssertUnwindSafe(|| config.open()))
             .map_err(|_| EngineOpenFailure::Damage("the database panicked".to_owned()))?
             .map_err(|error| match &error {
@@ -108,7 +111,8 @@ impl Database for SledDatabase {
     }
 
     fn sync(&self) -> Result<(), DbError> {
-        // sled waits until each of its writes has passed `engine_sync`.
+        // `flush` returns once each write has been synced by `engine_sync`. sled ignores some sync
+        // errors, so also check for those that `engine_sync` has remembered.
         self.db.flush()?;
         self.file.check().map_err(DbError::io("sync the database"))
     }
@@ -116,6 +120,7 @@ impl Database for SledDatabase {
 
 impl Tree for sled::Tree {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
+        // `Self::get` is sled's own method, which takes precedence over that of this trait.
         Ok(Self::get(self, key)?.map(|value| value.to_vec()))
     }
 

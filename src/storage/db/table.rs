@@ -8,7 +8,9 @@
 //! value = how many parts there are (2, big endian) ‖ bytes of the part
 //! ```
 //!
-//! Keys of equal length sort like the user's keys, and the parts of a value are adjacent.
+//! The *user's key* is the key that the caller of [`Table`] passes, and the numbers in parentheses
+//! are sizes in bytes. Keys of equal length sort like the user's keys, and the parts of a value are
+//! adjacent.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -32,11 +34,13 @@ pub(crate) struct Table {
     tree: Arc<dyn Tree>,
 }
 
-/// Atomic set of changes to one table. It may hold at most one change per key.
+/// Atomic set of changes to one table. It may hold at most one change per key, because each change
+/// removes the old value's parts according to the table, and doesn't see the rest of the batch.
 #[derive(Default)]
 pub(crate) struct Batch {
     /// Value parts to write, by sled key. `None` deletes the part.
     changes: Vec<TreeChange>,
+    /// Approximate size of `changes`.
     bytes: usize,
 }
 
@@ -50,6 +54,7 @@ impl Table {
 
     /// Returns the value of `key`, if there is one.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
+        // A scan joins the parts of a value. If `key` doesn't exist, it starts at a later key.
         match self.scan(key)?.next() {
             Some(Ok((found_key, value))) if found_key == key => Ok(Some(value)),
             Some(Err(error)) => Err(error),
@@ -157,6 +162,7 @@ impl Batch {
             self.changes.push((stored_key(key, number)?, Some(part)));
         }
 
+        // If the old value had more parts than the new one, remove the surplus.
         self.remove_parts(key, count..old_part_count)
     }
 
@@ -186,6 +192,7 @@ fn required_part_count(value: &[u8]) -> Result<u16, DbError> {
         return Err(too_large());
     }
 
+    // An empty value also needs one part, or its key would not exist.
     let count = value.len().div_ceil(PART_BYTES_MAX).max(1);
     u16::try_from(count).map_err(|_| too_large())
 }
@@ -227,6 +234,8 @@ impl Scan {
         Ok(Some((first.key, value)))
     }
 
+    /// Reads the next part, which must have the number `expected`. Returns `None` at the end of the
+    /// table.
     fn next_part(&mut self, expected: u16) -> Result<Option<Part>, DbError> {
         let Some(part) = self.parts.next() else {
             return Ok(None);
@@ -265,6 +274,7 @@ fn stored_key(key: &[u8], part: u16) -> Result<Vec<u8>, DbError> {
     Ok(stored)
 }
 
+/// Splits a key from sled into the user's key and the number of the part.
 fn parse_key<'a>(table: &str, stored: &'a [u8]) -> Result<(&'a [u8], u16), DbError> {
     stored
         .split_first_chunk()
@@ -276,6 +286,7 @@ fn parse_key<'a>(table: &str, stored: &'a [u8]) -> Result<(&'a [u8], u16), DbErr
         .ok_or_else(|| corruption_error(table, "a key is malformed"))
 }
 
+/// Splits a value from sled into the part count, which is never 0, and the content of the part.
 fn parse_part<'a>(table: &str, part: &'a [u8]) -> Result<(u16, &'a [u8]), DbError> {
     match part.split_first_chunk() {
         Some((count, content)) if *count != [0; 2] => Ok((u16::from_be_bytes(*count), content)),
