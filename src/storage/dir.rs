@@ -4,7 +4,7 @@
 //! <dir>/LOCK        held exclusively (flock) while the node runs
 //! <dir>/VERSION     which programs may use it (`storage::dir::version`)
 //! <dir>/node.json   {"format":1,"node_id":"<16 hex digits>"}
-//! <dir>/witness     the least that the database must have when it is opened (`storage::log::witness`)
+//! <dir>/witness     the vote and last entry that the database must have (`storage::log::witness`)
 //! <dir>/removed, <dir>/excluded    whether the node has left its cluster (`storage::dir::departure`)
 //! <dir>/prepared-takeover          a takeover that the next start checks and carries out
 //! <dir>/db/         the database, and a second copy of its log (`storage::log::mirror`)
@@ -16,6 +16,9 @@
 //! The node ID belongs to the disk and is generated once, at first use. It must never be used with
 //! a directory that has lost the votes or entries that the node acknowledged. A directory with data
 //! but no node ID, or the other way round, is therefore rejected.
+//!
+//! The directory has a *feature level*, which `VERSION` records. A release that adds data formats
+//! has a higher level, and a release refuses a directory whose level it doesn't support.
 
 pub(crate) mod departure;
 pub(crate) mod prepared_takeover;
@@ -187,6 +190,8 @@ impl DataDir {
         create_directory(path)?;
         let lock = lock(path)?;
         let names = entries(path)?;
+        // `VERSION` is created before `node.json`, because a directory that has files but no
+        // `VERSION` is rejected.
         let level = read_or_create_version(path, &names)?;
         let node_id = read_or_create_node_id(path, &names)?;
 
@@ -306,7 +311,8 @@ impl DataDir {
 }
 
 /// Replaces `VERSION` and `node.json` in the data directory at `path` if they are unreadable. The
-/// node may then have another ID, so this is only for a copy whose data is read.
+/// directory then has feature level 0 or a new node ID. Use this only on a temporary copy from
+/// which data is rescued, never on a directory with which a node starts.
 pub(crate) fn replace_unreadable_files(path: &Path) -> Result<(), DirError> {
     let names = entries(path)?;
     if read_feature_level(path, &names).is_err() {
@@ -327,6 +333,8 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
 
 /// Creates the directory and its parents, durably.
 pub(crate) fn create_directory(path: &Path) -> Result<(), DirError> {
+    // Find the directories that don't exist yet. A new directory is durable only after its parent
+    // was synced.
     let mut missing = Vec::new();
     let mut ancestor = path;
     while !ancestor.as_os_str().is_empty() && !ancestor.exists() {
@@ -377,6 +385,7 @@ fn temporary_path(path: &Path) -> PathBuf {
     with_suffix(path, ".tmp")
 }
 
+/// Returns a function for `map_err` that adds `action` and `path` to an I/O error.
 pub(crate) fn to_dir_error(
     action: &'static str,
     path: &Path,
@@ -400,6 +409,7 @@ impl Drop for DirectoryLock {
     }
 }
 
+/// Locks the data directory at `path`. Fails immediately if it is already locked.
 pub(crate) fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
     let file = path.join(LOCK);
     let lock_file = system::open_with_mode(
@@ -492,6 +502,7 @@ fn read_node_id(path: &Path, names: &BTreeSet<String>) -> Result<Option<NodeId>,
             .map_err(|reason| DirError::IdentityDamaged { path: file, reason });
     }
 
+    // `node.json` is missing. That is only acceptable in a directory that has no data yet.
     for data in [DATABASE, WITNESS, SNAPSHOTS] {
         if names.contains(data) {
             return Err(DirError::IdentityMissing {
@@ -503,6 +514,7 @@ fn read_node_id(path: &Path, names: &BTreeSet<String>) -> Result<Option<NodeId>,
     Ok(None)
 }
 
+/// Returns a random node ID other than 0.
 fn generate_node_id() -> Result<NodeId, random::RandomError> {
     loop {
         match NodeId::from_be_bytes(random::array()?) {
@@ -526,6 +538,7 @@ fn parse_identity(text: &str) -> Result<NodeId, String> {
     }
 
     let digits = &identity.node_id;
+    // `from_str_radix` alone would also accept fewer digits, or a leading `+`.
     let is_hex = digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     match NodeId::from_str_radix(digits, 16) {
         Ok(node_id) if is_hex && node_id != 0 => Ok(node_id),

@@ -21,8 +21,9 @@ const LAST_COPY_ADVICE: &str = "If no other members have the keys, keep the dire
                                 'kes cluster recover' saves the readable data with '--save FILE', \
                                 or continues with it with '--alone'";
 
-/// A failed read or write. Except for [`Self::Closed`] and a rejected Raft snapshot, every error is
-/// fatal: the node must stop. Only acknowledged writes are guaranteed to be on disk.
+/// A failed read or write. Most errors are fatal: the node must stop. The exceptions include
+/// [`Self::Closed`], a rejected Raft snapshot, and a failure to build a Raft snapshot, which is
+/// retried. Only acknowledged writes are guaranteed to be on disk.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DbError {
     /// The storage was closed.
@@ -56,7 +57,7 @@ pub enum DbError {
         /// Error from the codec.
         source: Arc<CodecError>,
     },
-    /// A Raft snapshot can't be read or written.
+    /// The image (the serialized state) in a Raft snapshot can't be read or written.
     #[error("snapshot: {0}")]
     Image(Arc<ImageError>),
     /// The cluster has committed a change that only a newer program can apply.
@@ -179,6 +180,8 @@ impl OpenError {
                 DecodeErrorCause::Unknown => Self::Unknown { path, reason },
                 DecodeErrorCause::Damaged => Self::Untrustworthy { path, reason },
             },
+            // Any other failed read, such as an error or a panic of the engine, counts as
+            // corruption.
             _ => Self::Untrustworthy { path, reason },
         }
     }
@@ -186,7 +189,8 @@ impl OpenError {
 
 /// Returns whether `error`, or one of its causes, says that the disk or the quota is full.
 fn is_caused_by_full_disk(error: &(dyn Error + 'static)) -> bool {
-    // `source` skips the error inside an `io::Error` or an `Arc`.
+    // Following `Error::source` is not enough. On an `io::Error` it skips the wrapped error, and an
+    // error inside an `Arc` can't be downcast. Both are therefore unwrapped by hand.
     if let Some(error) = error.downcast_ref::<io::Error>() {
         return matches!(
             error.kind(),
@@ -248,6 +252,8 @@ impl DbError {
         }
     }
 
+    /// Returns a function for `map_err` that wraps an I/O error. `action` completes the message
+    /// "failed to …".
     pub(crate) fn io(action: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io {
             action,
@@ -255,6 +261,7 @@ impl DbError {
         }
     }
 
+    /// Returns a function for `map_err` that wraps a codec error. `what` describes the value.
     pub(crate) fn codec(what: &'static str) -> impl FnOnce(CodecError) -> Self {
         move |source| Self::Codec {
             what,

@@ -1,5 +1,9 @@
 //! Runs the storage's blocking work: on threads in a server, and as tasks of a single thread in the
 //! simulation.
+//!
+//! The simulation is a test that runs a whole cluster in one thread. The storage has two long-lived
+//! *workers*: the disk thread writes the log and the vote, and the state thread writes the applied
+//! state. All other blocking work consists of *jobs*, which run once.
 
 use std::io;
 use std::sync::Arc;
@@ -64,10 +68,12 @@ impl DiskExecutor for ThreadExecutor {
     fn start_job(&self, kind: JobKind, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {
         match kind {
             JobKind::Pooled => {
+                // Dropping the handle doesn't cancel the job.
                 drop(task::spawn_blocking(job));
                 Ok(())
             }
             JobKind::LowPriority => background::spawn("background", job),
+            // The thread is named after the job of this kind: a renewal rewrites the database.
             JobKind::LongDatabaseAccess => start_thread("renewal", job),
         }
     }
@@ -77,6 +83,7 @@ impl DiskExecutor for ThreadExecutor {
     }
 }
 
+/// Starts a detached thread. `supervise` reports a panic of `work` to the rest of the server.
 fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let builder = std::thread::Builder::new().name(name.to_owned());
     builder.spawn(|| supervise(work)).map(drop)
@@ -124,6 +131,7 @@ impl BlockingJobs {
         self.0
             .start_job(kind, job)
             .map_err(DbError::io("start a thread"))?;
+        // The sender is only dropped unused if the job never ran, as during a runtime shutdown.
         receiver.await.unwrap_or(Err(DbError::Closed))
     }
 }

@@ -9,6 +9,10 @@
 //! [`Storage::open`] returns the log store and the state store, which Raft owns, and a
 //! [`StorageHandle`] for the rest of the server.
 //!
+//! The log, the vote and the state are in a database. Two kinds of files outside the database let a
+//! start detect and repair lost data: the *witness file* has the vote and the ID of the last log
+//! entry, and the *log mirror* is a second copy of the log.
+//!
 //! Start with `db/disk.rs`, which decides when a write is acknowledged.
 
 mod db;
@@ -146,6 +150,8 @@ impl Storage {
         Ok(Self::open_with(path, environment, OnDataLoss::Refuse)?.0)
     }
 
+    /// Opens the data directory. Also returns a description of the corruption if the database had
+    /// to be rebuilt.
     fn open_with(
         path: &Path,
         environment: DiskEnvironment,
@@ -157,7 +163,8 @@ impl Storage {
             executor,
         } = environment;
 
-        // Refuse before anything is written: opening may rebuild the database.
+        // The constant is `Some` on operating systems that can't run a cluster node. Refuse before
+        // anything is written: opening may rebuild the database.
         if let Some(refusal) = system::CLUSTER_REFUSAL {
             return Err(OpenError::UnsupportedSystem(refusal));
         }
@@ -267,14 +274,15 @@ impl StorageHandle {
         &self.traced
     }
 
-    /// Returns whether a release without a log mirror has written to the data directory since this
-    /// release last did. Also true for a new or a rebuilt database.
+    /// Returns whether the node may have been downgraded before this start: the log mirror was
+    /// missing or outdated, as it is after a release without a mirror has used the data directory.
+    /// Also true for a new or a rebuilt database, which has no mirror either.
     pub fn was_used_by_older_release(&self) -> bool {
         self.was_used_by_older_release
     }
 
-    /// Returns whether this node belongs to the membership of the first log entry, and no later
-    /// entry that it has applied has changed the members.
+    /// Returns whether this node is one of the members with which the cluster was created, and no
+    /// log entry that it has applied since has changed the members.
     pub fn is_initial_member(&self) -> bool {
         let applied = self.applied().load();
         let members = &applied.membership;
@@ -313,8 +321,9 @@ impl StorageHandle {
     ///
     /// # Errors
     ///
-    /// [`DbError::Failed`] if the storage failed, [`DbError::Closed`] if Raft was stopped. No
-    /// further entry will be applied in either case.
+    /// [`DbError::Failed`] if the storage failed, [`DbError::Closed`] if Raft was stopped,
+    /// [`DbError::Outdated`] if an entry needs a newer release. No further entry will be applied in
+    /// any of these cases.
     pub async fn wait_applied(&self, index: u64) -> Result<(), DbError> {
         self.watch.wait(index).await
     }
@@ -353,8 +362,8 @@ impl StorageHandle {
         self.disk.failure()
     }
 
-    /// Returns whether the disk is so full that changes must be rejected, except for revocations.
-    /// Uses the last result of [`Self::measure_free_space`]. A [lost data
+    /// Returns whether the disk is so full that changes must be rejected, except for those that
+    /// only revoke access. Uses the last result of [`Self::measure_free_space`]. A [lost data
     /// directory](Self::is_directory_lost) counts as a full disk.
     pub fn is_nearly_full(&self) -> bool {
         self.disk.space().is_nearly_full()
@@ -366,8 +375,9 @@ impl StorageHandle {
         self.disk.space().allows(purpose, 0)
     }
 
-    /// Measures the free space again, and returns whether `purpose` may write `bytes`. Many entries
-    /// can arrive between two regular measurements.
+    /// Measures the free space, and returns whether `purpose` may write `bytes`. Returns `false` if
+    /// the measurement fails. The last periodic measurement is not used, because many log entries
+    /// can have been written since.
     pub async fn measure_space_for(&self, purpose: DiskUse, bytes: u64) -> bool {
         let storage = self.clone();
         let measure = move || storage.measure_free_space();
@@ -377,10 +387,14 @@ impl StorageHandle {
 
     /// Returns whether a nearly full disk still has the space to store and apply `entries`.
     ///
-    /// Such a disk rejects ordinary changes, to keep a reserve. The reserve is only for entries
-    /// that reads depend on, and for the entries up to one that revokes access.
+    /// Such a disk rejects ordinary changes, to keep a reserve of free space. Only two kinds of
+    /// entries may use the reserve: those that must be stored before reads can be served, and an
+    /// entry that revokes access together with the entries that precede it. This function checks
+    /// only the space, not the kind of the entries.
     pub async fn has_reserve_for(&self, entries: &[Entry]) -> bool {
         let state = self.applied.load().state.clone();
+        // An entry that changes too much for one atomic write is stored by writing a second copy of
+        // the whole state. The space for any other entry is not counted.
         let needs_copy = entries.iter().any(|entry| may_copy_state(&state, entry));
         let bytes = if needs_copy {
             new_database_bytes(&state)
@@ -390,7 +404,8 @@ impl StorageHandle {
         self.measure_space_for(DiskUse::Reads, bytes).await
     }
 
-    /// Returns the budget of the disk, by the last result of [`Self::measure_free_space`].
+    /// Returns the file sizes that determine how much free space each kind of write must leave, by
+    /// the last result of [`Self::measure_free_space`].
     pub fn disk_budget(&self) -> DiskBudget {
         self.disk.space().last_measurement().budget
     }
@@ -421,7 +436,9 @@ impl StorageHandle {
             .max(self.disk.metrics().recent_sync_time())
     }
 
-    /// Measures the free disk space. Queries the file system, so it may block briefly.
+    /// Checks that the data directory still exists, measures the free disk space, and stores both
+    /// results for [`Self::is_nearly_full`] and similar methods. Queries the file system, so it may
+    /// block briefly.
     ///
     /// # Errors
     ///
@@ -430,6 +447,8 @@ impl StorageHandle {
         self.disk.with_db("look up the database", |db| {
             self.disk.space().check_directory(db)
         })?;
+        // `check_directory` has just updated this flag. A lost directory can't be measured, and
+        // counts as a full disk anyway.
         if self.is_directory_lost() {
             return Ok(());
         }
@@ -467,8 +486,8 @@ impl StorageHandle {
         self.cleanup_tracker.directory()
     }
 
-    /// Returns where the disk may still hold purged keys, or records encrypted with an old root
-    /// key.
+    /// Returns where the disk may still hold purged (permanently deleted) keys, or records
+    /// encrypted with a root key that a rotation has replaced.
     pub fn old_records(&self, state: &State) -> OldRecordLocation {
         match state.roots() {
             [root] => self.cleanup_tracker.old_records(root, state.purge_count()),
@@ -477,7 +496,8 @@ impl StorageHandle {
         }
     }
 
-    /// Removes deleted files from the list of leftovers that [`Self::old_records`] reports. Blocks.
+    /// Updates the list of files with old records that [`Self::old_records`] reports: drops the
+    /// files that no longer exist. Blocks.
     pub fn prune_leftover_paths(&self) {
         self.cleanup_tracker.prune_leftover_paths();
     }
@@ -522,6 +542,7 @@ impl StorageHandle {
                 snapshot_bytes: self.snapshot_store.bytes(),
                 snapshot_written: self.snapshot_store.newest_write_time(),
                 free_bytes: self.disk.free_bytes(space.free_bytes),
+                // The remaining fields are the fsync statistics.
                 ..self.disk.metrics().load()
             })
         })

@@ -34,6 +34,8 @@ impl DiskSpace {
         **self.last_measurement.load()
     }
 
+    /// Returns whether changes must be rejected. A lost data directory counts as a full disk,
+    /// because a restart wouldn't find what is written to it.
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.is_nearly_full.load(Ordering::Relaxed) || self.is_directory_lost()
     }
@@ -47,17 +49,17 @@ impl DiskSpace {
         self.is_directory_lost.load(Ordering::Relaxed)
     }
 
-    /// Checks that a restart would find the database, and logs when that changes. Blocks.
+    /// Checks whether a restart would find the database, and stores the result for
+    /// [`Self::is_directory_lost`]. Logs when the result changes. A lost directory is not an error.
+    /// Blocks.
     pub(crate) fn check_directory(&self, db: &DurableDb) -> Result<(), DbError> {
         let is_lost = db
             .is_data_file_lost()
             .map_err(DbError::io("look up the database"))?;
 
         let path = db.dir().path().display();
-        match (
-            self.is_directory_lost.swap(is_lost, Ordering::Relaxed),
-            is_lost,
-        ) {
+        let was_lost = self.is_directory_lost.swap(is_lost, Ordering::Relaxed);
+        match (was_lost, is_lost) {
             (false, true) => tracing::error!(
                 %path,
                 "the data directory was deleted or moved; this node rejects changes, and has its \

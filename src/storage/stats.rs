@@ -20,7 +20,8 @@ pub(crate) struct DiskMetrics {
     sync_us_total: AtomicU64,
     sync_us_last: AtomicU64,
     sync_us_max: AtomicU64,
-    /// One bit for each of the last 64 fsyncs, which is set if the fsync was slow.
+    /// One bit for each of the last 64 fsyncs, which is set if the fsync took longer than
+    /// [`SLOW_FSYNC`]. The lowest bit is for the newest fsync.
     slow_syncs: AtomicU64,
     /// When the last slow fsync ended.
     last_slow_sync: Published<Option<Instant>>,
@@ -85,7 +86,9 @@ impl DiskMetrics {
         self.recent_slow_syncs().count_ones()
     }
 
-    /// Returns the duration of the last fsync, or zero if no slow one has ended recently.
+    /// Returns the duration of the last fsync, whether or not that one was slow. Returns zero if no
+    /// slow fsync has ended within [`SLOW_SYNC_LIFETIME`], so that an idle node doesn't keep
+    /// reporting an old delay.
     pub(crate) fn recent_sync_time(&self) -> Duration {
         match **self.last_slow_sync.load() {
             Some(at) if at.elapsed() < SLOW_SYNC_LIFETIME => self.load().sync_time_last,
@@ -93,6 +96,8 @@ impl DiskMetrics {
         }
     }
 
+    /// Returns the bits of the field `slow_syncs`, or 0 if no fsync was slow within
+    /// [`RECENT_PERIOD`].
     fn recent_slow_syncs(&self) -> u64 {
         match **self.last_slow_sync.load() {
             Some(at) if at.elapsed() < RECENT_PERIOD => self.slow_syncs.load(Ordering::Relaxed),
@@ -104,6 +109,8 @@ impl DiskMetrics {
     pub(crate) fn record_sync(&self, duration: Duration) {
         self.sync_times.observe_time(duration);
 
+        // Shift this fsync into the bits. If the earlier slow fsyncs have expired, this also clears
+        // their bits.
         let earlier = self.recent_slow_syncs() << 1;
         let is_slow = duration > SLOW_FSYNC;
         self.slow_syncs

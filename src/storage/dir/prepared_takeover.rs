@@ -1,5 +1,13 @@
 //! The file that tells a node to take over from a lost site at its next start. Until then, its
 //! database is unchanged.
+//!
+//! A cluster can span two *sites*, such as data centers, of which one has the voters. If that site
+//! is lost, a node of the other site can *take over*: it continues the cluster with the members of
+//! its own site.
+//!
+//! An *objection* is a reason against a takeover, which the operator can override with `--force`.
+//! The node may start days after the operator's command, so it repeats the checks. The file lists
+//! the overridden objections, so that a new objection still prevents the takeover.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,22 +33,25 @@ pub struct PreparedTakeover {
     pub overridden: Option<BTreeSet<ObjectionId>>,
 }
 
-/// Identifies an objection to a takeover across a restart. It is stored as text, and the variants
-/// are in the order of their texts.
+/// Identifies an objection to a takeover across a restart. It is stored as text. The variants are
+/// declared in the alphabetical order of their texts.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum ObjectionId {
-    /// The cluster has excluded the node.
+    /// A disaster recovery has continued the cluster without the node.
     Excluded,
     /// The node's site has a majority of the voters.
     Majority,
-    /// A member objects to any step that can't be undone.
+    /// A member reports a conflict that forbids any step that can't be undone: it rejects the
+    /// leader's log, or has found a second cluster with the same ID.
     Member,
-    /// A member has responded, and its response is a reason not to take over.
+    /// A member has responded, and its response is a reason not to take over: for example, it
+    /// belongs to the site that was thought lost, or has newer data.
     Responds {
         /// Name of the member.
         name: String,
-        /// Term of the member's log, so that an override ends when it follows a new leader.
+        /// Raft term of the member's log. If the member follows a new leader, the term changes, so
+        /// the objection counts as a new one that was not overridden.
         term: u64,
     },
     /// The named member can't be queried.
@@ -101,6 +112,7 @@ impl PreparedTakeover {
         }
     }
 
+    /// Durably writes the file. `path` is that of the file itself, not of the data directory.
     pub(crate) fn write(&self, path: &Path) -> Result<(), DirError> {
         let json = serde_json::to_vec(self).map_err(io::Error::from);
         replace_file(path, &json.map_err(to_dir_error("write", path))?)

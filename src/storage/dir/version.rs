@@ -1,13 +1,16 @@
 //! The file `VERSION`, which states the releases that may use a data directory.
 //!
+//! A release that adds data formats has a higher *feature level*. The content of the file depends
+//! on the level that the data needs:
+//!
 //! ```text
 //! level 0       keswick data 1
 //! from 1 on     keswick 0.2.0 or newer
 //!               keswick data 1, level 1
 //! ```
 //!
-//! When the first release is started on newer data, it prints the first line of the file. That line
-//! therefore names the required release.
+//! Keswick's first release knows no levels. It rejects any other content than that of level 0, and
+//! quotes the first line in its error message. That line therefore names the required release.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -27,9 +30,10 @@ const LEVEL_PREFIX: &str = "keswick data 1, level ";
 
 /// The `VERSION` file of an open data directory.
 ///
-/// The file is kept open, so that it can be written even if no file can be created, because the
-/// inodes are used up or the directory has another owner. All members write it at the same log
-/// entry, so a failure would stop the cluster.
+/// The file is kept open, so that it can still be overwritten if no new file can be created, for
+/// example because the inodes are used up or the directory has another owner. This matters because
+/// all members write the file when they get the log entry that raises the level. If they shared
+/// such a problem, they would all stop at once.
 #[derive(Debug)]
 pub(super) struct VersionFile {
     path: PathBuf,
@@ -51,10 +55,12 @@ impl VersionFile {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         match (replace_file(&self.path, content.as_bytes()), &*file) {
             (Ok(()), _) => {
+                // The open handle refers to the file that was just replaced.
                 *file = open_for_writing(&self.path);
                 Ok(())
             }
-            // No temporary file could be created, so overwrite the open file in place.
+            // `replace_file` has left no temporary file, so presumably it couldn't create one.
+            // Overwrite the open file in place. If that fails too, report the first error.
             (Err(error), Some(file)) if !temporary_path(&self.path).exists() => {
                 overwrite(file, content.as_bytes()).map_err(|_| error)
             }

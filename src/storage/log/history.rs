@@ -8,6 +8,10 @@
 //! Each entry therefore has an [`EntryFingerprint`], a hash of its random request IDs, which
 //! followers compare with the leader's. A Raft snapshot has no entries, so followers compare its
 //! [`LeaderHistory`] instead.
+//!
+//! A log ID consists of an index and a leader ID, which is the term and the node ID of the leader
+//! that wrote the entry. Log IDs are compared by position through `next_index`, which returns the
+//! index after a log ID, or 0 for `None`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,7 +38,8 @@ const HISTORY_FINGERPRINTS_SENT: usize = 8;
 /// because it depends only on request IDs and node IDs, not on the encoding.
 pub type EntryFingerprint = u64;
 
-/// Returns the fingerprint of an entry. All blank entries have the same one.
+/// Returns the fingerprint of an entry. All blank entries (the empty entries with which leaders
+/// begin their terms) have the same one.
 pub(crate) fn fingerprint_of(entry: &Entry) -> EntryFingerprint {
     let mut hash = Sha256::new();
     match &entry.payload {
@@ -67,14 +72,19 @@ pub struct Contradiction {
     pub theirs: LogId,
 }
 
-/// Returns whether the snapshot state `later` could have evolved from this node's state `own`. Both
-/// states count key deletions, so the number of missing keys must not exceed the deletions in
-/// between.
+/// Returns whether `later`, the state in a leader's Raft snapshot, could have evolved from this
+/// node's state `own`.
+///
+/// Each state has a counter of key deletions, its `delete_epoch`. If `later` lacks more of this
+/// node's keys than the counter has grown, its history is a different one. In cases that this test
+/// can't decide, the result is `true`.
 pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
+    // Keys in an external keystore are not part of the state, so they can't be compared.
     let stores_keys = |state: &State| state.key_location() == KeyLocation::InCluster;
     if !stores_keys(own) || !stores_keys(later) {
         return true;
     }
+    // The counter never decreases within one history.
     let Some(deletions) = later.delete_epoch().checked_sub(own.delete_epoch()) else {
         return false;
     };
@@ -88,6 +98,8 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     let mut remaining = 0_u64;
     let mut missing = 0_u64;
     for (name, record) in own.keys_from("") {
+        // The ID of the request that created a key distinguishes it from a later key of the same
+        // name.
         let remains = later.key(name).map(|later| later.request_id) == Some(record.request_id);
         if remains {
             remaining += 1;
@@ -97,19 +109,20 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     }
     missing += count_keys_with_lost_versions(own, later);
 
-    // A migration to another keystore and back replaces all key records, but counts as only a few
-    // deletions.
+    // A migration to another keystore and back replaces all key records, but adds only a few
+    // deletions to the counter. If none of the keys remains, that may be the explanation.
     let may_have_migrated = remaining == 0 && deletions > 0;
     missing <= deletions || may_have_migrated
 }
 
-/// Counts the keys that exist in both states but have lost a version in `later`. This is only
-/// possible if the key was deleted in between.
+/// Counts the keys that exist in both states, but have a version in `own` that `later` lacks.
+/// Within one history, that is only possible if the key was deleted in between, so each such key
+/// must be explained by a deletion too.
 fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
     let id_of = |state: &State, name: &str| state.key(name).map(|key| key.request_id);
     let own_versions = own.versions_from("");
-    // Skip each key's first version. Its record only stores whether the version is usable, and is
-    // removed when it is enabled again.
+    // Skip each key's first version, whose record can disappear without a deletion: the record only
+    // marks that version as unusable, and is removed when the version is enabled again.
     let lost_versions = own_versions
         .filter(|(_, number, _)| *number > FIRST_VERSION)
         .filter(|(name, number, version)| {
@@ -117,6 +130,7 @@ fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
             later_id != Some(version.request_id) && id_of(own, name) == id_of(later, name)
         });
 
+    // The versions of a key are adjacent, so `dedup` leaves each name once.
     let mut names: Vec<&str> = lost_versions.map(|(name, _, _)| name).collect();
     names.dedup();
     names.len() as u64
@@ -139,7 +153,9 @@ struct HistoryState {
     /// History of the leaders that wrote the log, including the part that was compacted into Raft
     /// snapshots.
     leaders: LeaderHistory,
-    /// Last log ID and leader history of the most recently accepted Raft snapshot.
+    /// Last log ID and leader history of the latest Raft snapshot that has passed
+    /// `compare_snapshot`. They are kept until `reset_to_snapshot` replaces the log with that
+    /// snapshot.
     accepted: Option<(LogId, LeaderHistory)>,
 }
 
@@ -149,7 +165,9 @@ impl LogHistory {
         &self.sizes
     }
 
-    /// Records appended entries. After a gap, the fingerprints of earlier entries are dropped.
+    /// Records appended entries, which replace any recorded entries from their index on. If an
+    /// entry doesn't directly follow the last recorded one, the earlier fingerprints are dropped,
+    /// because the list must be consecutive.
     pub(crate) fn record_appended(
         &self,
         entries: impl IntoIterator<Item = (LogId, EntryFingerprint)>,
@@ -184,6 +202,8 @@ impl LogHistory {
     pub(crate) fn reset_to_snapshot(&self, last: LogId) {
         let mut state = self.lock_state();
         let accepted = state.accepted.take();
+        // If the log ends with the snapshot's last entry, this node's own leader history also
+        // describes the snapshot.
         let is_own_snapshot = state.last() == Some(last);
 
         state.leaders = if is_own_snapshot {
@@ -194,6 +214,7 @@ impl LogHistory {
             // The leader has sent its history with the snapshot, see `compare_snapshot`.
             accepted_leaders.up_to(last)
         } else {
+            // Nothing is known about the leaders before the snapshot's last entry.
             LeaderHistory::starting_at(last)
         };
         state.fingerprints.clear();
@@ -204,7 +225,8 @@ impl LogHistory {
         self.lock_state().leaders.up_to(last)
     }
 
-    /// Records that the entries up to `log_id` are committed.
+    /// Records that the entries up to `log_id` are committed. Does nothing if a later entry is
+    /// already known to be committed.
     pub(crate) fn record_committed(&self, log_id: Option<LogId>) {
         let mut state = self.lock_state();
         if next_index(log_id) > next_index(state.committed) {
@@ -282,6 +304,8 @@ impl LogHistory {
             }
         }
 
+        // Only entries at indexes that this node already has can conflict. The committed index
+        // counts too, because there are no fingerprints directly after a Raft snapshot.
         let own_end = next_index(state.last()).max(next_index(state.committed));
         let overlapping_entries = entries
             .iter()
@@ -298,6 +322,9 @@ impl LogHistory {
     /// Checks a Raft snapshot from the leader for conflicts with this node's log. `last` is the
     /// snapshot's last entry, and `leaders` is its leader history. `is_successor` is true if the
     /// snapshot could be a later version of this node's state.
+    ///
+    /// If there is no conflict, remembers `leaders`, which becomes this node's leader history once
+    /// the snapshot has replaced the log.
     ///
     /// # Errors
     ///
@@ -317,8 +344,8 @@ impl LogHistory {
 
         if let Some(own) = state.committed {
             // A snapshot that reaches the index of the committed entry `own` must include that
-            // entry. It doesn't if it ends with an earlier leader, or if its leader history rules
-            // it out.
+            // entry. The snapshot lacks the entry if its last entry is from an earlier leader than
+            // `own`, or if its leader history has no place for `own`.
             let must_include_own = own.index <= last.index;
             let lacks_own = own.leader_id > last.leader_id
                 || leaders.contains_entry(own, &state.leaders, last) == Some(false);
@@ -370,7 +397,8 @@ impl HistoryState {
 
         match self.entry_at(before.index) {
             Some((own, _)) => *own == before,
-            // The entry is older than all fingerprints, or is the last one of a Raft snapshot.
+            // There is no fingerprint if the entry is too old, or is the last one of a Raft
+            // snapshot. Raft treats such an entry as present if its index is committed.
             None => next_index(Some(before)) <= next_index(self.committed),
         }
     }
@@ -407,8 +435,10 @@ impl HistoryState {
         }
     }
 
-    /// Checks that the leader and this node have the same fingerprint at `index`. The check is
-    /// skipped if this node lacks the leader's later entry `theirs`.
+    /// Checks that the leader and this node have the same fingerprint at `index`. `theirs` is a
+    /// later entry of the leader. If this node has that entry too, all earlier entries must be
+    /// equal. Otherwise the check is skipped, because the logs may differ in uncommitted entries,
+    /// which Raft will replace.
     fn compare_fingerprint(
         &self,
         index: u64,

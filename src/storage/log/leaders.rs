@@ -3,6 +3,9 @@
 //! This shows whether two logs have the same history, even after their entries were compacted into
 //! Raft snapshots. It works because in Raft, the same entries precede a leader's first entry on
 //! every node.
+//!
+//! A *leader* here is a leader ID: a term together with the node that led in it. Leader IDs ascend
+//! along a log.
 
 use openraft::CommittedLeaderId;
 use serde::{Deserialize, Serialize};
@@ -40,7 +43,8 @@ impl LeaderHistory {
         &self.0
     }
 
-    /// Records an entry that was appended to the log.
+    /// Records an entry that was appended to the log. Only the first entry of a new leader changes
+    /// the list.
     pub(crate) fn record_appended(&mut self, entry: LogId) {
         if self.0.last().map(|first| first.leader_id) == Some(entry.leader_id) {
             return;
@@ -58,7 +62,9 @@ impl LeaderHistory {
         self.0.truncate(kept);
     }
 
-    /// Returns the leader history up to the log entry `last`.
+    /// Returns the leader history up to the log entry `last`. If this history doesn't end with the
+    /// leader of `last` at that point, it doesn't describe the log of `last`, and the result knows
+    /// only that entry.
     pub(crate) fn up_to(&self, last: LogId) -> Self {
         let mut leaders = self.clone();
         leaders.truncate_from(last.index.saturating_add(1));
@@ -75,6 +81,8 @@ impl LeaderHistory {
     pub(crate) fn contains_entry(&self, entry: LogId, others: &Self, last: LogId) -> Option<bool> {
         let oldest = self.0.first()?;
         let Some(position) = self.position_of(entry.leader_id) else {
+            // The entry's leader is not listed. Unless the entry is older than the whole list, that
+            // leader has written nothing to this log.
             let precedes_history = entry.leader_id < oldest.leader_id && entry.index < oldest.index;
             return if precedes_history { None } else { Some(false) };
         };
@@ -86,6 +94,7 @@ impl LeaderHistory {
             return Some(false);
         }
 
+        // The start is unknown for the oldest listed leader, so nothing speaks against the entry.
         let Some(start) = self.known_start_of(entry.leader_id) else {
             return Some(true);
         };

@@ -45,6 +45,8 @@ const FILE_PREFIX: &str = "mirror-";
 pub(crate) struct LogMirror {
     /// Directory of the database.
     directory: PathBuf,
+    /// ID of the machine's current boot, or `None` if the system has none. Each file records it. A
+    /// start that finds the same ID knows that no unsynced write was lost.
     boot_id: Option<String>,
     /// The open files, or `None` if the mirror isn't being written.
     files: Mutex<Option<MirrorFiles>>,
@@ -85,6 +87,7 @@ impl LogMirror {
     ) {
         let mut files = self.files();
         *files = None;
+        // The old files are closed now. `write_first_file` removes them.
         match self.write_first_file(vote, log) {
             Ok(current) => {
                 *files = Some(MirrorFiles {
@@ -141,12 +144,13 @@ impl LogMirror {
         self.append(&records);
     }
 
-    /// Begins a new file, and removes the files whose entries are all purged, which means at or
-    /// before index `end`.
+    /// Frees space after Raft has purged the log up to index `end`: begins a new file, and removes
+    /// the files that have only purged entries.
     ///
     /// The newest of those files is kept, because it has the entries after the previous Raft
-    /// snapshot. That snapshot may be the only intact one, or the only one in a copy of the data
-    /// directory that is being made. Blocks.
+    /// snapshot. A rebuild needs them if it must start from that snapshot: the newer snapshot may
+    /// be corrupted, or missing in a copy of the data directory that was made at this moment.
+    /// Blocks.
     pub(crate) fn purge_up_to(&self, end: u64) {
         self.change(|files| {
             let mut next = self.create_file(files.current.number + 1)?;
@@ -154,6 +158,7 @@ impl LogMirror {
             self.push_vote_and_boot(&mut records, files.vote)?;
             next.append(&records)?;
 
+            // Announce the next file, so that a reader notices if that file is missing.
             files.current.append(&MirrorRecords::continued())?;
             let finished = std::mem::replace(&mut files.current, next);
             files.earlier.push_back(finished);
@@ -174,10 +179,13 @@ impl LogMirror {
             for earlier in &files.earlier {
                 earlier.file.sync_data()?;
             }
+            // Sync the directory too if `purge_up_to` has created or removed files.
             if files.current.number > 0 {
                 sync_directory(&self.directory).map_err(io::Error::other)?;
             }
 
+            // This record claims that the mirror is durable, so the earlier files were synced
+            // first.
             files.current.append(&MirrorRecords::closed())?;
             files.current.file.sync_data()
         });
@@ -202,7 +210,8 @@ impl LogMirror {
              rebuild a corrupted database"
         );
 
-        // Ignore the error: the witness file also shows that the mirror lacks later changes.
+        // Ignore the error: if files remain, the next start still sees that they are outdated,
+        // because the witness file (`storage::log::witness`) has a later vote or entry.
         let _ = self.remove_files();
     }
 

@@ -8,6 +8,10 @@
 //! Each change also updates two files outside the database, which a start uses to detect and repair
 //! lost data: the witness file has the vote and the last log ID, and the mirror has a second copy
 //! of the log.
+//!
+//! To *purge* is to drop the oldest entries, once the stored state includes them. `next_index`
+//! returns the index after a log ID, or 0 for `None`. Calls of `reached(Step::…)` do nothing in a
+//! server. They let tests stop between two steps.
 
 use std::fmt::Debug;
 use std::io;
@@ -58,6 +62,7 @@ pub struct LogStore {
     disk: Disk,
     witness: Arc<WitnessFile>,
     positions: LogPositions,
+    /// Cache of the newest entries, which readers use instead of the database.
     recent: RecentEntries,
     applied: AppliedWatch,
     state: StateWriter,
@@ -154,8 +159,9 @@ impl LogStore {
         }
     }
 
-    /// Returns a callback that updates the witness file and the log mirror once the database write
-    /// is durable. Both are used to detect data loss at startup.
+    /// Returns a callback for the outcome of a database write. If the write is durable, the
+    /// callback calls `update_mirror`, and records the vote and the last log ID of `positions` in
+    /// the witness file. If the witness file can't be written, it marks the storage as failed.
     fn durable_write_callback(
         &self,
         positions: LogPositions,
@@ -176,6 +182,8 @@ impl LogStore {
         }
     }
 
+    /// Appends `entries`, and returns as soon as they can be read. `callback` tells Raft when they
+    /// are durable.
     async fn append_entries(
         &mut self,
         entries: Vec<Entry>,
@@ -216,6 +224,9 @@ impl LogStore {
             encoded.push((entry.log_id.index, entry_encoded));
         }
 
+        // The epoch numbers the root keys. An entry that is encrypted with an old root key makes
+        // the disk need another cleanup, which `cleanup_tracker` records before the entry is
+        // written.
         let oldest_root_epoch = entries.iter().filter_map(oldest_epoch).min();
         let cleanup_tracker = self.cleanup_tracker.clone();
         let update_mirror = move |mirror: &LogMirror| mirror.append(&mirrored);
@@ -315,6 +326,8 @@ impl LogStore {
         let witness = Arc::clone(&self.witness);
         self.disk
             .write_durably(move |tables| {
+                // Lower the witness file's last log ID first. Otherwise a start after a crash would
+                // take the removed entries for lost data.
                 witness.rewind(&positions.witness_record())?;
                 disk.mirror().truncate_from(start.index);
                 remove_newest(&tables.log, start.index, newest.index)
@@ -380,7 +393,8 @@ impl LogStore {
         let empties_log = next_index(positions.last) <= next_index(positions.purged);
         if empties_log {
             positions.last = positions.purged;
-            // The entries of the log may differ from those that the snapshot was built from.
+            // The snapshot may come from the leader, and be built from other entries than those
+            // that this log had. The summary of the old log must then no longer be used.
             self.history.reset_to_snapshot(end);
         }
 
@@ -406,6 +420,7 @@ impl LogStore {
 
         self.first_index
             .store(next_index(positions.purged), Ordering::Release);
+        // A Raft snapshot has only committed entries, even if Raft hasn't reported them as such.
         self.history.record_committed(positions.purged);
         self.history.sizes().purge_up_to(end.index);
         self.positions = positions;
@@ -419,10 +434,10 @@ async fn delete_purged_entries(disk: Disk, oldest: u64, end: u64) {
     let batch_size = u64::try_from(LOG_FREE_BATCH).unwrap_or(u64::MAX);
     let last_batch = end.saturating_sub(oldest) / batch_size;
     for _ in 0..=last_batch {
-        let hooks = disk.clone();
+        let job_disk = disk.clone();
         let removal = disk.write(move |tables| {
             if remove_oldest(&tables.log, end, LOG_FREE_BATCH)? {
-                hooks.reached(Step::PurgeHalfRemoved);
+                job_disk.reached(Step::PurgeHalfRemoved);
             }
             Ok(())
         });
@@ -466,6 +481,7 @@ impl LogReader {
     }
 
     async fn entry_at(&self, index: u64) -> Result<Option<Entry>, DbError> {
+        // A limit of 0 bytes still returns one entry.
         let mut found = self.entries(index, index.saturating_add(1), 0).await?;
         Ok(found.pop())
     }
@@ -531,9 +547,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         result.map_err(RaftOperation::WriteVote.error_mapper())
     }
 
-    /// Returns the vote, marked as uncommitted if this node was the leader. Otherwise openraft
-    /// would resume leading at startup without an election, and would reuse log IDs if the disk is
-    /// an older copy of itself.
+    /// Returns the vote. A *committed* vote is one that a majority has granted. If this node was
+    /// the leader, its vote is returned as uncommitted. Otherwise openraft would resume leading at
+    /// startup without an election, and would reuse log IDs if the disk is an older copy of itself.
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let mut vote = self.positions.vote;
         if self.was_leader()
@@ -545,9 +561,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     /// Writes the committed log ID to the witness file, without an fsync. The write survives a
-    /// killed process. After a power loss, the last applied log ID is sufficient.
+    /// killed process. A power loss may undo it, and the next start then falls back to the last
+    /// applied log ID, which is committed too.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let record_committed = || {
+            // Count this as a write in progress, so that a hanging disk is noticed.
             let _pending = self.disk.pending_writes().begin();
             match &committed {
                 Some(log_id) => self.witness.record_committed(log_id),
@@ -613,6 +631,7 @@ pub(crate) fn oldest_epoch(entry: &Entry) -> Option<Epoch> {
     }
 }
 
+/// Converts `range` to an inclusive start and an exclusive end.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,

@@ -4,8 +4,9 @@
 //! `state_machine::codec`:
 //!
 //! * `vote`
-//! * `purged`
-//! * `leaders`: the leader history up to `purged`; missing if an older version wrote the table
+//! * `purged`: ID of the last entry that was dropped from the start of the log
+//! * `leaders`: the first entry of each leader up to `purged`; missing if an older version wrote
+//!   the table
 //! * `committed`: written only by older versions; the witness file holds this log ID
 //!
 //! The witness file records outside the database which vote and which entry the database must have.
@@ -28,8 +29,8 @@ use crate::types::{Entry, LogId, Vote};
 /// Maximum number of log entries that one batch removes.
 const LOG_REMOVE_BATCH: usize = 256;
 
-/// Encoding version for log entries that need a feature level above 0. The exact level is stored in
-/// the entry's command.
+/// Encoding version for log entries that need a feature level above 0, which means that they use
+/// formats that the first release can't read. The exact level is stored in the entry's command.
 const ENCODING_WITH_LEVEL: u8 = 2;
 
 pub(crate) const VOTE: &[u8] = b"vote";
@@ -42,6 +43,7 @@ pub(crate) const LEADERS: &[u8] = b"leaders";
 pub(crate) struct LogPositions {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
+    /// The last entry that was dropped from the start of the log, because the state includes it.
     pub(crate) purged: Option<LogId>,
     /// The last entry, or [`Self::purged`] if the log is empty.
     pub(crate) last: Option<LogId>,
@@ -71,6 +73,7 @@ pub(crate) fn load(
     let mut purged: Option<LogId> = get(&tables.meta, PURGED, "the purged position")?;
     witness.check(&WitnessRecord {
         vote,
+        // An entry that is no longer in the log is not lost if the stored state includes it.
         last: newest.max(purged).max(applied),
     })?;
 
@@ -81,8 +84,8 @@ pub(crate) fn load(
         )));
     }
 
-    // The node crashed after installing a Raft snapshot, but before purging the log that it
-    // replaces.
+    // The state is ahead of the whole log if the node crashed after installing a Raft snapshot, but
+    // before purging the log that it replaces. Treat the log as purged. `finish_purge` stores that.
     if next_index(applied) > next_index(newest).max(next_index(purged)) {
         purged = applied;
     }
@@ -113,8 +116,8 @@ pub(crate) fn load(
         )));
     }
 
-    // The witness file may have a later committed log ID. Use it only if that entry wasn't lost in
-    // a power failure.
+    // The witness file may have a later committed log ID. Use it only if the state or the log has
+    // that entry, which may have been lost in a power failure.
     let witnessed = witness.committed().filter(|log_id| {
         let end = next_index(Some(*log_id));
         let is_later = end > next_index(committed);
@@ -127,6 +130,7 @@ pub(crate) fn load(
     if let Some(vote) = vote {
         history.record_vote(vote);
     }
+    // Applied entries are committed too. The history keeps the later of the two log IDs.
     history.record_committed(committed);
     history.record_committed(applied);
 
@@ -153,6 +157,7 @@ fn load_entries(
         let fingerprint = fingerprint_of(&entry);
         let entry = entry.log_id;
 
+        // `follows` accepts any first entry, but a log that was never purged starts at index 0.
         let lacks_start_of_log = last.is_none() && entry.index > 0;
         if lacks_start_of_log || !follows(last, entry) {
             return Err(DbError::Damaged(describe_gap(last, entry)));
@@ -181,6 +186,7 @@ pub(crate) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
     let Some(key) = log.last_key()? else {
         return Ok(None);
     };
+    // A key without a value is corruption, which `parse_entry` reports for the empty value.
     let value = log.get(&key)?.unwrap_or_default();
     Ok(Some(parse_entry(&key, &value)?.log_id))
 }
@@ -188,6 +194,7 @@ pub(crate) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
 /// Checks that the purged start of the log table is readable, because [`finish_purge`] will scan
 /// it. That part of the table can be corrupted even if all of its entries are deleted.
 pub(crate) fn check_purged_part(tables: &Tables, positions: LogPositions) -> Result<(), DbError> {
+    // The scan itself is the check: it fails at an unreadable page or key.
     for stored in tables.log.scan_all() {
         if parse_index(&stored?.0)? >= next_index(positions.purged) {
             break;
@@ -206,6 +213,9 @@ pub(crate) fn finish_purge(
         return Ok(());
     };
 
+    // The stored position differs if `load` has found the state ahead of the whole log. The last
+    // log ID is then that of the state, and can be lower than the one in the witness file, because
+    // log IDs compare by leader first.
     if get(&tables.meta, PURGED, "the purged position")? != Some(purged) {
         witness.rewind(&positions.witness_record())?;
         put(
@@ -233,7 +243,8 @@ pub(crate) fn check_consecutive(last: Option<LogId>, entries: &[Entry]) -> Resul
     Ok(())
 }
 
-/// Returns whether `next` may directly follow `last` in a log.
+/// Returns whether `next` may directly follow `last` in a log: its index is the next one, and its
+/// leader is not an earlier one. Any entry may follow `None`.
 pub(crate) fn follows(last: Option<LogId>, next: LogId) -> bool {
     last.is_none_or(|last| {
         last.index.checked_add(1) == Some(next.index) && last.leader_id <= next.leader_id
@@ -327,6 +338,8 @@ pub(crate) fn encode<T: Serialize>(what: &'static str, value: &T) -> Result<Vec<
     codec::encode(value).map_err(DbError::codec(what))
 }
 
+/// Reads and decodes the value of `key`, or returns `None` if there is none. `what` describes the
+/// value in error messages.
 pub(crate) fn get<T: DeserializeOwned>(
     table: &Table,
     key: &[u8],

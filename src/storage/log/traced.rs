@@ -4,6 +4,10 @@
 //! versions. This table keeps it by request ID instead, and the leader sends it to followers in the
 //! headers of the message that carries the entry (ADR 15). Proposals that are not in the table
 //! produce no spans.
+//!
+//! A *proposal* is one requested change, and a log entry can hold several. A traced proposal gets
+//! three consecutive spans: `raft.append` until its entry is durable on this node, `raft.commit`
+//! until the entry is about to be applied, and `raft.apply`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,6 +53,7 @@ struct TracedProposal {
 impl TracedProposals {
     /// Registers a request for tracing. Its spans become children of the given trace context.
     pub fn register(&self, id: RequestId, context: TraceContext) {
+        // The commit span starts later, in `AppendSpans::finish`.
         let commit = Span::none();
         let mut table = self.table();
         if table
@@ -136,6 +141,7 @@ impl AppendSpans {
         for (id, span) in self.spans {
             drop(span);
 
+            // Look the context up again. It is `None` if the table has dropped the proposal since.
             let context = self
                 .traced
                 .table()

@@ -9,9 +9,9 @@
 //! when the log gets shorter. On disk it may therefore lag behind the database, but is never ahead
 //! of it.
 //!
-//! The file also records the committed position, which would become durable in the database only
-//! with the next fsync. Without it, a node that was killed could treat committed entries as
-//! replaceable.
+//! The file also records the ID of the last committed entry. A write to this file survives a killed
+//! process immediately, whereas a write to the database would need an fsync. Without that ID, a
+//! node that was killed could treat committed entries as replaceable.
 //!
 //! ```text
 //! first half: length of the content (2, big endian) ‖ content: `state_machine::codec` of `WitnessRecord`
@@ -98,6 +98,8 @@ impl WitnessFile {
     /// Checks that the database has not lost data. Its vote and last log ID must be at least as new
     /// as those in the witness file.
     pub(crate) fn check(&self, found: &WitnessRecord) -> Result<(), DbError> {
+        // In these comparisons, `None` is older than any vote or log ID, so an empty witness file
+        // requires nothing.
         if found.vote < self.record.vote {
             return Err(DbError::Damaged(
                 "a vote cast by this node is missing".to_owned(),
@@ -128,9 +130,11 @@ impl WitnessFile {
         self.write(log_id, PART_BYTES)
     }
 
+    /// Overwrites the half of the file that starts at `offset` with `value`. Doesn't sync.
     fn write<T: Serialize>(&self, value: &T, offset: usize) -> Result<(), DbError> {
         let content =
             codec::encode(value).map_err(DbError::codec("the integrity file 'witness'"))?;
+        // The two bytes of the length, the content and the digest must fit into one half.
         let length = u16::try_from(content.len())
             .ok()
             .filter(|length| 2 + usize::from(*length) + DIGEST_BYTES <= PART_BYTES)
@@ -150,7 +154,8 @@ impl WitnessFile {
     }
 
     /// Writes and syncs a vote and last log ID that may be older than the current ones. Call this
-    /// before truncating the log.
+    /// before truncating the log: after a crash, the file must not require entries that were
+    /// removed on purpose.
     pub(crate) fn rewind(&self, record: &WitnessRecord) -> Result<(), DbError> {
         self.advance(record)?;
         self.file

@@ -45,6 +45,7 @@ impl SnapshotBuilder {
             self.disk.with_db(ACTION, |_| Ok(()))?;
 
             match self.build().await {
+                // A success is only logged if it ends a series of logged failures.
                 Ok(snapshot) if failures == 0 => return Ok(snapshot),
                 Ok(snapshot) => {
                     tracing::info!("Raft snapshots can be written again");
@@ -61,8 +62,8 @@ impl SnapshotBuilder {
             let pause = exponential_backoff(FIRST_RETRY_PAUSE, failures, RETRY_PAUSE_MAX);
             tokio::time::sleep(pause).await;
             failures = failures.saturating_add(1);
-            // Use the latest state, because the older one may have keys that were purged in the
-            // meantime.
+            // Retry with the latest state. The older one may have keys that were permanently
+            // deleted in the meantime, which must not be written to the disk again.
             self.applied = self.latest.load_full();
         }
     }

@@ -127,6 +127,7 @@ impl RaftSnapshotFile {
     ///
     /// If writing fails, or if the snapshot is already complete.
     pub fn append(&mut self, content: &[u8]) -> io::Result<()> {
+        // A file stops being temporary when it is complete and has its final name.
         if !self.0.temporary.load(Ordering::Acquire) {
             return Err(io::Error::other("the snapshot is complete"));
         }
@@ -150,8 +151,10 @@ impl RaftSnapshotFile {
         self.load(meta, &State::default()).map(drop)
     }
 
-    /// Verifies the snapshot, and returns whether its contents could be a later version of this
-    /// node's state. Passes the contents to `inspect`.
+    /// Verifies the snapshot, and returns whether its state could be a later version of this node's
+    /// state `own`. If not, the sender's history has diverged from this node's. Also passes the
+    /// snapshot's state to `inspect`, so that the caller can examine it without decoding the file
+    /// again.
     ///
     /// # Errors
     ///
@@ -192,8 +195,9 @@ impl RaftSnapshotFile {
         }
     }
 
-    /// Checks that the snapshot matches `meta`, and decodes the state that it contains. The result
-    /// shares the records that `similar` has too.
+    /// Checks that the snapshot matches `meta`, and decodes the state that it contains. To save
+    /// memory, the result shares the records that are equal in `similar`. Pass an empty state if
+    /// there is none to share with.
     pub(crate) fn load(&self, meta: &SnapshotMeta, similar: &State) -> Result<State, DbError> {
         let mut reader = self.reader();
         expect_meta(&read_meta(&mut reader)?.0, meta)?;
@@ -215,7 +219,8 @@ impl RaftSnapshotFile {
         Ok(Self::new(path, file, 0, true))
     }
 
-    /// Writes a snapshot of `state` into the empty file.
+    /// Writes a snapshot of `state` into the empty file. Doesn't update [`Self::bytes`]: the caller
+    /// renames the file and opens it again.
     pub(crate) fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<(), DbError> {
         let mut writer = BufWriter::with_capacity(BUFFER_BYTES, SyncingWriter::new(&self.0.file));
         writer
@@ -331,6 +336,7 @@ fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
         return Err(rejection_error("invalid snapshot version"));
     }
 
+    // The length is in the last four bytes of the fixed header, so `last_chunk` can't fail.
     let length = head
         .last_chunk()
         .map_or(0, |length| u32::from_be_bytes(*length));

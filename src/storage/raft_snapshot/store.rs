@@ -4,6 +4,10 @@
 //! The files are named `<dir>/snapshots/<index + 1>-<term>-<node>.snap`, so they sort by log index.
 //! A file gets its final name once it is complete and synced (`storage::raft_snapshot::file`).
 //! Corrupted files are quarantined.
+//!
+//! To *quarantine* a file is to move it to `<dir>/quarantine/`, where the server never reads it
+//! again. `next_index` returns the index after a log ID, or 0 for `None`. Calls of
+//! `reached(Step::…)` do nothing in a server. They let tests stop between two steps.
 
 use std::fs::File;
 use std::io;
@@ -96,7 +100,8 @@ impl RaftSnapshotStore {
         Ok(true)
     }
 
-    /// Writes the applied state to a new Raft snapshot. Blocks.
+    /// Writes the applied state to a new Raft snapshot, makes that the current one, and removes the
+    /// snapshots beyond [`SNAPSHOTS_KEPT`]. Blocks.
     pub(crate) fn build(&self, applied: &AppliedState) -> Result<Snapshot, DbError> {
         let meta = SnapshotMeta {
             last_log_id: applied.last_applied,
@@ -128,6 +133,8 @@ impl RaftSnapshotStore {
         file: &RaftSnapshotFile,
         meta: &SnapshotMeta,
     ) -> Result<UninstalledSnapshot, DbError> {
+        // A file from `receive` only needs to be renamed. Any other file is copied into the
+        // directory first.
         let is_in_directory = file.path().parent() == Some(&self.path);
         let received = if is_in_directory {
             file.clone()
@@ -147,7 +154,8 @@ impl RaftSnapshotStore {
         self.remove_old(1)
     }
 
-    /// Returns the total size of the files in the snapshot directory.
+    /// Returns the total size of the files in the snapshot directory. What can't be read counts as
+    /// empty.
     pub(crate) fn bytes(&self) -> u64 {
         std::fs::read_dir(&self.path)
             .into_iter()
@@ -165,6 +173,7 @@ impl RaftSnapshotStore {
         i64::try_from(since_epoch.as_secs()).ok()
     }
 
+    /// Lets a test inject a write error. Does nothing in a server.
     fn before_write(&self) -> Result<(), DbError> {
         self.hooks
             .before_write(DiskFile::Snapshot)
@@ -209,6 +218,7 @@ impl RaftSnapshotStore {
             .map_err(DbError::io("sync the snapshot directory"))?;
         self.hooks.reached(Step::SnapshotStored);
 
+        // Open the file again, because the old handle still has the temporary path.
         let file = RaftSnapshotFile::open(path).map_err(DbError::io("open a snapshot"))?;
         Ok(StoredSnapshot { meta, file })
     }
@@ -225,6 +235,7 @@ impl RaftSnapshotStore {
         }
     }
 
+    /// Removes all Raft snapshots except the newest `keep_count`.
     fn remove_old(&self, keep_count: usize) -> Result<(), DbError> {
         let files = list_newest_first(&self.path).map_err(removal_failed)?;
         files
@@ -265,6 +276,9 @@ fn remove_temporary(path: &Path) -> Result<(), DirError> {
     files.iter().try_for_each(|file| remove(file))
 }
 
+/// Returns the newest intact Raft snapshot that is not ahead of `applied`, or `None` if there is
+/// none that reaches `purged`, the last entry before the log. On the way, removes the snapshots
+/// that are ahead, and quarantines those that can't be read.
 fn newest_usable(
     dir: &DataDir,
     path: &Path,
@@ -281,6 +295,8 @@ fn newest_usable(
                 remove(&file)?;
             }
             Ok(snapshot) => {
+                // A snapshot that ends before the log begins would leave a gap. Older snapshots end
+                // even earlier, so the search stops in either case.
                 let is_usable = next_index(snapshot.meta.last_log_id) >= next_index(purged);
                 return Ok(is_usable.then_some(snapshot));
             }
@@ -361,6 +377,7 @@ fn remove(file: &Path) -> Result<(), DirError> {
     }
 }
 
+/// Opens the Raft snapshot at `path` and checks its digests, without decoding its state.
 fn check_file(path: &Path) -> Result<StoredSnapshot, DbError> {
     let file = RaftSnapshotFile::open(path.to_owned()).map_err(DbError::io("open a snapshot"))?;
     let meta = file.check_digests()?;

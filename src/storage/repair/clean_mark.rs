@@ -1,5 +1,9 @@
-//! Tracks when this node's disk was last cleaned. Cleaning erases purged keys and all records
-//! encrypted with an older root key.
+//! Tracks when this node's disk was last cleaned.
+//!
+//! The database keeps deleted and overwritten bytes in its file. Those *old records* may be purged
+//! (permanently deleted) keys, or records encrypted with a root key that a rotation has replaced.
+//! *Cleaning* erases them by rewriting the database, and stores a *mark* that says which root key
+//! and how many purges the cleanup has covered.
 //!
 //! Table `meta`: `clean` → [`LastCleanupRecord`], missing until the disk is first cleaned.
 //! `storage::repair::renewal` writes the mark into the new database, so that both take effect
@@ -22,6 +26,7 @@ const CLEAN_MARK_KEY: &[u8] = b"clean";
 /// root key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LastCleanupRecord {
+    /// Sequence number of the root key, starting at 1.
     pub(crate) epoch: Epoch,
     /// ID of the root key. Distinguishes a restored cluster from the previous one, which used the
     /// same epochs.
@@ -33,7 +38,8 @@ pub(crate) struct LastCleanupRecord {
     pub(crate) left: Vec<String>,
 }
 
-/// Where a node's disk may still have records that are encrypted with an older root key.
+/// Where a node's disk may still have purged keys, or records that are encrypted with an older root
+/// key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OldRecordLocation {
     /// The disk has no such records.
@@ -99,7 +105,8 @@ impl DiskCleanupTracker {
         }
     }
 
-    /// Drops the paths that no longer exist from the list of leftover files. Blocks.
+    /// Drops the paths that no longer exist from the list of leftover files. Changes only the mark
+    /// in memory, so [`Self::read`] repeats this at each start. Blocks.
     pub(crate) fn prune_leftover_paths(&self) {
         if let Some(mark) = &mut *self.mark() {
             // Keep a path whose existence can't be checked.
@@ -108,9 +115,10 @@ impl DiskCleanupTracker {
         }
     }
 
-    /// Marks the disk as needing another cleanup if new log entries use an old root key. `oldest`
-    /// is the oldest root key epoch in those entries. This can happen on a node that was
-    /// unreachable during a rotation.
+    /// Marks the disk as needing another cleanup if new log entries use an older root key than the
+    /// last cleanup. `oldest` is the oldest root key epoch in those entries, or `None` if they have
+    /// no encrypted records. A node that was unreachable during a rotation can receive such
+    /// entries.
     pub(crate) fn reset_if_older_epoch(
         &self,
         tables: &Tables,
@@ -123,6 +131,7 @@ impl DiskCleanupTracker {
         };
 
         if is_older {
+            // This mark matches no root key, so `old_records` reports `InDatabase` again.
             let empty_mark = LastCleanupRecord::default();
             write(tables, &empty_mark)?;
             *mark = Some(empty_mark);

@@ -5,8 +5,12 @@
 //! entry missing, it could vote twice or help to elect a leader that lacks a committed change.
 //! `kes cluster recover` accepts such a loss, and also uses what is still readable in the database.
 //!
-//! The log ends at the first missing entry. Applying later entries could give a name to another key
-//! than the one that clients have used.
+//! The rebuilt log ends at the first missing entry, even if later ones are intact. If the missing
+//! entry created a key, for example, a later attempt to create the same name would now succeed, and
+//! the name would refer to another key than the one that clients have used.
+//!
+//! The mirror is a second copy of the log and the vote. The witness file records the vote and the
+//! last log ID that the node has acknowledged, and so shows whether anything is missing.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,13 +32,14 @@ use crate::{log, state};
 /// The intact data of a node whose database is corrupted.
 pub(crate) struct IntactData {
     vote: Option<Vote>,
-    /// The newest state that is stored completely.
+    /// The newest state that is stored completely, or the empty state if there is none. The rebuilt
+    /// log continues from it.
     base: AppliedState,
     /// Log entries by index, encoded as in the database.
     entries: BTreeMap<u64, (LogId, Vec<u8>)>,
     /// The latest vote and log ID that the node is known to have acknowledged.
     required: WitnessRecord,
-    /// Why the node may have acknowledged more than that, or `None` if it hasn't.
+    /// Why the node may have acknowledged more than `required`, or `None` if it certainly hasn't.
     doubt: Option<&'static str>,
 }
 
@@ -87,6 +92,7 @@ impl IntactData {
         }
 
         let newest = try_read(|| log::table::newest_entry(&tables.log)).flatten();
+        // The node may have acknowledged every entry that the database had.
         self.required.last = self.required.last.max(newest);
 
         // Read each entry separately, because a scan ends at the first unreadable page.
@@ -101,7 +107,8 @@ impl IntactData {
     }
 
     /// Adds an entry, unless it is undecodable, or the same entry or one of a later leader is known
-    /// at that index.
+    /// at that index. Also raises `required` to the entry, so that a gap before it counts as a
+    /// loss.
     fn add_entry(&mut self, index: u64, encoded: Vec<u8>) {
         let Ok(entry) = parse_entry(&index.to_be_bytes(), &encoded) else {
             return;
@@ -180,6 +187,8 @@ impl IntactData {
         db.close().map_err(open_error)?;
 
         let corrupted_path = replace_database(dir.path(), new_directory.path())?;
+        // This only happens in a recovery that accepts a loss. The witness file must stop requiring
+        // the lost entries, or the new database would be rejected too.
         if self.last() < witness.record().last {
             let vote = self.vote;
             let last = self.last();
@@ -195,6 +204,7 @@ impl IntactData {
         if let Some(vote) = &self.vote {
             put(&tables.meta, VOTE, &encode("the vote", vote)?)?;
         }
+        // The new log begins after the base state, so all earlier entries count as purged.
         if let Some(purged) = &self.base.last_applied {
             put(
                 &tables.meta,
@@ -203,6 +213,7 @@ impl IntactData {
             )?;
         }
 
+        // State tables are numbered. A database that names no active table uses number 0.
         let first_generation = 0;
         state::table::store_all(tables, first_generation, &self.base)?;
         let to_table_row = |(log_id, encoded): &(LogId, Vec<u8>)| -> KeyValuePair {
@@ -213,6 +224,7 @@ impl IntactData {
 }
 
 fn latest_vote(one: Option<Vote>, other: Option<Vote>) -> Option<Vote> {
+    // Votes are only partially ordered, so `max` is not available.
     if one < other { other } else { one }
 }
 

@@ -13,6 +13,12 @@
 //! A crash before the swap leaves the old database in place. A crash after it leaves the new one,
 //! which has every acknowledged write. The next start removes the other database after reading the
 //! current one.
+//!
+//! *Old* or *obsolete records* are permanently deleted keys, and records encrypted with a root key
+//! that a rotation has replaced. The *cleanup mark* (`storage::repair::clean_mark`) records that a
+//! renewal has erased them. The state is in a numbered table, and the number is its *generation*.
+//! Only the *state thread* writes that table. Calls of `reached(Step::…)` do nothing in a server.
+//! They let tests stop between two steps.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -76,13 +82,15 @@ pub struct Renewal {
     storage: StorageHandle,
     /// Root key that encrypts all records in the copied state.
     root: RootKeyInfo,
-    /// Key purge (permanent deletion) count when copying began, or `None` if the database had no
-    /// old records. The mark of the last cleanup then stays as it is.
+    /// Number of key purges (permanent deletions) when copying began, for the new cleanup mark.
+    /// `None` if the database had no old records, as when it is renewed only to shrink it. The
+    /// existing mark is then copied unchanged.
     purges: Option<u64>,
     /// Last applied log entry when copying began. Raft snapshots and log entries up to this one may
     /// contain obsolete records.
     applied_at_start: Option<LogId>,
     copy: StateCopy,
+    /// Collects the state changes that are written to the old database after copying began.
     changes: ChangeSubscription,
 }
 
@@ -102,6 +110,7 @@ struct RemainingData {
     meta: Vec<(Vec<u8>, Vec<u8>)>,
     changes: Changes,
     applied: AppliedState,
+    /// The new cleanup mark, or `None` to keep the one in `meta`.
     mark: Option<LastCleanupRecord>,
 }
 
@@ -131,8 +140,9 @@ impl StorageHandle {
         let subscription = self
             .disk
             .read_on_state_thread("copy the state", move |tables| {
-                // No state write runs concurrently. Two generations mean that a Raft snapshot is
-                // being installed.
+                // No state write runs concurrently on this thread, so the subscription gets exactly
+                // the changes that follow the stored state. Two generations mean that a Raft
+                // snapshot is being installed.
                 let is_installing = tables.state_generations().len() != 1;
                 Ok((!is_installing).then(|| (writer.stored(), change_recorder.subscribe())))
             });
@@ -154,6 +164,7 @@ impl StorageHandle {
         let kind = JobKind::LongDatabaseAccess;
         let copy_job = jobs.run_as(kind, "copy the state", move || {
             let copy = StateCopy::create(&storage, generation, &applied);
+            // The job can only fail with a `DbError`, so a `RenewalError` is returned inside `Ok`.
             Ok(copy.map(|copy| Renewal {
                 applied_at_start: applied.last_applied,
                 purges: has_old_records.then(|| applied.state.purge_count()),
@@ -166,7 +177,8 @@ impl StorageHandle {
         copy_job.await?
     }
 
-    /// Removes the files left behind by an unfinished database renewal. Performs blocking I/O.
+    /// Removes `<dir>/recovery`, which has the new database of an unfinished renewal, or the old
+    /// database after a swap. Blocks.
     ///
     /// # Errors
     ///
@@ -197,8 +209,9 @@ impl Renewal {
     /// Replaces the old database with the new one and removes the old one. Other disk operations
     /// wait during the swap.
     ///
-    /// Returns `Some(self)` if it is too early, because the log or the newest Raft snapshot still
-    /// has old records. Call this again after Raft has purged the log.
+    /// Returns `None` when the renewal is complete. Returns `Some(self)` if it is too early,
+    /// because the log or the newest Raft snapshot still has old records, or the log is too large
+    /// to copy. Call this again after Raft has purged the log.
     ///
     /// # Errors
     ///
@@ -247,9 +260,11 @@ impl Renewal {
         Ok(None)
     }
 
-    /// Copies pending changes to the new database, so that the final swap blocks writes for less
-    /// time. Returns `false` and copies nothing if no Raft snapshot is free of obsolete records
-    /// yet.
+    /// Removes the older Raft snapshots, which may have obsolete records. Then copies the pending
+    /// changes to the new database, so that the final swap blocks writes for less time.
+    ///
+    /// Returns `false` and does neither if the newest Raft snapshot is older than the start of the
+    /// renewal, because that snapshot may have obsolete records too.
     fn copy_recorded_changes(mut self) -> Result<(Self, bool), RenewalError> {
         if !self
             .storage
@@ -286,6 +301,8 @@ impl Renewal {
         };
         storage.disk.reached(Step::RenewalCopyClosed);
 
+        // The outer error means that no database is open. With an error in `swap_result`, `db` is
+        // the old database again.
         let (db, swap_result) = db.swap_with(&path, || {
             storage.disk.reached(Step::RenewalExchanged);
         })?;
@@ -313,22 +330,26 @@ impl Renewal {
         Ok((db, SwapOutcome::Swapped))
     }
 
-    /// Reads the data that the new database still lacks. The caller must have exclusive access to
-    /// `db`.
+    /// Reads the data that the new database still lacks, and takes the recorded state changes. The
+    /// caller must have exclusive access to `db`.
     ///
     /// Returns `None` if the log still contains obsolete records, or is too large to copy while
-    /// writes are blocked.
+    /// writes are blocked. The recorded changes are then left for the next attempt.
     fn collect_remaining_data(
         &self,
         db: &DurableDb,
     ) -> Result<Option<RemainingData>, RenewalError> {
         let tables = db.tables();
+        // The whole state was written to another table, for example from a Raft snapshot. Such a
+        // write is not recorded, so the copy can't be brought up to date.
         if tables.state_generations() != [self.copy.generation] {
             return Err(RenewalError::Busy);
         }
 
         let purged: Option<LogId> = get(&tables.meta, PURGED, "the purged position")?;
-        // Allow one unpurged entry: Raft keeps the last entry if it can.
+        // The entries that were applied before the renewal began may have obsolete records, so they
+        // must be purged first. The last of them may remain: the node tries to keep one entry, with
+        // which it can detect a leader whose log diverges.
         if next_index(purged) + 1 < next_index(self.applied_at_start) {
             return Ok(None);
         }
@@ -349,6 +370,7 @@ impl Renewal {
         }
 
         let meta: Result<Vec<_>, DbError> = tables.meta.scan_all().collect();
+        // The mark lists the places outside the new database that may still have old records.
         let mut leftover_paths = copies_kept_by_repairs(db.dir().path())?;
         // After the swap, this directory has the old database.
         leftover_paths.insert(0, COPY_DIR.to_owned());
@@ -409,7 +431,8 @@ impl StateCopy {
                 // the time.
                 std::thread::sleep(started.elapsed());
                 storage.disk.ensure_writable()?;
-                // The size of the copy was only an estimate, and others write to the disk too.
+                // Check the space again: the size of the copy was only an estimate, and the log and
+                // other programs write to the disk too.
                 storage
                     .check_free_space(snapshot_bytes)
                     .map_err(|_| RenewalError::DiskFilledUp)?;
@@ -443,6 +466,7 @@ impl StateCopy {
 
     /// Checks that all records can be read from the disk.
     fn verify_records(self) -> Result<Self, DbError> {
+        // Reopening empties sled's cache.
         let db = self.db.reopen()?;
         let mut checksum = StateChecksum::default();
         for stored in db.tables().state(self.generation)?.scan_all() {
@@ -511,6 +535,7 @@ pub fn copies_kept_by_repairs(directory: &Path) -> Result<Vec<String>, DbError> 
     paths.retain(|name| name.starts_with(REPLACED_DIR));
 
     let mut quarantined = names_in(&directory.join(QUARANTINE)).map_err(list_error())?;
+    // Use `contains`, because the quarantine appends a number to a name that is already taken.
     quarantined.retain(|name| name.contains(".snap"));
     paths.extend(
         quarantined
@@ -520,6 +545,7 @@ pub fn copies_kept_by_repairs(directory: &Path) -> Result<Vec<String>, DbError> 
     Ok(paths)
 }
 
+/// Returns the file names in `directory`. A missing directory counts as empty.
 fn names_in(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

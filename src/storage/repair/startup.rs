@@ -26,6 +26,7 @@ const READ_ACTION: &str = "read the stored data";
 /// What to do if the database is corrupted and can't be rebuilt completely.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnDataLoss {
+    /// Return an error, so that the node doesn't start.
     Refuse,
     /// Continue with the data that is readable. The node must never rejoin its former cluster
     /// afterwards.
@@ -79,6 +80,8 @@ pub(crate) fn open(
     }
 
     let mut witness = WitnessFile::open(&dir.witness())?;
+    // After a killed process, data may be readable without being durable. What this start reads,
+    // such as a vote, must not be lost later.
     db::make_files_durable(&dir)?;
 
     let (verified, damage) = match verify(&*engine, &dir, &witness, boot_id) {
@@ -96,6 +99,8 @@ pub(crate) fn open(
         was_used_by_older_release,
     } = verified;
 
+    // Open the database itself. Complete the operations that a crash has interrupted, and apply the
+    // committed entries that the stored state lacks.
     let db = DurableDb::open(engine, dir)?;
     let loaded = catch_panic(READ_ACTION, || {
         check_same_content(db.tables(), &stored_state, positions)?;
@@ -139,6 +144,7 @@ fn verify(
             log::table::check_purged_part(tables, positions)?;
 
             let entries = || log::table::entries_after(tables, positions.purged);
+            // Compare the log with the existing mirror, before `rewrite` replaces its files.
             let old_mirror = MirrorContent::read(&dir.database(), boot_id);
             old_mirror.check(entries()?)?;
 
@@ -188,6 +194,8 @@ fn rebuild(
         data.add_from_database(&**engine, dir);
     }
 
+    // Rebuild if nothing is missing. Otherwise rebuild only in a recovery, and only if the data is
+    // not from a newer release and some of it is usable.
     let effect = match data.missing() {
         None => "nothing is lost".to_owned(),
         Some(_) if may_be_newer => return Err(error),
@@ -224,6 +232,7 @@ fn check_same_content(
 ) -> Result<(), DbError> {
     let vote = log::table::get(&tables.meta, log::table::VOTE, "the vote")?;
     let newest = log::table::newest_entry(&tables.log)?;
+    // An empty log has no last entry to compare: its table may still have purged entries.
     let is_log_empty = positions.last == positions.purged;
     let has_last = is_log_empty || newest == positions.last;
     if has_last && vote == positions.vote && stored_state.is_position_of(tables)? {

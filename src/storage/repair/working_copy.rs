@@ -7,10 +7,15 @@
 //! <dir>/before-recovery/    the database that it, or `storage::repair::rebuild`, has replaced
 //! ```
 //!
-//! While a node runs, `<dir>/recovery/` holds the new database of `storage::repair::renewal`, and
-//! after the swap the old one. If a crash has left such a database, the working copy is in
-//! `<dir>/recovery/copy/`. A start makes its temporary copies below `<dir>/recovery/` too, because
-//! every release removes that directory.
+//! A *recovery* (`kes cluster recover`) makes such a copy while the node is stopped.
+//! `<dir>/recovery/` has two other uses.
+//!
+//! A *renewal* (`storage::repair::renewal`) rewrites the database of a running node. It builds the
+//! new database in `<dir>/recovery/`, and then swaps it with the old one. If a crash has left one
+//! of these databases there, it is kept, and the working copy goes to `<dir>/recovery/copy/`.
+//!
+//! A start makes its temporary copies below `<dir>/recovery/` too. Every release, even an older
+//! one, removes that directory when it starts, so a crash leaves no copy behind for good.
 
 use std::fs::File;
 use std::io;
@@ -80,6 +85,8 @@ impl DataDirCopy {
         check: impl FnOnce() -> Result<(), DirError>,
     ) -> Result<Self, DirError> {
         let identity = path.join(IDENTITY);
+        // Check for `node.json` first, because locking would create a file in a directory that is
+        // not a data directory.
         std::fs::metadata(&identity).map_err(to_dir_error("read", &identity))?;
         let lock = dir::lock(path)?;
         check()?;
@@ -140,7 +147,8 @@ impl DataDirCopy {
         remove_directory(&self.path)
     }
 
-    /// Removes the copy, and durably stores `takeover` beside the unchanged original.
+    /// Removes the copy, and durably stores `takeover` in the original directory, whose database
+    /// stays unchanged. At its next start, the node then takes over the cluster from a lost site.
     ///
     /// # Errors
     ///
@@ -172,8 +180,9 @@ impl DataDirCopy {
         // old witness file.
         move_small_file(&self.path.join(WITNESS), &directory.join(WITNESS))?;
 
-        // The node belongs to the cluster in the new database. After a crash at this point, the
-        // recovery must be repeated.
+        // Remove the files that say that the node has left its cluster, because it is a member of
+        // the cluster in the new database. After a crash at this point, the recovery must be
+        // repeated.
         for departure in Departure::ALL {
             departure.store_in(directory, false)?;
         }
@@ -245,7 +254,8 @@ pub(crate) fn remove_leftover(dir: &DataDir) -> Result<(), DirError> {
 /// Returns whether `recovery/` contains a database left by an interrupted renewal (database
 /// rewrite), as opposed to a recovery. That database may be the only intact copy.
 pub(crate) fn has_renewal_database(directory: &Path) -> bool {
-    // `db` is a file in a sled database, but a directory in a data directory.
+    // A renewal puts a bare sled database there, whose data file is named `db`. A recovery puts a
+    // whole data directory there, in which `db` is a directory.
     directory.join(COPY_DIR).join(DATABASE).is_file()
 }
 
@@ -270,6 +280,7 @@ pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
         return Err(to_dir_error("exchange", &database)(reason));
     }
 
+    // Swap two empty directories, to find out whether the file system supports the operation.
     let copy = dir.path().join(COPY_DIR);
     let one = copy.join("1");
     let other = copy.join("2");
@@ -279,6 +290,8 @@ pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
     remove_directory(&copy)
 }
 
+/// Atomically and durably replaces `to` with the content and the owner of `from`. Leaves `from` in
+/// place: the caller removes its whole directory.
 fn move_small_file(from: &Path, to: &Path) -> Result<(), DirError> {
     let content = std::fs::read(from).map_err(to_dir_error("read", from))?;
     replace_file(to, &content)?;

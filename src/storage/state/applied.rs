@@ -1,4 +1,8 @@
 //! The in-memory state that results from applying the Raft log.
+//!
+//! The state consists of *records*, each of which is one value in the database. Applying an entry
+//! also yields the records that it has changed, which are later written in one atomic *batch*. If
+//! they are too large for a batch, the whole state is written to a new table instead.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +26,8 @@ pub struct AppliedState {
     pub last_applied: Option<LogId>,
     /// Raft membership as of the last applied entry.
     pub membership: StoredMembership,
-    /// Tracks which log entries changed permissions. This covers policies, assignments, and their
-    /// visibility during a restore.
+    /// Tracks which log entries changed permissions: policies, their assignments to identities, and
+    /// the hiding of both while a backup is being restored.
     ///
     /// Not persisted, so everything counts as changed after a restart or after installing a Raft
     /// snapshot.
@@ -61,9 +65,11 @@ impl AppliedState {
         let mut changes = RecordChanges::default();
         let reply = self.apply_one(entry, &mut changes)?;
 
-        // The database write also reads the old records, so add their size. Deleted records show as
-        // a smaller state. Moved records don't, so they are estimated from the entry. That estimate
-        // is limited to the actual changes, because a rejected proposal has moved nothing.
+        // So far, `changes.bytes` counts the new records. The database write also reads the old
+        // records, so add their size. The size of deleted records is the amount by which the state
+        // has shrunk. Records that move, as the versions of a key do when it is removed or
+        // restored, don't shrink the state, so their size was estimated from the entry. That
+        // estimate is limited to the actual changes, because a rejected proposal has moved nothing.
         let freed_bytes = bytes_before.saturating_sub(self.state.stored_size().bytes);
         let deleted_bytes = usize::try_from(freed_bytes).unwrap_or(DB_BATCH_BYTES);
         let moved_bytes = estimated_moved_bytes.min(changes.bytes);
@@ -75,6 +81,8 @@ impl AppliedState {
         Ok((self, changes, reply))
     }
 
+    /// Applies `entry` to `self`, and adds the changed records to `changes`. Fails only if the
+    /// entry needs a newer release.
     fn apply_one(&mut self, entry: Entry, changes: &mut RecordChanges) -> Result<Reply, DbError> {
         self.last_applied = Some(entry.log_id);
         Ok(match entry.payload {
@@ -87,6 +95,7 @@ impl AppliedState {
                 let (outcomes, changed) = self.state.apply(&command);
                 let is_restoring = self.state.restore_in_progress().is_some();
 
+                // A revision identifies the state after an entry. It is the entry's index plus one.
                 let revision = next_index(self.last_applied);
                 // The start or end of a restore hides or reveals all records, so everything counts
                 // as changed.
@@ -141,6 +150,8 @@ impl RecordChanges {
         if self.is_whole_state || later.is_whole_state {
             return false;
         }
+        // A batch counts as full from `DB_BATCH_BYTES` on, and the entry that fills it may take it
+        // up to twice that size.
         self.is_full_batch() || self.bytes + later.bytes > 2 * DB_BATCH_BYTES
     }
 

@@ -1,5 +1,9 @@
 //! Implements openraft's state machine. Entries are applied in memory, where all readers find the
 //! state. `storage::state::writer` persists it.
+//!
+//! A node *halts* at a committed entry that only a newer release can apply: it applies nothing more
+//! until it is updated. Calls of `reached(Step::…)` do nothing in a server. They let tests stop
+//! between two steps.
 
 use std::sync::Arc;
 
@@ -46,7 +50,7 @@ impl AppliedWatch {
     pub(crate) async fn until_halted(&self) {
         let mut halted = self.halted.clone();
         if halted.wait_for(Option::is_some).await.is_err() {
-            // Raft has stopped.
+            // Raft has stopped, so the state machine will never halt.
             std::future::pending::<()>().await;
         }
     }
@@ -60,12 +64,15 @@ impl AppliedWatch {
         self.halted.borrow().clone()
     }
 
-    /// Waits until the log entry at `index` is applied and visible to readers.
+    /// Waits until the log entry at `index` is applied and visible to readers. Fails if that can no
+    /// longer happen, because the state machine has halted, the storage has failed, or Raft has
+    /// stopped.
     pub(crate) async fn wait(&self, index: u64) -> Result<(), DbError> {
         let mut next = self.next.clone();
         let mut failed = self.failed.clone();
         let mut halted = self.halted.clone();
 
+        // `biased` lets an entry that is already applied succeed even after a halt or a failure.
         tokio::select! {
             biased;
             applied = next.wait_for(|next| *next > index) => {
@@ -209,6 +216,7 @@ impl StateStore {
             // Queue the changes before publishing the state, so that a later `store` call persists
             // everything that readers can see.
             self.writer.add(changes, &applied).await?;
+            // Let other tasks run during a long series of entries that are applied inline.
             consume_budget().await;
         }
 
@@ -234,6 +242,9 @@ impl StateStore {
         }
     }
 
+    /// Replaces the state with that of a Raft snapshot from the leader. Stores the snapshot file,
+    /// then durably writes the new state, and only then removes the old state and the older
+    /// snapshots.
     async fn install(&self, meta: SnapshotMeta, file: RaftSnapshotFile) -> Result<(), DbError> {
         self.disk.ensure_healthy()?;
         let current = self.publisher.published.load_full();
@@ -250,6 +261,8 @@ impl StateStore {
             .blocking()
             .run("read a snapshot", move || {
                 let state = file.load(&meta, &current.state)?;
+                // Make older releases reject the directory before it gets a state that they can't
+                // read.
                 if let Some(required) = MinimumRelease::of(state.level()) {
                     disk.raise_level_blocking(&required)?;
                 }
@@ -259,6 +272,8 @@ impl StateStore {
                     state,
                     last_applied: meta.last_log_id,
                     membership: meta.last_membership,
+                    // A snapshot doesn't say which entries changed what, so everything counts as
+                    // changed.
                     policies: PolicyChanges::unknown_until(next_index(meta.last_log_id)),
                     versions: VersionChanges::unknown_until(next_index(meta.last_log_id)),
                 };
@@ -348,8 +363,8 @@ fn is_cheap_to_apply(entry: &Entry) -> bool {
     }
 }
 
-/// Returns the entry's position and the release it requires, or `None` if this release supports its
-/// commands.
+/// Takes an entry and its position in a list. Returns the position and the release that the entry
+/// requires, or `None` if this release can apply the entry.
 fn newer_command((position, entry): (usize, &Entry)) -> Option<(usize, MinimumRelease)> {
     match &entry.payload {
         EntryPayload::Normal(LoggedCommand::Newer(newer)) => {

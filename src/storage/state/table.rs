@@ -32,9 +32,9 @@ const POSITION: &[u8] = &[0];
 /// needs about eight times this amount of memory for a batch.
 const ATOMIC_CHANGE_BYTES: u64 = 6 << 20;
 
-/// The size limit of an atomic batch grows by one byte for this many bytes of the state's predicted
-/// peak memory. That prediction reserves memory for reading a snapshot, and a batch may use a part
-/// of the reserve.
+/// A larger state allows larger atomic batches: the state's predicted peak memory, divided by this
+/// number, is added to [`ATOMIC_CHANGE_BYTES`]. That memory is available, because the prediction
+/// includes a reserve for reading a snapshot, and a batch may use a part of the reserve.
 const STATE_PER_ATOMIC_CHANGE: u64 = 32;
 
 /// Bytes that are counted for each changed record, in addition to its values.
@@ -64,6 +64,7 @@ pub(crate) struct UndecodedState {
 
 /// Reads the active state table and checks that it is complete.
 pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
+    // The number is not stored until the first switch to another table.
     let generation = get(&tables.meta, GENERATION, "the generation of the state")?.unwrap_or(0);
 
     let mut position = Position::default();
@@ -112,7 +113,8 @@ impl UndecodedState {
         Ok(position(&tables.state(self.generation)?)? == self.position)
     }
 
-    /// Removes the state tables that an interrupted installation of a Raft snapshot has left.
+    /// Removes the inactive state tables that a crash has left while the whole state was being
+    /// written, as during the installation of a Raft snapshot.
     pub(crate) fn remove_other_tables(&self, tables: &Tables) -> Result<(), DbError> {
         let mut others = tables.state_generations();
         others.retain(|other| *other != self.generation);
@@ -121,7 +123,8 @@ impl UndecodedState {
             .try_for_each(|other| tables.drop_state(other))
     }
 
-    /// Decodes the stored state and replays the log up to `committed`.
+    /// Decodes the stored state, replays the log up to `committed`, and writes the resulting
+    /// changes to the database.
     ///
     /// The stored state can lag behind the log after a crash. Replaying ensures that it is current
     /// even before Raft starts.
@@ -135,6 +138,8 @@ impl UndecodedState {
         for stored in entries_after(tables, loaded.applied.last_applied)? {
             let (key, value) = stored?;
             let entry = parse_entry(&key, &value)?;
+            // Stop at an entry that needs a newer release. The node reports that when Raft applies
+            // the entry.
             let is_newer = matches!(entry.payload, EntryPayload::Normal(LoggedCommand::Newer(_)));
             if is_newer || entry.log_id.index >= next_index(committed) {
                 break;
@@ -161,6 +166,7 @@ impl UndecodedState {
             state,
             last_applied: self.position.last_applied,
             membership: self.position.membership,
+            // It is not stored which entries changed what, so everything counts as changed.
             policies: PolicyChanges::unknown_until(next_index(self.position.last_applied)),
             versions: VersionChanges::unknown_until(next_index(self.position.last_applied)),
         };
@@ -171,13 +177,16 @@ impl UndecodedState {
     }
 }
 
-/// Reads the last applied log ID, membership and checksum from a state table.
+/// Reads the last applied log ID, membership and checksum from a state table. A table that was
+/// never written has the default position.
 pub(crate) fn position(table: &Table) -> Result<Position, DbError> {
     let stored = get(table, POSITION, "the position of the state")?;
     Ok(stored.unwrap_or_default())
 }
 
-/// Sets or removes a record, and updates the checksum `tally`. Returns the size of the old value.
+/// Adds the change of one record to `batch`: sets the record to `value`, or removes it if `value`
+/// is `None`. Updates the checksum `tally`. Returns the size of the old value, or 0 if there was
+/// none.
 pub(crate) fn change_record(
     batch: &mut Batch,
     table: &Table,
@@ -242,8 +251,9 @@ pub(crate) fn store_all(
 /// Atomically writes the changed records and the new log position to the active state table, which
 /// has the number `generation`. Returns the number of the table that is active afterwards.
 ///
-/// A change that is too large for one batch, such as the removal of a secret with many versions, is
-/// stored by writing the whole state to a new table. `records` is `None` if that is known already.
+/// A change that is too large for one batch, such as the removal of a key with many versions, is
+/// stored by writing the whole state to a new table. `records` is `None` if the caller already
+/// knows that the change is too large.
 pub(crate) fn store_changes(
     tables: &Tables,
     generation: u64,
@@ -259,12 +269,14 @@ pub(crate) fn store_changes(
 
     let mut batch = Batch::default();
     let mut replaced_bytes = 0;
-    // Read the checksum from the table: the database may have been renewed since the last write.
+    // Read the checksum from the table instead of caching it: a renewal may have replaced the
+    // database since the last write.
     let mut tally = position(&table)?.tally;
     for (id, value) in records {
         let old_bytes = change_record(&mut batch, &table, &mut tally, id, value.as_deref())?;
         replaced_bytes += old_bytes + RECORD_OVERHEAD_BYTES;
         if (batch.bytes() + replaced_bytes) as u64 > bytes_max {
+            // Free the unused batch and the handle of the old table before that table is replaced.
             drop((batch, table));
             return store_in_next_table(tables, generation, applied);
         }
@@ -285,7 +297,9 @@ pub(crate) fn may_copy_state(state: &State, entry: &Entry) -> bool {
     exceeds_batch(state, bytes_moved_by(state, entry))
 }
 
-/// Returns the size of the key versions in `state` that `entry` moves or deletes.
+/// Returns the size of the key versions in `state` that `entry` moves or deletes. Removing a key,
+/// or restoring a removed one, moves all its versions to other records, so a small entry can change
+/// many megabytes.
 pub(super) fn bytes_moved_by(state: &State, entry: &Entry) -> usize {
     proposals_of(entry)
         .iter()

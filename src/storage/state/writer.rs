@@ -12,6 +12,9 @@
 //! A Raft snapshot, or an entry that is too large for one batch, goes to a new generation, which a
 //! single write then makes current. A crash leaves either the old or the new state, never a
 //! mixture.
+//!
+//! The writes run on the *state thread*, which is separate from the thread that writes the log.
+//! Calls of `reached(Step::…)` do nothing in a server. They let tests stop between two steps.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -85,8 +88,12 @@ impl StateWriter {
         self.0.stored().clone()
     }
 
-    /// Queues the changes of one entry for a background write. Waits only for earlier changes that
-    /// don't fit into the same batch, so that one large entry doesn't delay read barriers.
+    /// Queues the changes of one entry for a background write. `applied` is the state after that
+    /// entry.
+    ///
+    /// If the changes don't fit into one batch with those already queued, first waits until the
+    /// earlier ones are written. It never waits for the new changes, because that would let one
+    /// large entry delay the reads that wait for it to be applied.
     pub(crate) async fn add(
         &self,
         changes: RecordChanges,
@@ -159,14 +166,15 @@ impl StateWriter {
         .await?;
         disk.reached(Step::InstallTreeWritten);
 
+        // The new table must be durable before it becomes the active one.
         disk.barrier().await?;
         disk.reached(Step::InstallTreeSynced);
 
         let encoded = encode("the generation of the state", &generation)?;
-        let hooks = disk.clone();
+        let job_disk = disk.clone();
         disk.write_durably(move |tables| {
             put(&tables.meta, GENERATION, &encoded)?;
-            hooks.reached(Step::InstallFlipped);
+            job_disk.reached(Step::InstallFlipped);
             Ok(())
         })
         .await?;
@@ -203,6 +211,7 @@ impl Shared {
         (before, after)
     }
 
+    /// Writes the pending changes, if there are any. Runs on the state thread.
     fn store(&self, tables: &Tables) -> Result<(), DbError> {
         let Some((changes, applied)) = self.lock_pending().take() else {
             return Ok(());
@@ -212,9 +221,10 @@ impl Shared {
         let records = changes.into_records();
         let generation = store_changes(tables, old_generation, records.as_deref(), &applied)?;
 
-        // Forward the changes to a database renewal only after they are stored. Otherwise the new
-        // database could be ahead of its log position and apply them twice. After a change of the
-        // generation, the renewal starts again.
+        // A renewal, which copies the database while the node runs, needs these changes too.
+        // Forward them only after they are stored. Otherwise its copy could have changes beyond the
+        // log position that it stores, and a start would apply them twice. If the generation has
+        // changed, nothing is forwarded: the renewal notices that, and starts again.
         if generation == old_generation {
             let recorder = self.disk.change_recorder();
             for (id, value) in records.iter().flatten() {

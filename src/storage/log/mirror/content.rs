@@ -22,8 +22,8 @@ const NO_MIRROR: &str = "there is no second copy of the log";
 
 const CORRUPTED: &str = "the second copy of the log is incomplete or corrupted";
 
-/// The log and the vote of a mirror, up to its first unreadable record. The node had this log at
-/// some time.
+/// The log and the vote of a mirror, up to its first unreadable record. Records are in the order of
+/// the changes, so even an incomplete mirror has a log that the node once had.
 #[derive(Default)]
 pub(crate) struct MirrorContent {
     pub(crate) vote: Option<Vote>,
@@ -56,11 +56,13 @@ impl MirrorContent {
 
     /// Reads records until one is unreadable. The error is the reason for [`Self::doubt`].
     fn read_files(&mut self, directory: &Path, boot_id: Option<&str>) -> Result<(), &'static str> {
+        // A directory that can't be listed counts as one without a mirror.
         let numbers = file_numbers(directory).unwrap_or_default();
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else {
             return Err(NO_MIRROR);
         };
 
+        // Start with `Continued`, because no file has to announce the first one.
         let mut end = FileEnd::Continued;
         let mut is_same_boot = false;
         for number in *first..=*last {
@@ -88,11 +90,13 @@ impl MirrorContent {
                     Record::Continued => end = FileEnd::Continued,
                     Record::Closed => end = FileEnd::Closed,
                 }
+                // `record::read` has left the whole encoded record in `buffer`.
                 offset += buffer.len() as u64;
             }
         }
 
         match end {
+            // The last file announces another one, which is missing.
             FileEnd::Continued => Err(CORRUPTED),
             FileEnd::Open if !is_same_boot => {
                 Err("the machine was restarted without an orderly stop of this node")
@@ -129,13 +133,16 @@ impl MirrorContent {
     }
 
     /// Returns whether a release that writes no mirror has used the directory. Such a release
-    /// leaves no mirror, or one that lacks what the `witness` file records. `purged` is the last
-    /// entry before the log.
+    /// leaves no mirror, or an outdated one. It does update the witness file, which records the
+    /// node's vote and last log ID, so an outdated mirror lacks what `witness` has. `purged` is the
+    /// last entry before the log.
     pub(crate) fn shows_older_release(
         &self,
         witness: WitnessRecord,
         purged: Option<LogId>,
     ) -> bool {
+        // A mirror that is corrupted, or may have lost its end in a reboot, can lack entries
+        // without any older release. Only a missing mirror is evidence then.
         if let Some(doubt) = self.doubt {
             return doubt == NO_MIRROR;
         }
@@ -157,6 +164,7 @@ impl MirrorContent {
         let mut first_replaced = None;
         for stored in log {
             let (key, value) = stored?;
+            // The mirror may be incomplete, so a missing entry is not an error.
             let Some(mirrored) = self.read_entry(parse_index(&key)?) else {
                 continue;
             };

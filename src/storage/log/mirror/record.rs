@@ -1,4 +1,8 @@
 //! Encodes and decodes the records of the log mirror.
+//!
+//! The mirror is a second copy of the Raft log and the vote, in numbered files. A record consists
+//! of its kind (1 byte), the length of its content (4 bytes, big endian), the content, and a
+//! truncated SHA-256 digest of these three.
 
 use std::io::{self, Read};
 
@@ -8,6 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::types::Vote;
 
+// The kinds of records. `Record` explains each of them.
 const ENTRY: u8 = 1;
 const TRUNCATION: u8 = 2;
 const VOTE: u8 = 3;
@@ -31,7 +36,9 @@ pub(super) enum Record<'a> {
     /// The entries from this index on were removed.
     Truncation(u64),
     Vote(Vote),
-    /// The mirror is complete until the machine with this boot ID is restarted.
+    /// ID of the machine's boot during which the file was written. The files are not synced while
+    /// the node runs, so without a `Closed` record they are only known to be complete during the
+    /// same boot.
     Boot(&'a [u8]),
     /// The file is finished, and the mirror continues in the file with the next number.
     Continued,
@@ -89,6 +96,7 @@ impl MirrorRecords {
         records
     }
 
+    /// Adds a record whose content is the concatenation of the slices in `content`.
     fn push(&mut self, kind: u8, content: &[&[u8]]) {
         let start = self.bytes.len();
         let length: usize = content.iter().map(|part| part.len()).sum();
