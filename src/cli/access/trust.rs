@@ -4,10 +4,11 @@
 //! certificate authority that the nodes are about to use, and gets none that all nodes have stopped
 //! using.
 //!
-//! An *own authority* is a certificate authority that this program has created. It is *retired*
-//! once every server that responds presents a certificate of a later authority.
+//! A *generated* authority is a certificate authority that this program has created, as opposed to
+//! the operator's CA; [`is_own_authority`] recognizes one. It is *retired* once every server that
+//! responds presents a certificate of a later authority, or of the operator's CA.
 //!
-//! The *user* is the admin who runs the command. `own_file` and `own_urls` are the trusted
+//! The *user* is the admin who runs the command. `user_file` and `user_urls` are the trusted
 //! certificates and the servers with which the user connects. A *chain* is the list of certificates
 //! that a server presents.
 
@@ -49,30 +50,34 @@ impl Servers {
         directory: &Path,
     ) -> Result<Self, Failure> {
         let urls = client.endpoints().to_vec();
-        let own_file = match connect::ca_file() {
-            Some(file) if !file.is_dir() => file,
-            // The user trusts a folder or the system's certificates, neither of which is copied.
-            folder => {
-                let folder = folder.as_deref().map(absolute_directory).transpose()?;
-                return Ok(Self {
-                    urls,
-                    ca_file: folder.map(|(_, text)| text),
-                    certificates: None,
-                });
-            }
+        // Only a file is copied, not the system's certificates or a folder of certificates.
+        let Some(user_file) = connect::ca_file() else {
+            return Ok(Self {
+                urls,
+                ca_file: None,
+                certificates: None,
+            });
         };
+        if user_file.is_dir() {
+            let (_, folder) = absolute_directory(&user_file)?;
+            return Ok(Self {
+                urls,
+                ca_file: Some(folder),
+                certificates: None,
+            });
+        }
 
         // If the user has named the servers with '--server', don't look for more current settings.
         let (file, urls) = match args.connection.server {
-            None => choose_current_settings(own_file, urls, client).await,
-            Some(_) => (own_file, urls),
+            None => choose_current_settings(user_file, urls, client).await,
+            Some(_) => (user_file, urls),
         };
 
         // Copy only the certificates, because the file may also have a private key.
-        let given = read_certificates(&file)?;
+        let user_certificates = read_certificates(&file)?;
         // Ignore the error: a new application has no certificates yet.
         let existing = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
-        let certificates = merge(given, &existing, &urls, client).await;
+        let certificates = merge(user_certificates, &existing, &urls, client).await;
 
         Ok(Self {
             urls,
@@ -98,33 +103,33 @@ impl Servers {
 
 /// Returns the file of trusted certificates and the server URLs that the application gets.
 ///
-/// These are usually `own_file` and `own_urls`, with which the user connects. A named admin has
+/// These are usually `user_file` and `user_urls`, with which the user connects. A named admin has
 /// received those from an earlier grant, as copies that are never updated. In that case, the
 /// settings in the directory `kes-cluster` are preferred, because they follow changes of the
 /// cluster. Warns if the result may be outdated.
 async fn choose_current_settings(
-    own_file: PathBuf,
-    own_urls: Vec<String>,
+    user_file: PathBuf,
+    user_urls: Vec<String>,
     client: &Client,
 ) -> (PathBuf, Vec<String>) {
-    // The user's settings come from a grant if `own_file` lies beside an `env` that names the same
+    // The user's settings come from a grant if `user_file` lies beside an `env` that names the same
     // servers.
-    let environment = own_file
+    let environment = user_file
         .parent()
         .and_then(|directory| WrittenEnvironment::read(&directory.join(SHELL_FILE)).ok());
-    let is_from_grant = environment.is_some_and(|environment| environment.servers() == own_urls);
+    let is_from_grant = environment.is_some_and(|environment| environment.servers() == user_urls);
     let cluster_settings = is_from_grant
-        .then(|| settings_of_cluster_directory(&own_file, &own_urls))
+        .then(|| settings_of_cluster_directory(&user_file, &user_urls))
         .flatten();
     if is_from_grant && cluster_settings.is_none() {
         print_note(&format!(
             "using '{}', which does not follow changes of the authority; after one, load the \
              {ADMIN_ENVIRONMENT} of the current {DEFAULT_DIRECTORY}, and repeat this command",
-            own_file.display()
+            user_file.display()
         ));
     }
 
-    let (file, urls) = cluster_settings.unwrap_or((own_file, own_urls));
+    let (file, urls) = cluster_settings.unwrap_or((user_file, user_urls));
     warn_of_unlisted_voters(&urls, client).await;
     (file, urls)
 }
@@ -162,74 +167,103 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
 
 /// Returns the file of trusted certificates and the servers of the directory `kes-cluster`.
 ///
-/// Returns `None` if the directory can't be read, shares no server with `own_urls`, or has
+/// Returns `None` if the directory can't be read, shares no server with `user_urls`, or has
 /// certificates that don't verify a running server. Also returns `None` if it lacks an authority of
-/// `own_file` that a server may still use.
+/// `user_file` that a server may still use. Blocks the thread while it connects to the servers.
 fn settings_of_cluster_directory(
-    own_file: &Path,
-    own_urls: &[String],
+    user_file: &Path,
+    user_urls: &[String],
 ) -> Option<(PathBuf, Vec<String>)> {
     let directory = Path::new(DEFAULT_DIRECTORY);
     let urls = WrittenEnvironment::read(&directory.join(ADMIN_ENVIRONMENT))
         .ok()?
         .servers();
-    if !urls.iter().any(|url| own_urls.contains(url)) {
+    if !urls.iter().any(|url| user_urls.contains(url)) {
         return None;
     }
 
     let file = directory.join(SERVER_CERTIFICATES);
-    let trusted = read_certificates(&file).ok()?;
-    let own_certificates = read_certificates(own_file).ok()?;
-    let all_certificates = [&own_certificates[..], &trusted].concat();
-    let fits = chains_of(own_urls).iter().all(|chain| {
-        let mut missing_authorities = own_certificates
+    let cluster_certificates = read_certificates(&file).ok()?;
+    let user_certificates = read_certificates(user_file).ok()?;
+    let all_certificates = [&user_certificates[..], &cluster_certificates].concat();
+    let missing_authorities =
+        generated_authorities_not_in(&user_certificates, &cluster_certificates);
+
+    let chains = fetch_chains_blocking(user_urls);
+    for chain in &chains {
+        if !verifies(&cluster_certificates, chain, None) {
+            return None;
+        }
+        let needs_no_missing_authority = missing_authorities
             .iter()
-            .filter(|der| is_own_authority(der) && !trusted.contains(der));
-        verifies(&trusted, chain, None)
-            && missing_authorities.all(|der| is_superseded(der, chain, &all_certificates))
-    });
-    fits.then_some((file, urls))
+            .all(|authority| is_superseded(authority, chain, &all_certificates));
+        if !needs_no_missing_authority {
+            return None;
+        }
+    }
+    Some((file, urls))
 }
 
-/// Returns the certificates that the application will trust. `given` are those of the user, and
-/// `existing` those that the application has so far.
+/// Returns the certificates that the application will trust. `existing` are those that it trusts so
+/// far.
 ///
-/// The result is `given` without the retired authorities that would be new to the application, plus
-/// the `existing` authorities that a node may still use.
+/// The result is `user_certificates` without the retired authorities that would be new to the
+/// application, plus the `existing` authorities that a node may still use.
 async fn merge(
-    mut given: Vec<Certificate>,
+    user_certificates: Vec<Certificate>,
     existing: &[Certificate],
     urls: &[String],
     client: &Client,
 ) -> Vec<Certificate> {
-    let own_authorities_only_in = |one: &[Certificate], other: &[Certificate]| {
-        one.iter()
-            .filter(|der| is_own_authority(der) && !other.contains(der))
-            .cloned()
-            .collect::<Vec<_>>()
-    };
-    let lost_authorities = own_authorities_only_in(existing, &given);
-    let added_authorities = own_authorities_only_in(&given, existing);
+    let application_only = generated_authorities_not_in(existing, &user_certificates);
+    let user_only = generated_authorities_not_in(&user_certificates, existing);
+
     // Query the servers only if an authority may have to be kept or left out. A single certificate
     // is never left out.
-    let may_leave_out = !added_authorities.is_empty() && given.len() > 1;
-    if lost_authorities.is_empty() && !may_leave_out {
-        return given;
+    let nothing_to_keep = application_only.is_empty();
+    let nothing_to_leave_out = user_only.is_empty() || user_certificates.len() <= 1;
+    if nothing_to_keep && nothing_to_leave_out {
+        return user_certificates;
+    }
+    let chains = fetch_chains_blocking(urls);
+
+    // An authority that only the application has may have a successor that only the user has, so
+    // both lists are needed to tell whether it is retired.
+    let all_certificates = [existing, &user_certificates].concat();
+    let mut merged = leave_out_retired(user_certificates, user_only, &chains, urls, client).await;
+
+    // If the application's certificates verify no server, they may belong to another cluster.
+    let is_same_cluster = chains.iter().any(|chain| verifies(existing, chain, None));
+    if !is_same_cluster {
+        return merged;
     }
 
-    let chains = chains_of(urls);
-    let all_certificates = [existing, &given].concat();
-    // The position in `oldest_first` tells which of two authorities is the later one.
-    let is_retired = |authority: &Certificate, oldest_first: &[Certificate]| {
-        !chains.is_empty()
-            && chains
-                .iter()
-                .all(|chain| is_superseded(authority, chain, oldest_first))
-    };
+    for authority in application_only {
+        if is_retired(&authority, &chains, &all_certificates) {
+            continue;
+        }
+        print_note(&format!(
+            "kept the authority {}, which your own {SERVER_CERTIFICATES} lacks; your copy may \
+             be outdated",
+            subject(&authority)
+        ));
+        merged.push(authority);
+    }
+    merged
+}
 
-    // Leave out retired authorities, unless a member that did not respond may still use them.
-    for authority in added_authorities {
-        if !is_retired(&authority, &given) {
+/// Returns `certificates` without those `candidates` that are retired. `chains` are the responses
+/// of the servers at `urls`. If a member has not responded, nothing is left out, because that
+/// member may still use the authority.
+async fn leave_out_retired(
+    mut certificates: Vec<Certificate>,
+    candidates: Vec<Certificate>,
+    chains: &[Vec<Certificate>],
+    urls: &[String],
+    client: &Client,
+) -> Vec<Certificate> {
+    for authority in candidates {
+        if !is_retired(&authority, chains, &certificates) {
             continue;
         }
 
@@ -241,7 +275,7 @@ async fn merge(
                 "left out {}: no node uses this authority anymore",
                 subject(&authority)
             ));
-            given.retain(|der| *der != authority);
+            certificates.retain(|der| *der != authority);
         } else {
             print_note(&format!(
                 "added the former authority {}, because not all members were reached",
@@ -249,26 +283,36 @@ async fn merge(
             ));
         }
     }
+    certificates
+}
 
-    // Keep the authorities that only the application has, unless they are retired or belong to
-    // another cluster.
-    let is_same_cluster = chains.iter().any(|chain| verifies(existing, chain, None));
-    for authority in lost_authorities {
-        if is_same_cluster && !is_retired(&authority, &all_certificates) {
-            print_note(&format!(
-                "kept the authority {}, which your own {SERVER_CERTIFICATES} lacks; your copy may \
-                 be outdated",
-                subject(&authority)
-            ));
-            given.push(authority);
-        }
-    }
-    given
+/// Returns whether all servers that have presented `chains` have moved on from `authority`. Returns
+/// `false` if no server has responded.
+///
+/// `known` has `authority` and its possible successors. Their order matters: a new authority is
+/// appended to a file of certificates, so a successor must come after `authority`.
+fn is_retired(authority: &Certificate, chains: &[Vec<Certificate>], known: &[Certificate]) -> bool {
+    !chains.is_empty()
+        && chains
+            .iter()
+            .all(|chain| is_superseded(authority, chain, known))
+}
+
+/// Returns the generated authorities among `certificates` that `other` lacks.
+fn generated_authorities_not_in(
+    certificates: &[Certificate],
+    other: &[Certificate],
+) -> Vec<Certificate> {
+    certificates
+        .iter()
+        .filter(|der| is_own_authority(der) && !other.contains(der))
+        .cloned()
+        .collect()
 }
 
 /// Connects to the servers at `urls`, and returns the chains of those that respond. Blocks the
 /// thread.
-fn chains_of(urls: &[String]) -> Vec<Vec<Certificate>> {
+fn fetch_chains_blocking(urls: &[String]) -> Vec<Vec<Certificate>> {
     let servers = urls
         .iter()
         .filter_map(|url| {

@@ -117,12 +117,15 @@ async fn reload(
     consoles: &OutputStreams,
 ) -> ReloadReport {
     const NOT_UPDATED: &str = "Failed to update server configuration";
-    // Records and logs a failure, and returns its report.
-    let fail = |summary: &str, error: &NodeError| {
+    let record_failure = |summary: &str, error: &NodeError| {
         node.record_reload(ReloadOutcome::Failed);
         // The error log doesn't get `error`, which may quote the configuration.
         tracing::error!("the reload has failed; the server's standard error has the reason");
         consoles.print_stderr(&format!("{summary}: {error}\n"));
+    };
+    // Records a failure that has left the configuration unchanged, and returns its report.
+    let fail = |summary: &str, error: &NodeError| {
+        record_failure(summary, error);
         ReloadReport::failed(error.without_secrets())
     };
 
@@ -167,9 +170,8 @@ async fn reload(
     }
 
     if let Some(error) = &applied_reload.keystore_error {
-        // Record and log the failure, but respond with `report`, which says that the other settings
-        // were applied.
-        fail(NOT_UPDATED, error);
+        // The reload counts as failed, but `report` says that the other settings were applied.
+        record_failure(NOT_UPDATED, error);
         return report;
     }
 
@@ -193,7 +195,6 @@ fn report_of(applied: &AppliedReload) -> ReloadReport {
         ),
     };
 
-    let warnings = applied.warnings.iter();
     ReloadReport {
         result,
         message,
@@ -203,7 +204,9 @@ fn report_of(applied: &AppliedReload) -> ReloadReport {
             .copied()
             .map(str::to_owned)
             .collect(),
-        warnings: warnings
+        warnings: applied
+            .warnings
+            .iter()
             .map(|warning| redact_keys(warning).into_owned())
             .collect(),
         ..ReloadReport::default()
