@@ -165,8 +165,9 @@ impl<R: Replica> KeyStore for KeyStoreSelector<R> {
     }
 
     fn change<'a>(&'a self, _command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
-        // Forwarding the command would bypass the key name lock. The lock holder must change each
-        // keystore directly.
+        // Refuse every change, because forwarding it would bypass the lock on the key name. The
+        // holder of that lock must get the keystores from `active_keystores`, and change each one
+        // directly. The message of `Moved` tells the client to retry.
         Box::pin(async { Err(cluster_unavailable(KeyLocationMismatch::Moved)) })
     }
 

@@ -1,8 +1,10 @@
-//! Decides whether a merge may add a record of a change to the secrets of AWS KMS clients.
+//! Decides whether a merge may add a record of a change to the secrets of AWS KMS clients. A
+//! *merge* adds the keys of a snapshot to a cluster that keeps the keys it already has.
 //!
-//! The secrets are derived from one key, the *clients key*. Each change to them is stored as a
-//! *record*: an ordinary key whose name consists of the clients key's name and a sequence number,
-//! and whose creator field holds salts. A clients key and its records form a *history*.
+//! The secrets are derived from one key in the keystore, the *clients key*. Each change to them is
+//! a *record*. A record is stored as if it were a key: its name consists of the clients key's name
+//! and a sequence number, and its creator field holds salts. A clients key and its records form a
+//! *history*. Below, an *entry* is either of the two, or any other key in the keystore.
 //!
 //! The record with the highest number decides which secrets are valid. A record from another
 //! history would invalidate the secrets that the clients have, and could make revoked secrets valid
@@ -21,44 +23,59 @@ pub(super) fn is_record_of_other_history(
     seals: &RecordSealer,
     name: &str,
 ) -> Result<bool, SealError> {
-    let (Some((clients_key, number)), Some(key)) = (parse_name(name), snapshot.key(name)) else {
+    let Some((clients_key_name, record_number)) = parse_name(name) else {
+        return Ok(false);
+    };
+    let Some(entry) = snapshot.key(name) else {
         return Ok(false);
     };
 
-    let first = decode_first_version(seals, snapshot, name, key)?;
-    let is_record = first.is_some_and(|first| Salts::parse(&first.created_by).is_some());
-    if !is_record || is_same_key(snapshot, cluster, seals, name)? {
+    // An ordinary key may be named like a record, but has no salts.
+    let first_version = decode_first_version(seals, snapshot, name, entry)?;
+    let is_record = first_version.is_some_and(|first| Salts::parse(&first.created_by).is_some());
+    if !is_record {
+        return Ok(false);
+    }
+    // A record that the cluster already has is part of its history.
+    if is_same_entry(snapshot, cluster, seals, name)? {
         return Ok(false);
     }
 
-    // The histories differ if the cluster has another key in the place of this record, of an
+    // The histories differ if the cluster has another entry under the name of this record, of an
     // earlier record, or of the clients key.
-    let records = (1..=number).map(|number| name_of(clients_key, number));
-    for name in records.chain([clients_key.to_owned()]) {
-        if cluster.key(&name).is_some() && !is_same_key(snapshot, cluster, seals, &name)? {
+    let record_names = (1..=record_number).map(|number| name_of(clients_key_name, number));
+    for entry_name in record_names.chain([clients_key_name.to_owned()]) {
+        let is_in_cluster = cluster.key(&entry_name).is_some();
+        if is_in_cluster && !is_same_entry(snapshot, cluster, seals, &entry_name)? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// Returns whether both sides have a key called `name`, and it is the same key.
-fn is_same_key(
+/// Returns whether `snapshot` and `cluster` both have an entry called `name`, and it is the same.
+fn is_same_entry(
     snapshot: &State,
     cluster: &State,
     seals: &RecordSealer,
     name: &str,
 ) -> Result<bool, SealError> {
-    let (Some(key), Some(cluster_key)) = (snapshot.key(name), cluster.key(name)) else {
+    let (Some(snapshot_entry), Some(cluster_entry)) = (snapshot.key(name), cluster.key(name))
+    else {
         return Ok(false);
     };
-    if key.request_id == cluster_key.request_id {
+    // The ID of the request that created an entry identifies it.
+    if snapshot_entry.request_id == cluster_entry.request_id {
         return Ok(true);
     }
 
-    // A migration changes the ID of a key, but nothing changes its HMAC key.
-    let hmac_key =
-        |state, key| decode_first_version(seals, state, name, key).map(|first| first?.hmac);
-    let keys = hmac_key(snapshot, key)?.zip(hmac_key(cluster, cluster_key)?);
-    Ok(keys.is_some_and(|(key, cluster_key)| key.bytes() == cluster_key.bytes()))
+    // A migration changes that ID, but nothing changes the HMAC secret in the first version.
+    let snapshot_hmac = decode_first_version(seals, snapshot, name, snapshot_entry)?
+        .and_then(|version| version.hmac);
+    let cluster_hmac =
+        decode_first_version(seals, cluster, name, cluster_entry)?.and_then(|version| version.hmac);
+    let (Some(snapshot_hmac), Some(cluster_hmac)) = (snapshot_hmac, cluster_hmac) else {
+        return Ok(false);
+    };
+    Ok(snapshot_hmac.bytes() == cluster_hmac.bytes())
 }
