@@ -26,6 +26,17 @@ const HOSTS: [&str; 2] = ["kes", "hosts"];
 const HEADER: &str = "# Hosts for the playbooks. 'kes cluster add' and 'remove' keep what you add, \
                       such as 'ansible_user'.\nkes:\n  hosts:\n";
 
+/// The change of the members for which the inventory is updated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MemberChange<'a> {
+    /// No particular member was added or removed.
+    Unchanged,
+    /// The member with this name gets an entry, even if it was removed before.
+    Added(&'a str),
+    /// The entry of the member with this name becomes comments.
+    Removed(&'a str),
+}
+
 /// Returns the command that deploys `directory`, which is quoted for a shell.
 pub fn deploy_command(directory: &str) -> String {
     playbook_command(directory, "deploy")
@@ -40,36 +51,36 @@ pub fn playbook_command(directory: &str, name: &str) -> String {
 /// one into comments. Creates a missing inventory. The host of a former member is not added again:
 /// the playbooks would copy secrets to it, and only the operator may decide that.
 ///
-/// Returns a warning if that fails.
+/// Returns a warning for the operator if that fails, and `None` if it succeeds.
 #[must_use]
 pub fn update(directory: &Path, removed: Option<&str>) -> Option<String> {
-    write_or_warn(directory, removed, None)
+    let change = match removed {
+        Some(name) => MemberChange::Removed(name),
+        None => MemberChange::Unchanged,
+    };
+    write_or_warn(directory, change)
 }
 
 /// Works like [`update`], and gives the node `name` an entry even if it was removed before.
 pub fn add(directory: &Path, name: &str) -> Option<String> {
-    write_or_warn(directory, None, Some(name))
+    write_or_warn(directory, MemberChange::Added(name))
 }
 
-/// Updates the inventory. A failure is only a warning, because the playbooks reject an outdated
-/// inventory.
-fn write_or_warn(directory: &Path, removed: Option<&str>, added: Option<&str>) -> Option<String> {
+/// Updates the inventory, and returns a warning if that fails. A warning is enough, because the
+/// playbooks reject an outdated inventory.
+fn write_or_warn(directory: &Path, change: MemberChange<'_>) -> Option<String> {
     let path = directory.join(INVENTORY_FILE);
-    let error = write(directory, &path, removed, added).err()?;
-    Some(format!(
-        "update the hosts in {} yourself: {error}",
-        path.display()
-    ))
+    match write(directory, &path, change) {
+        Ok(()) => None,
+        Err(error) => Some(format!(
+            "update the hosts in {} yourself: {error}",
+            path.display()
+        )),
+    }
 }
 
-/// Updates the inventory at `path`. `removed` names a member whose entry becomes a comment, and
-/// `added` names a member that gets an entry even if it was removed before.
-fn write(
-    directory: &Path,
-    path: &Path,
-    removed: Option<&str>,
-    added: Option<&str>,
-) -> Result<(), DeploymentError> {
+/// Updates the inventory at `path` for the nodes of `directory`.
+fn write(directory: &Path, path: &Path, change: MemberChange<'_>) -> Result<(), DeploymentError> {
     let mut hosts = Vec::new();
     for config in NodeConfig::read_all(directory)? {
         match config.node() {
@@ -92,8 +103,8 @@ fn write(
 
     for (name, host) in &hosts {
         let was_removed = text.expose().contains(&removal_marker(name));
-        let stays_removed = was_removed && added != Some(name.as_str());
-        let result = if removed == Some(name.as_str()) {
+        let stays_removed = was_removed && change != MemberChange::Added(name.as_str());
+        let result = if change == MemberChange::Removed(name.as_str()) {
             edit::comment_out(text.expose(), &HOSTS, name, &removal_marker(name))
         } else if stays_removed {
             continue;
@@ -111,34 +122,46 @@ fn write(
 
 /// Returns the inventory `text` with an entry for the node `name`. An existing entry is unchanged.
 fn with_host(text: SecretString, name: &str, host: &str) -> Result<SecretString, EditError> {
-    const PLACEHOLDER: &str = "(new host)";
-
-    if edit::keys(text.expose(), &HOSTS)?
-        .iter()
-        .any(|key| key == name)
-    {
+    let listed_nodes = edit::keys(text.expose(), &HOSTS)?;
+    if listed_nodes.iter().any(|listed| listed == name) {
         return Ok(text);
     }
-
-    // Uncomment a former entry of the node. Keep the result if the entry names the same host, so
-    // that the node gets the operator's variables back.
-    let restored = SecretString::new(text.expose().replace(&removal_marker(name), ""));
-    let variables = edit::settings(restored.expose(), &[HOSTS[0], HOSTS[1], name]);
-    if variables.is_ok_and(|variables| variables.iter().any(|(_, value)| value == host)) {
+    if let Some(restored) = restore_former_entry(&text, name, host) {
         return Ok(restored);
     }
 
-    // Leave any former entry as a plain comment. `edit::set` writes only single values, so set a
-    // placeholder, and replace its line with the entry.
-    let text = SecretString::new(text.expose().replace(&removal_marker(name), "# "));
-    let text = edit::set(text.expose(), &HOSTS, name, PLACEHOLDER)?;
-    let lines = text
-        .expose()
-        .split_inclusive('\n')
-        .map(|line| match line.split_once(name) {
-            Some((indent, value)) if value.contains(PLACEHOLDER) => entry(indent, name, host),
-            _ => line.to_owned(),
-        });
+    // A former entry for another host stays as plain comments, and is never restored.
+    let unmarked = SecretString::new(text.expose().replace(&removal_marker(name), "# "));
+    insert_entry(&unmarked, name, host)
+}
+
+/// Returns the inventory `text` with the former entry of the node `name` uncommented, so that the
+/// node gets the operator's variables back. Returns `None` unless there is such an entry for
+/// `host`.
+fn restore_former_entry(text: &SecretString, name: &str, host: &str) -> Option<SecretString> {
+    let restored = SecretString::new(text.expose().replace(&removal_marker(name), ""));
+    let variables = edit::settings(restored.expose(), &[HOSTS[0], HOSTS[1], name]).ok()?;
+
+    // `host` is written as `ansible_host`, but it counts as the value of any variable.
+    let is_for_host = variables.iter().any(|(_, value)| value == host);
+    is_for_host.then_some(restored)
+}
+
+/// Returns the inventory `text` with a new entry for the node `name` on `host`.
+fn insert_entry(text: &SecretString, name: &str, host: &str) -> Result<SecretString, EditError> {
+    const PLACEHOLDER: &str = "(new host)";
+
+    // `edit::set` finds the position and the indentation, but writes only single values. So let it
+    // write the line `<name>: <placeholder>`, and replace that line with the entry.
+    let with_placeholder = edit::set(text.expose(), &HOSTS, name, PLACEHOLDER)?;
+    let lines =
+        with_placeholder
+            .expose()
+            .split_inclusive('\n')
+            .map(|line| match line.split_once(name) {
+                Some((indent, rest)) if rest.contains(PLACEHOLDER) => entry(indent, name, host),
+                _ => line.to_owned(),
+            });
     Ok(SecretString::new(lines.collect()))
 }
 
