@@ -5,6 +5,11 @@
 //! keys without a quorum for longer than its record says. A removal leaves the record in place
 //! until the former member has certainly stopped serving.
 //!
+//! The leader learns that in one of two ways. Either the former member confirms it
+//! ([`Op::ConfirmMemberStopped`]), or its `cluster.stale_reads` has passed since the removal
+//! ([`Op::ExpireMember`]). Both operations *end* the record: they delete it, or clear its
+//! `stale_reads` if a disaster recovery has excluded the member.
+//!
 //! The leader also records each member's *site*, which is the name of its location.
 
 use std::collections::BTreeMap;
@@ -117,47 +122,43 @@ impl MemberRecorder {
 
     /// Updates all records if this node is the leader, and ends those of the former members that
     /// have stopped serving. `statuses` are current responses of members. `former_since` keeps,
-    /// between the calls, when this node first saw each removal. Followers track that too, because
-    /// they may become the leader.
+    /// between the calls, when this node first saw each removal.
     pub(super) async fn update(
         &self,
         statuses: &[NodeDescription],
         former_since: &mut BTreeMap<NodeId, Instant>,
     ) {
-        let mut former_members = self.local.serving_former_members();
-        // Skip members whose removal is not applied yet. Until it is committed, they keep their
-        // contact with the leader, so their `cluster.stale_reads` has not begun to run out.
-        let applied = self.local.storage.applied().load_full();
-        former_members.retain(|record| {
-            applied
-                .membership
-                .membership()
-                .get_node(&record.node)
-                .is_none()
-        });
-        former_since.retain(|node, _| former_members.iter().any(|record| record.node == *node));
-
+        let former_members = self.former_members_with_applied_removal();
         let mut ops = self.local.record_updates(statuses);
-        for record in &former_members {
-            let node = record.node;
-            let removed_at = former_since.entry(node).or_insert_with(Instant::now);
-            let has_stopped_serving = record
-                .stale_reads
-                .is_none_or(|time| removed_at.elapsed() >= with_margin(time));
-            if has_stopped_serving {
-                ops.push(Op::ExpireMember { node });
-            }
+
+        // Followers track the removals too, because they may become the leader.
+        let expired = track_removals(&former_members, former_since);
+        if !self.local.view().is_leader() {
+            return;
         }
 
-        if self.local.view().is_leader() {
-            self.write(ops).await;
-            join_all(
-                former_members
-                    .iter()
-                    .map(|record| self.confirm_if_stopped(record.node)),
-            )
-            .await;
-        }
+        ops.extend(expired.into_iter().map(|node| Op::ExpireMember { node }));
+        self.write(ops).await;
+
+        // A record ends before it expires if the former member confirms that it has stopped.
+        let confirmations = former_members
+            .iter()
+            .map(|record| self.confirm_if_stopped(record.node));
+        join_all(confirmations).await;
+    }
+
+    /// Returns the records of the former members that may still serve keys, and whose removal this
+    /// node has applied.
+    ///
+    /// [`LocalNode::serving_former_members`] goes by the newest membership in the Raft log, which
+    /// may not be committed yet. Until its removal is committed, a member keeps its contact with
+    /// the leader, so its `cluster.stale_reads` has not begun to run out.
+    fn former_members_with_applied_removal(&self) -> Vec<MemberRecord> {
+        let mut former_members = self.local.serving_former_members();
+        let applied = self.local.storage.applied().load_full();
+        let applied_membership = applied.membership.membership();
+        former_members.retain(|record| applied_membership.get_node(&record.node).is_none());
+        former_members
     }
 
     /// Writes the first record of a member that has just joined. An older release reports no
@@ -239,6 +240,8 @@ impl MemberRecorder {
             return;
         };
 
+        // Wait only as long as for a query of a member, which is shorter than `PROPOSE_TIMEOUT`.
+        // The next periodic update repeats a write that has failed.
         if let Err(error) = self
             .writes
             .propose_as_leader(proposals, DESCRIBE_TIMEOUT)
@@ -247,6 +250,27 @@ impl MemberRecorder {
             tracing::debug!(%error, "failed to update the records of the members; will retry");
         }
     }
+}
+
+/// Updates `former_since` to hold, for each of `former_members`, when this node first saw its
+/// removal. Returns the IDs of those whose `cluster.stale_reads` has passed since then.
+fn track_removals(
+    former_members: &[MemberRecord],
+    former_since: &mut BTreeMap<NodeId, Instant>,
+) -> Vec<NodeId> {
+    former_since.retain(|node, _| former_members.iter().any(|record| record.node == *node));
+
+    let mut expired = Vec::new();
+    for record in former_members {
+        let removed_at = former_since.entry(record.node).or_insert_with(Instant::now);
+        let has_stopped_serving = record
+            .stale_reads
+            .is_none_or(|time| removed_at.elapsed() >= with_margin(time));
+        if has_stopped_serving {
+            expired.push(record.node);
+        }
+    }
+    expired
 }
 
 fn member_record(node: NodeId, member: &Member, settings: MemberSettings) -> MemberRecord {
