@@ -49,6 +49,9 @@ impl Batch<'_> {
         self.remove_versions(name)?;
         self.drop_orphaned_attributes(name, creation_request);
 
+        // The request that created the key may be proposed again. `create_key` recognizes such a
+        // repetition by the key's record, which is now deleted. Remember that the request has
+        // succeeded, so that a repetition doesn't bring the key back.
         self.remember_outcome(creation_request, Outcome::Created);
         self.count_deletion();
         Ok(Outcome::Deleted)
