@@ -77,7 +77,8 @@ async fn a_modified_or_renamed_file_fails_to_decrypt() {
     store.create(name("key"), value).await.expect("created");
     let file = path.join("key");
     let content = std::fs::read(&file).expect("a file");
-    assert_eq!(content.len(), b"value".len() + 44);
+    // Encryption adds a tag of 16 bytes, an IV of 16 bytes, and a nonce of 12 bytes.
+    assert_eq!(content.len(), b"value".len() + 16 + 16 + 12);
     assert!(!content.windows(5).any(|window| window == b"value"));
 
     let mut forgeries = vec![Vec::new(), content[1..].to_vec()];
