@@ -3,9 +3,9 @@
 use keswick_client::Client;
 use serde_json::json;
 
-use super::with_progress;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, report_change};
+use crate::terminal::progress::with_progress;
 
 /// Sends the action `step`, and reports the keys and entries that the response names.
 pub(super) async fn run(client: &Client, step: &str, json: bool) -> Result<(), Failure> {

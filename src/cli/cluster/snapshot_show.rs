@@ -15,9 +15,10 @@ use keswick_state_machine::{State, WholeKey};
 use serde::Serialize;
 
 use super::args::SnapshotShowArgs;
+use super::plan::file;
 use super::snapshot::label;
 use super::snapshot_bucket::BucketPath;
-use super::{file, json_text, rows};
+use super::{json_text, rows};
 use crate::args::positional::Arguments;
 use crate::block_on_without_ctrl_c_handler;
 use crate::failure::Failure;

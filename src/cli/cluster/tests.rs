@@ -2,8 +2,9 @@
 //! server.
 
 use keswick_client::test_server::{Server, http_response, json};
-use keswick_client::{ClientConfig, Credentials, TrustedServerCertificates};
+use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificates};
 use keswick_storage::DataDir;
+use keswick_wire::cluster::JoinRequest;
 
 use super::*;
 use crate::args::{Command, usage};

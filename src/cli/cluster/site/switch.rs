@@ -15,7 +15,7 @@ use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use super::args::SwitchArgs;
 use super::{current_status, has_quorum, print_line};
 use crate::args::positional::Arguments;
-use crate::cluster::warn_about_voters;
+use crate::cluster::members::warn_about_voters;
 use crate::connect;
 use crate::failure::Failure;
 use crate::wait::{NotYet, wait_until};
