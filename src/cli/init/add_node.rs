@@ -12,31 +12,28 @@
 //! node shows that it was removed from the cluster. [`Deployed`] tracks what Ansible has installed,
 //! and flags a service as `is_new` until it has joined. The *authority* is the directory's own CA.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+mod node_files;
+mod placement;
+
+use std::path::Path;
 use std::time::Duration;
 
 use keswick_base::name::is_valid_name;
-use keswick_base::os::files;
-use keswick_base::secret::SecretBytes;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_client::{Client, ClientError};
-use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
-use keswick_deployment::directory::certificates::{
-    CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
-    names_of, new_key_pair, read_certificates, trusted_authority,
-};
 use keswick_deployment::directory::comparison::{Comparison, Subject};
 use keswick_deployment::directory::configured_rights::extra_rights;
 use keswick_deployment::directory::deployed::Deployed;
 use keswick_deployment::directory::inventory::deploy_command;
-use keswick_deployment::directory::layout::{PORT_STEP, PlannedNode, check_host};
+use keswick_deployment::directory::key_pairs;
+use keswick_deployment::directory::layout::PlannedNode;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::{RunningCluster, Verification};
-use keswick_deployment::directory::{CONFIG_FILE, SERVICE_HOME, key_pairs, members};
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 use keswick_wire::cluster::{ClusterStatus, JoinRequest};
 
+use self::node_files::{add_to_lists, new_config, served_names, write_node};
+use self::placement::plan;
 use super::args::AddArgs;
 use super::{root_key_report, start_command};
 use crate::args::ConnectionFlags;
@@ -248,124 +245,6 @@ fn check_rights(
     Ok(())
 }
 
-/// Returns the host, port and directory of the node `name`.
-fn plan(
-    name: &str,
-    args: &AddArgs,
-    existing: Option<&NodeConfig>,
-    nodes: &[NodeConfig],
-) -> Result<PlannedNode, Failure> {
-    let usage = |message: String| Failure::usage(COMMAND, message);
-    let model = existing.unwrap_or(&nodes[0]);
-    if let Some(site) = &args.site {
-        check_site(site, existing, model).map_err(usage)?;
-    }
-
-    // `node` describes the model. If the node `name` exists, that is the node itself.
-    let node = model.node()?;
-    let others: Vec<_> = nodes
-        .iter()
-        .map(NodeConfig::node)
-        .collect::<Result<_, _>>()?;
-
-    if existing.is_some() {
-        return match &args.host {
-            Some(host) if !host.eq_ignore_ascii_case(&node.host) => Err(usage(format!(
-                "the directory already has {name}, on host {}",
-                quote(&node.host)
-            ))),
-            _ => Ok(node),
-        };
-    }
-    if nodes.iter().any(|other| other.name() == name) {
-        return Err(usage(format!(
-            "another node in the directory has the name {name}"
-        )));
-    }
-
-    // A local node gets a folder beside that of the model, and ports of its own.
-    if let Some(home) = &node.home {
-        if !model.is_local() {
-            return Err(usage(format!(
-                "this is a copy: {} runs from {}; use that directory",
-                node.name,
-                quote(home)
-            )));
-        }
-        if args.host.is_some() {
-            return Err(usage(
-                "the nodes of this directory run on one machine, so '--host' cannot be used; to \
-                 move them with 'kes init --from', see 'Move to three hosts' in operate/restore.md"
-                    .to_owned(),
-            ));
-        }
-
-        let new_home = Path::new(home).with_file_name(name);
-        return Ok(PlannedNode {
-            name: name.to_owned(),
-            host: node.host,
-            port: next_port(&args.directory)?,
-            home: Some(new_home.to_string_lossy().into_owned()),
-        });
-    }
-
-    // A service gets a host of its own, and keeps the ports of the model.
-    let Some(host) = &args.host else {
-        return Err(usage("no host specified; use '--host'".to_owned()));
-    };
-    if let Some(other) = others
-        .iter()
-        .find(|other| other.host.eq_ignore_ascii_case(host))
-    {
-        return Err(usage(format!(
-            "host {} already has {}",
-            quote(host),
-            other.name
-        )));
-    }
-    check_host(host).map_err(usage)?;
-    Ok(PlannedNode {
-        name: name.to_owned(),
-        host: host.clone(),
-        ..node
-    })
-}
-
-/// Returns the port for another local node. A removed member keeps its port, and may still run.
-fn next_port(directory: &Path) -> Result<u16, Failure> {
-    let entries = directory
-        .read_dir()
-        .map_err(files::failed("open", directory))?;
-    let client_port = entries
-        .flatten()
-        .flat_map(|entry| NodeConfig::read(entry.path())?.node())
-        .map(|node| node.port)
-        .fold(0, u16::max)
-        .checked_add(PORT_STEP);
-    // The node also needs the following port, for other nodes.
-    client_port
-        .filter(|port| *port < u16::MAX)
-        .ok_or_else(|| refused("no higher port is left for another node"))
-}
-
-/// Checks that the node can get `site`, the location of a node in a cluster with two sites. An
-/// `existing` node must have that site already. A new node needs a `model` that has any site.
-fn check_site(site: &str, existing: Option<&NodeConfig>, model: &NodeConfig) -> Result<(), String> {
-    match (existing, model.get("cluster.site")) {
-        _ if !is_valid_name(site) => Err(format!("{} is not a valid name for a site", quote(site))),
-        (Some(node), configured_site) if configured_site.as_deref() != Some(site) => Err(format!(
-            "the directory already has {}; set 'cluster.site' in its configuration",
-            node.name()
-        )),
-        (None, None) => Err(format!(
-            "{} has no 'cluster.site'; give the existing nodes their site first, as in \
-             deploy/two-sites.md",
-            model.directory.join(CONFIG_FILE).display()
-        )),
-        _ => Ok(()),
-    }
-}
-
 /// Checks that `request` would neither move a member nor take its address. Also warns of members
 /// whose site is configured in `nodes`, but unknown to the cluster.
 fn check_members(
@@ -396,170 +275,6 @@ fn check_members(
         }
     }
     Ok(())
-}
-
-/// Derives the configuration of the new `node` from that of `model`, with the members in `status`.
-fn new_config(
-    args: &AddArgs,
-    node: &PlannedNode,
-    model: &NodeConfig,
-    status: Option<&ClusterStatus>,
-) -> Result<NodeConfig, Failure> {
-    let mut config = model.clone();
-    if let Some(status) = status {
-        // List the members of the cluster, and the nodes that are still waiting to join it.
-        let mut deployed = Deployed::read(&args.directory)?;
-        deployed.nodes.retain(|_, other| other.is_new);
-        config.add_missing_members(&status.members)?;
-        config.retain_members(|name| {
-            status.member(name).is_some() || deployed.nodes.contains_key(name)
-        })?;
-    }
-
-    config.set(
-        &format!("cluster.members.{}", node.name),
-        &node.address(node.port + 1),
-    )?;
-    config.set_addresses(node)?;
-    if let Some(site) = &args.site {
-        config.set("cluster.site", site)?;
-    }
-
-    if let (Some(old), Some(new)) = (model.node()?.home, &node.home) {
-        config.replace_path(&format!("{old}/"), &format!("{new}/"));
-        config.set("cluster.path", &format!("{new}/data"))?;
-        if config.get("audit.file.path").is_some() {
-            config.set("audit.file.path", &node.audit_log())?;
-        }
-    }
-    Ok(config)
-}
-
-/// Creates the folder of the new `node` with its `config`, from the files of `model`.
-fn write_node(
-    directory: &Path,
-    node: &PlannedNode,
-    model: &NodeConfig,
-    config: NodeConfig,
-    others: &[NodeConfig],
-) -> Result<(), Failure> {
-    let home = directory.join(&node.name);
-    let installed_home = Path::new(node.home.as_deref().unwrap_or(SERVICE_HOME));
-
-    // Without an authority, the nodes on one machine share a certificate, so that clients need no
-    // new one.
-    let authority = trusted_authority(directory)?;
-    let shares_certificate = node.home.is_some()
-        && !authority
-            .as_ref()
-            .is_some_and(|authority| uses_certificate_of(model, authority));
-
-    let mut contents = BTreeMap::<PathBuf, _>::new();
-    let mut folders = vec![home.clone()];
-    // Copy the files that the configuration names from the folder of the model.
-    for (setting, path) in config.named_files()? {
-        let file = path.file_name().unwrap_or_default();
-        let is_in_home = path.parent() == Some(installed_home);
-        match &*setting {
-            "cluster.snapshots.directory" if is_in_home && node.home.is_some() => {
-                folders.push(home.join(file));
-            }
-            // The node gets a key pair of its own below.
-            "tls.key" | "tls.cert" if !shares_certificate => {}
-            // Each node has its own data and its own key for the audit log.
-            _ if setting == "cluster.path" || setting.starts_with("audit.file.") => {}
-            // Nodes on one machine share the files outside of their folders.
-            _ if node.home.is_some() && !is_in_home => {}
-            _ if model.directory.join(file).is_file() => {
-                contents.insert(home.join(file), files::read(&model.directory.join(file))?);
-            }
-            // The model's folder lacks a file that the node needs, so the operator must copy it.
-            _ if is_in_home || setting.contains("secret") || setting.contains("root_key") => {
-                let warning = format!("copy {} from another node, for '{setting}'", path.display());
-                print_labeled_error("WARNING:", &warning);
-            }
-            _ => {}
-        }
-    }
-
-    if !shares_certificate {
-        let (key, chain) = with_warnings(|warnings| {
-            new_key_pair(authority.as_ref(), &served_names(node, others), warnings)
-        })?;
-        contents.insert(home.join(KEY_FILE), SecretBytes::new(key.expose().into()));
-        contents.insert(
-            home.join(CERTIFICATE_FILE),
-            SecretBytes::new(encode_certificates(&chain).into()),
-        );
-    }
-
-    // Write the configuration last, because it marks the folder as complete.
-    let config_file = home.join(CONFIG_FILE);
-    let contents = contents
-        .iter()
-        .map(|(path, content)| (&**path, content.expose()))
-        .chain([(&*config_file, config.text.expose().as_bytes())])
-        .collect::<Vec<_>>();
-    Ok(files::create_tree_of_bytes(&folders, &contents)?)
-}
-
-/// Returns whether the local `node` uses the key pair that `authority` has put into its folder.
-fn uses_certificate_of(node: &NodeConfig, authority: &Authority) -> bool {
-    let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE));
-    node.reads_own_key_pair() && chain.is_ok_and(|chain| is_signed_by(authority, &chain[0]))
-}
-
-/// Returns the names for the certificate of `node`: its host, and the names that the certificates
-/// of all `others` share, such as that of a load balancer.
-fn served_names(node: &PlannedNode, others: &[NodeConfig]) -> ServerNames {
-    let lists = others
-        .iter()
-        .filter_map(|other| {
-            let host = other.node().ok()?.host;
-            let mut names =
-                names_of(&read_certificates(&other.directory.join(CERTIFICATE_FILE)).ok()?[0]);
-            names.retain(|name| *name != host);
-            Some(names)
-        })
-        .collect::<Vec<_>>();
-
-    let shared_names = lists
-        .iter()
-        .flatten()
-        .filter(|name| lists.iter().all(|list| list.contains(name)));
-    shared_names.fold(names_for(&node.host), |names, name| names.with(name))
-}
-
-/// Adds `node` to the directory's lists of members, servers and hosts. For a service, also records
-/// it in [`Deployed`].
-///
-/// Returns whether `node` is a service whose certificate no authority of this program has signed.
-/// Such a certificate is added to `servers.crt`, which clients then need again.
-fn add_to_lists(
-    args: &AddArgs,
-    config: &NodeConfig,
-    node: &PlannedNode,
-    status: Option<&ClusterStatus>,
-) -> Result<bool, Failure> {
-    with_warnings(|warnings| members::list(&args.directory, config, warnings))?;
-    if node.home.is_some() {
-        return Ok(false);
-    }
-
-    Deployed::edit(&args.directory, |deployed| {
-        let record = deployed.node(&config.name());
-        record.is_new |= status.is_none_or(|status| status.member(&config.name()).is_none());
-        record.is_learner = args.learner;
-    })?;
-
-    let chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
-    let needs_trust = !has_keswick_issuer(&chain[0]);
-    if needs_trust {
-        for certificate in &chain {
-            add_trusted(&args.directory, certificate)?;
-        }
-    }
-    Ok(needs_trust)
 }
 
 /// Returns how to start `node`. `directory` is quoted for a shell.
