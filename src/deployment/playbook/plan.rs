@@ -11,17 +11,22 @@
 //! A *dead* host is one that the operator has named in `kes_dead_hosts`, and that the playbook
 //! leaves out.
 
+mod conflicts;
+mod member_checks;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
-use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::secret::SecretBytes;
 use keswick_state_machine::MinimumRelease;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
 use serde::{Deserialize, Serialize};
 
+use self::conflicts::resolve_conflicts;
+use self::member_checks::{check_members, check_new_hosts};
 use super::connections;
-use super::host::{Files, Host, SecretText, named_files};
+use super::host::{Host, SecretText};
 use super::nodes::Nodes;
 use super::restart::unhealthy_members;
 use super::root_keys::{self, RotationStage};
@@ -29,7 +34,7 @@ use crate::DeploymentError;
 use crate::directory::deployed::Deployed;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
-use crate::directory::{CONFIG_FILE, check_not_encrypted, refused};
+use crate::directory::{check_not_encrypted, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 
 /// Folder for the files that `kes_keep` has replaced.
@@ -208,17 +213,6 @@ fn sort_in_order_of_change(hosts: &mut [Host<'_>], status: Option<&ClusterStatus
     });
 }
 
-/// Checks that no new node that has yet to join would be installed on a host that is in use.
-fn check_new_hosts(hosts: &[Host<'_>], status: &ClusterStatus) -> Result<(), DeploymentError> {
-    for host in hosts {
-        let is_joining = host.record.is_new && status.member(&host.name).is_none();
-        if is_joining {
-            check_free_for_new_node(host)?;
-        }
-    }
-    Ok(())
-}
-
 /// Returns the hosts that are not dead. Fails if the inventory and the directory have other nodes.
 fn read_hosts<'a>(
     nodes: &'a Nodes<'_>,
@@ -253,97 +247,6 @@ fn read_hosts<'a>(
         .collect()
 }
 
-/// Fails if a host has files that the directory doesn't know, unless `keep` chooses the side that
-/// wins. Returns the contents that lose and are replaced, by `NODE.FILE`.
-fn resolve_conflicts(
-    hosts: &mut [Host<'_>],
-    keep: &str,
-) -> Result<BTreeMap<String, SecretBytes>, DeploymentError> {
-    let mut replaced = BTreeMap::new();
-    let mut conflicts = Vec::new();
-    for host in hosts {
-        match keep {
-            "" => {
-                let files = host.conflicts();
-                conflicts.extend(files.iter().map(|file| describe_conflict(host, file)));
-            }
-            "directory" => {
-                replaced.extend(copy_files(&host.name, &host.conflicts(), &host.installed));
-            }
-            // A host without a configuration has nothing to take.
-            "hosts" if !host.installed.contains_key(CONFIG_FILE) => {}
-            "hosts" => {
-                replaced.extend(copy_files(&host.name, &host.changes(), &host.wanted));
-                take_installed_files(host)?;
-            }
-            _ => return Err(refused("'kes_keep' must be 'hosts' or 'directory'")),
-        }
-    }
-
-    if !conflicts.is_empty() {
-        return Err(refused(&format!(
-            "these files on the hosts are not those that this directory has deployed:\n    {}\n\
-             If your copy of the directory is outdated, get the latest one. Otherwise add \
-             '-e kes_keep=hosts' to take the files from the hosts, or '-e kes_keep=directory' to \
-             overwrite them",
-            conflicts.join("\n    ")
-        )));
-    }
-    Ok(replaced)
-}
-
-/// Copies the files with these `names` from `contents`, and names each copy `NODE.FILE`.
-fn copy_files(node: &str, names: &[&str], contents: &Files) -> Files {
-    names
-        .iter()
-        .filter_map(|file| Some((format!("{node}.{file}"), contents.get(*file)?.clone())))
-        .collect()
-}
-
-/// Names a conflicting `file` and its first differing line, but not its content.
-fn describe_conflict(host: &Host<'_>, file: &str) -> String {
-    let detail = match (host.installed.get(file), host.wanted.get(file)) {
-        (None, _) => "is missing".to_owned(),
-        (_, None) => "has changed".to_owned(),
-        (Some(installed), Some(wanted)) => {
-            let common_prefix = installed
-                .expose()
-                .iter()
-                .zip(wanted.expose())
-                .take_while(|(old, new)| old == new);
-            format!(
-                "differs from line {} on",
-                1 + common_prefix.filter(|(byte, _)| **byte == b'\n').count()
-            )
-        }
-    };
-    format!("{}: {file} {detail}", host.name)
-}
-
-/// Makes the host's configuration, and the files that it names, the wanted ones.
-fn take_installed_files(host: &mut Host<'_>) -> Result<(), DeploymentError> {
-    let text = String::from_utf8_lossy(host.installed[CONFIG_FILE].expose());
-    let config = NodeConfig {
-        directory: host.config.directory.clone(),
-        text: SecretString::new(text.into_owned()),
-    };
-    if config.name() != host.name {
-        return Err(refused(&format!(
-            "the host of {} has the files of {}; check the inventory",
-            host.name,
-            config.name()
-        )));
-    }
-
-    // A file that the host has lost stays in the directory, and is deployed again.
-    let file_names = named_files(&config)?;
-    host.wanted.extend(host.installed.clone());
-    host.wanted.retain(|file, _| file_names.contains(file));
-    // Drop the digests of earlier deployments, because the host's files are now the reference.
-    host.record.files.clear();
-    Ok(())
-}
-
 /// Checks that `job` can do without the hosts that the operator has named as dead.
 fn check_dead_hosts(
     nodes: &Nodes<'_>,
@@ -366,124 +269,6 @@ fn check_dead_hosts(
         )));
     }
     Ok(())
-}
-
-fn check_free_for_new_node(host: &Host<'_>) -> Result<(), DeploymentError> {
-    if host.is_free_for_new_node() {
-        return Ok(());
-    }
-
-    let name = &host.name;
-    Err(refused(&format!(
-        "the host of the new node {name} is in use: it has files that this directory has not \
-         deployed. If it is the right host, stop its node, and move the content of /etc/kes and \
-         /var/lib/kes away"
-    )))
-}
-
-/// Checks that the directory has an active node for each member of the cluster.
-fn check_no_member_is_missing(
-    nodes: &Nodes<'_>,
-    status: &ClusterStatus,
-) -> Result<(), DeploymentError> {
-    let removed = NodeConfig::read_removed(nodes.directory);
-    for member in &status.members {
-        let name = &member.name;
-        let is_member = |node: &NodeConfig| node.name() == *name;
-        if nodes.configs.iter().any(is_member) {
-            continue;
-        }
-
-        let problem = if removed.iter().any(is_member) {
-            format!(
-                "the directory marks the member {name} as removed; run 'kes cluster add \
-                 --files-only {name}'"
-            )
-        } else {
-            format!(
-                "the directory lacks the member {name}; use its latest copy, or copy that node's \
-                 files into it, and run 'kes cluster save-id'"
-            )
-        };
-        return Err(refused(&problem));
-    }
-    Ok(())
-}
-
-/// Checks that secrets go only to members, and to unused hosts that are being installed. Also
-/// updates which nodes count as new.
-fn check_members(
-    nodes: &Nodes<'_>,
-    hosts: &mut [Host<'_>],
-    cluster: &Result<ClusterStatus, UnknownCluster>,
-) -> Result<(), DeploymentError> {
-    if let Ok(status) = cluster {
-        check_no_member_is_missing(nodes, status)?;
-    }
-
-    let has_no_data =
-        nodes.dead.is_empty() && hosts.iter().all(|host| !host.has_data && !host.is_running);
-    for host in hosts {
-        match cluster {
-            Ok(status) => check_host_of_running_cluster(host, status)?,
-            Err(UnknownCluster::Other) => return Err(refused("the hosts run another cluster")),
-            // No host has data. Without a `cluster.id`, this is a new cluster, and all its nodes
-            // are new. With an ID, the cluster has existed before: its nodes wait for their
-            // volumes, and don't become new.
-            Err(_) if has_no_data => {
-                if !host.config.has("cluster.id") {
-                    host.record.is_new = true;
-                }
-            }
-            Err(reason) => check_host_of_unknown_cluster(host, reason)?,
-        }
-    }
-    Ok(())
-}
-
-/// Checks that `host` has a member, or is free for a new node. A node that has joined in its
-/// intended role no longer counts as new.
-fn check_host_of_running_cluster(
-    host: &mut Host<'_>,
-    status: &ClusterStatus,
-) -> Result<(), DeploymentError> {
-    let name = &host.name;
-    let member = status.member(name);
-    if member.is_some() {
-        if host.record.has_joined(member) {
-            host.record.is_new = false;
-        }
-        return Ok(());
-    }
-
-    if host.record.is_new {
-        return check_free_for_new_node(host);
-    }
-    Err(refused(&format!(
-        "{name} is not a member. If it was removed, run 'kes cluster remove --if-exists {name}'. \
-         To add it, run 'kes cluster add --files-only {name}'"
-    )))
-}
-
-/// Checks that `host` is free for a new node, or gets only files that a repair may need. `reason`
-/// says why the members of the cluster are unknown.
-fn check_host_of_unknown_cluster(
-    host: &Host<'_>,
-    reason: &UnknownCluster,
-) -> Result<(), DeploymentError> {
-    if host.record.is_new {
-        return check_free_for_new_node(host);
-    }
-    if host.changes().iter().all(|file| host.is_repair_file(file)) {
-        return Ok(());
-    }
-
-    let name = &host.name;
-    Err(refused(&format!(
-        "{name} gets no secrets while it is unknown whether it is a member: {reason}. Start and \
-         unseal the nodes that have their data. Only if that data is lost, see 'Restore a \
-         snapshot' in operate/restore.md"
-    )))
 }
 
 /// Checks that the request names a package if one is needed, and that an upgrade has nothing else

@@ -13,7 +13,7 @@ use std::fs;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use keswick_base::secret::Key256;
+use keswick_base::secret::{Key256, SecretString};
 use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificates};
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::key_share::split;
@@ -23,6 +23,7 @@ use keswick_wire::diagnosis::{NodeReport, SecretFacts};
 use tempfile::TempDir;
 
 use super::*;
+use crate::directory::CONFIG_FILE;
 
 const NAMES: [&str; 3] = ["node1", "node2", "node3"];
 
