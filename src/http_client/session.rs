@@ -8,13 +8,14 @@
 //! too, further logins are delayed. Failed logins back off exponentially, so that requests can't
 //! flood the service with logins.
 
-use std::pin::Pin;
+mod authenticator;
+mod token;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use keswick_base::effects::untracked;
-use keswick_base::secret::SecretString;
 use keswick_base::tasks::backoff::{exponential_backoff, with_jitter};
 use keswick_base::tasks::task;
 use tokio::sync::{Mutex, Notify};
@@ -23,6 +24,9 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::error::{RemoteError, is_unavailable};
 use crate::response::RemoteResponse;
+
+pub use self::authenticator::{Authenticator, LogInFuture, LogOutFuture, TokenCheckFuture};
+pub use self::token::{IssuedToken, Token};
 
 /// Timeout for logging out of an external keystore. A token that is not revoked in time is left to
 /// expire.
@@ -39,162 +43,9 @@ const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// credentials.
 const LOGIN_REFUSED_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Default lifetime for a token whose expiry time is unknown or already appears to have passed. If
-/// the token expires sooner, the service rejects it and the session logs in again.
-const TOKEN_LIFETIME_UNKNOWN: Duration = Duration::from_secs(5 * 60);
-
 /// Maximum backoff between logins if the service also rejects fresh tokens. In that case the
 /// credentials are valid but lack a permission.
 const RELOGIN_PAUSE_MAX: Duration = Duration::from_secs(5);
-
-/// Future returned by a login or token renewal.
-pub type LogInFuture<'a, S = SecretString> =
-    Pin<Box<dyn Future<Output = Result<IssuedToken<S>, RemoteError>> + Send + 'a>>;
-
-/// Future returned by a logout.
-pub type LogOutFuture<'a> = Pin<Box<dyn Future<Output = Result<(), RemoteError>> + Send + 'a>>;
-
-/// Future returned by `Authenticator::is_token_valid`.
-pub type TokenCheckFuture<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
-
-/// Service-specific login, token renewal and logout.
-pub trait Authenticator: Send + Sync + 'static {
-    /// The secret that a login returns, such as a bearer token.
-    type Secret: Send + Sync + 'static;
-
-    /// Logs in. Must reread credentials that other processes rotate, such as files, on each call.
-    ///
-    /// # Errors
-    ///
-    /// [`RemoteError::Refused`] with a 4xx status if the credentials are invalid.
-    fn log_in(&self) -> LogInFuture<'_, Self::Secret>;
-
-    /// Returns how long to suspend logins after one failed with `error`, or `None` for the normal
-    /// backoff. For services that lock an account after too many rejected logins.
-    fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
-        let _ = error;
-        None
-    }
-
-    /// Extends the lifetime of `token`. Only called for tokens that were issued as renewable.
-    ///
-    /// # Errors
-    ///
-    /// [`RemoteError`] if the renewal fails. If the service refused it, the session calls
-    /// [`Self::log_in`] next.
-    fn renew<'a>(&'a self, token: &'a Self::Secret) -> LogInFuture<'a, Self::Secret> {
-        let _ = token;
-        self.log_in()
-    }
-
-    /// Revokes `token`. The default does nothing and lets the token expire.
-    ///
-    /// # Errors
-    ///
-    /// [`RemoteError`] if the revocation fails. The token may then still be valid.
-    fn log_out<'a>(&'a self, token: &'a Self::Secret) -> LogOutFuture<'a> {
-        let _ = token;
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Returns whether a token is known to be valid even though the service rejected a request made
-    /// with it. If so, a permission is missing, and logging in again wouldn't help.
-    fn is_token_valid<'a>(&'a self, token: &'a Self::Secret) -> TokenCheckFuture<'a> {
-        let _ = token;
-        Box::pin(async { false })
-    }
-
-    /// Returns whether `response` means that the token is invalid or expired.
-    fn is_token_rejection(&self, response: &RemoteResponse) -> bool {
-        matches!(response.status, 401 | 403)
-    }
-}
-
-/// Result of a login or token renewal.
-pub struct IssuedToken<S = SecretString> {
-    /// The token.
-    pub secret: S,
-    /// Token lifetime, measured from the time of the request. `None` if the token never expires,
-    /// and zero if the lifetime is unknown.
-    pub lifetime: Option<Duration>,
-    /// Whether [`Authenticator::renew`] can extend the token.
-    pub renewable: bool,
-}
-
-/// An access token of a session.
-pub struct Token<S = SecretString> {
-    secret: S,
-    renewable: bool,
-    /// Refresh and expiry times. `None` if the token never expires.
-    times: Option<TokenTimes>,
-}
-
-#[derive(Clone, Copy)]
-struct TokenTimes {
-    refresh_at: Instant,
-    good_until: Instant,
-    lifetime: Duration,
-    /// Token lifetime granted by the last login. If a renewal grants much less, the token is near
-    /// its maximum age.
-    full_lifetime: Duration,
-}
-
-/// Fraction of a token's lifetime after which it is replaced, with ±10% jitter.
-const REFRESH_AFTER: f64 = 0.75;
-/// Maximum safety margin before a token expires. A token is not used this close to its expiry,
-/// because it could expire during a request.
-const MARGIN_MAX: Duration = Duration::from_secs(5);
-
-impl Token {
-    /// Returns the secret token string.
-    pub fn expose(&self) -> &str {
-        self.secret.expose()
-    }
-}
-
-impl<S> Token<S> {
-    fn new(issued: IssuedToken<S>, requested_at: Instant, full_lifetime: Option<Duration>) -> Self {
-        let lifetime = match issued.lifetime {
-            Some(Duration::ZERO) => Some(TOKEN_LIFETIME_UNKNOWN),
-            lifetime => lifetime,
-        };
-        let times = lifetime.map(|lifetime| TokenTimes {
-            refresh_at: requested_at + with_jitter(lifetime.mul_f64(REFRESH_AFTER), 0.1),
-            good_until: requested_at + lifetime.saturating_sub((lifetime / 10).min(MARGIN_MAX)),
-            lifetime,
-            full_lifetime: full_lifetime.unwrap_or(lifetime),
-        });
-
-        Self {
-            secret: issued.secret,
-            renewable: issued.renewable,
-            times,
-        }
-    }
-
-    /// Returns the secret that the login has returned.
-    pub fn secret(&self) -> &S {
-        &self.secret
-    }
-
-    fn is_usable(&self) -> bool {
-        self.times
-            .is_none_or(|times| Instant::now() < times.good_until)
-    }
-
-    fn refresh_at(&self) -> Option<Instant> {
-        self.times.map(|times| times.refresh_at)
-    }
-
-    /// Returns whether to renew the token instead of logging in. Returns false once a renewal has
-    /// granted less time than the login, because the token is then near its maximum age.
-    fn may_be_renewed(&self) -> bool {
-        // Tolerate a renewal that is up to 10% shorter.
-        let has_full_lifetime =
-            |times: TokenTimes| times.lifetime.mul_f64(1.1) >= times.full_lifetime;
-        self.renewable && self.is_usable() && self.times.is_some_and(has_full_lifetime)
-    }
-}
 
 /// A login session at a service. Dropping it stops its background task.
 pub struct Session<L: Authenticator> {
