@@ -16,10 +16,10 @@ use keswick_keystore::StoreError;
 use keswick_keystore::kes::KesStore;
 
 use crate::cache::LoadError;
-use crate::encryption::{UseRequest, encryption_key};
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
+use crate::key_use::{UseRequest, encryption_key};
 use crate::operation::{Hmac, Mac};
 
 /// An HMAC request whose result also includes the key's creator. The AWS front end uses the creator

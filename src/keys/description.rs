@@ -20,10 +20,10 @@ use keswick_wire::signing::VersionPublicKey;
 use keswick_wire::transit::VaultOrigin;
 
 use crate::cache::CachedKey;
-use crate::encryption::{NO_VERSION, USES, use_bit};
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
+use crate::key_use::{NO_VERSION, USES, use_bit};
 use crate::listing::last_removed;
 use crate::operation::{Configure, Describe, Operation};
 use crate::permission::Permission;

@@ -32,6 +32,7 @@ mod error;
 mod existence;
 pub mod gateway;
 mod handle;
+mod key_use;
 mod limits;
 mod listing;
 mod operation;
@@ -47,9 +48,9 @@ pub use audit_details::add_removed_id;
 pub use aws_secrets::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
 pub use by_size::{offload_if_large, on_blocking_pool};
 pub use clients_key::{HmacWithCreator, MacWithCreator};
-pub use encryption::{USES, UseRequest};
 pub use error::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
 pub use handle::Keys;
+pub use key_use::{USES, UseRequest};
 #[cfg(test)]
 pub use operation::Listing;
 pub use operation::{

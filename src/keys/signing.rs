@@ -14,9 +14,9 @@ use keswick_keystore::signing::SIGNING_THREADS;
 use keswick_wire::signing::{SignResponse, SignatureRequest};
 
 use crate::cache::CachedKey;
-use crate::encryption::NO_VERSION;
 use crate::error::KeyError;
 use crate::handle::Keys;
+use crate::key_use::NO_VERSION;
 use crate::operation::{KeyRequest, Sign, Verify};
 use crate::permission::Permission;
 

@@ -16,9 +16,10 @@ use keswick_keystore::StoreError;
 use keswick_keystore::kes::KesStore;
 use keswick_wire::transit::TransitQuery;
 
-use crate::encryption::{UseRequest, decryption_error, generate, open, seal};
+use crate::encryption::{decryption_error, generate, open, seal};
 use crate::error::KeyError;
 use crate::handle::Keys;
+use crate::key_use::UseRequest;
 use crate::operation::{
     DataKey, Decrypt, Decrypted, Encrypt, Encrypted, Generate, Hmac, KeyRequest, Operation, Rewrap,
 };

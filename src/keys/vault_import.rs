@@ -18,10 +18,10 @@ use keswick_keystore::versions::{StoredKey, StoredVersion, VersionState, import_
 use keswick_state_machine::KeyEdit;
 
 use crate::changes::ChangeRequest;
-use crate::encryption::NO_VERSION;
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
+use crate::key_use::NO_VERSION;
 use crate::operation::{ImportFromVault, Operation};
 use crate::permission::Permission;
 
