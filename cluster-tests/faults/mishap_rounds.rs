@@ -104,10 +104,16 @@ impl OperatedCluster {
 
         let _paused = self.pause_owner().await;
         let certain = self.load.existing_keys();
+        // Two nodes could acknowledge a change between the following wait and their stop. It would exist only on the
+        // disks that are replaced, so no cluster could keep it.
+        if old.nodes.len() > NODES / 2 {
+            self.load.pause_and_drain(WAIT_TIMEOUT).await;
+        }
         self.until_other_nodes_catch_up(&old.nodes).await;
 
         // Stop the nodes to be restored first, so that they can't acknowledge changes that the other nodes lack.
         self.stop_nodes(&old.nodes, old.in_order);
+        self.load.set_paused(false);
         if old.all_down {
             self.stop_nodes(&[0, 1, 2], old.in_order);
         }

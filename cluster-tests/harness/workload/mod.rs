@@ -4,7 +4,7 @@ pub(crate) mod access;
 pub(crate) mod http_access;
 pub(crate) mod policy_register;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -171,6 +171,8 @@ struct SharedLoadState {
     kept: Arc<Mutex<Vec<String>>>,
     /// Whether the clients are paused.
     rest: Arc<AtomicBool>,
+    /// Number of clients that may have an operation in flight.
+    busy_clients: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
 }
 
@@ -222,6 +224,7 @@ impl Load {
             shared_prefix: shared_prefix.to_owned(),
             kept: Arc::default(),
             rest: Arc::default(),
+            busy_clients: Arc::default(),
             stop: Arc::default(),
         };
 
@@ -259,7 +262,17 @@ impl Load {
 
     /// Pauses (`true`) or resumes (`false`) the clients.
     pub(crate) fn set_paused(&self, rests: bool) {
-        self.job.rest.store(rests, Ordering::Relaxed);
+        self.job.rest.store(rests, Ordering::SeqCst);
+    }
+
+    /// Pauses the clients, and waits until none has an operation in flight.
+    pub(crate) async fn pause_and_drain(&self, limit: Duration) {
+        self.set_paused(true);
+
+        let wait = Wait::up_to(limit).every(*PAUSE);
+        while self.job.busy_clients.load(Ordering::SeqCst) > 0 {
+            wait.retry("a client does not finish its operation").await;
+        }
     }
 
     /// Lets the clients finish their current operations and returns the outcome.
@@ -285,7 +298,10 @@ async fn run_client<A: Access>(
     let mut policy = PolicyUnderTest::new(format!("{}-{number}", job.prefix));
 
     while !job.stop.load(Ordering::Relaxed) {
-        if job.rest.load(Ordering::Relaxed) {
+        // Count this client before the check, so that `pause_and_drain` can't miss its operation.
+        job.busy_clients.fetch_add(1, Ordering::SeqCst);
+        if job.rest.load(Ordering::SeqCst) {
+            job.busy_clients.fetch_sub(1, Ordering::SeqCst);
             pace(*PAUSE).await;
             continue;
         }
@@ -318,6 +334,7 @@ async fn run_client<A: Access>(
                 client.send_call(node, *rng.pick(&calls), &name).await;
             }
         }
+        job.busy_clients.fetch_sub(1, Ordering::SeqCst);
         pace(*PAUSE).await;
     }
     policy
