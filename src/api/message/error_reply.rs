@@ -279,7 +279,9 @@ fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
         | MigrationError::None
         | MigrationError::Incomplete
         | MigrationError::NotRolledBack(RollBackError::Differs(_) | RollBackError::Deleted(_))
-        | MigrationError::NotCutOver(CutOverError::NotShared(_) | CutOverError::Differs(_)) => 409,
+        | MigrationError::NotCutOver(
+            CutOverError::NotShared(_) | CutOverError::Differs(_) | CutOverError::KeysNotKept,
+        ) => 409,
         MigrationError::Waiting(_)
         | MigrationError::WaitingToRollBack(..)
         | MigrationError::Comparing(_)

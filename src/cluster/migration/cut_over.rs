@@ -54,7 +54,8 @@ enum CutOverState {
 struct CutOverRequest {
     /// ID of the migration.
     migration: RequestId,
-    /// Whether to finish a migration into the cluster even if the old keystore is unreachable.
+    /// Whether to cut over even if the old external keystore is unreachable, or if the keys that
+    /// leave the cluster can't be kept there as removed keys.
     force: bool,
 }
 
@@ -71,6 +72,12 @@ pub enum CutOverError {
         join_truncated(.0)
     )]
     Differs(Vec<String>),
+    /// During the comparison, the cluster has run out of space for removed keys.
+    #[error(
+        "the cluster no longer has space to keep its keys for 30 days after the cut-over. Save a \
+         snapshot, and then purge removed keys or use --force"
+    )]
+    KeysNotKept,
     /// A keystore or the cluster did not respond.
     #[error("failed to compare all keys: {0}; cut over again, or roll back")]
     NotCompared(String),
@@ -172,9 +179,9 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
     let result = match comparison {
         Err(problem @ CutOverError::SourceUnreachable(_)) if request.force => {
             tracing::warn!(%problem, "cutting over without a comparison, as requested");
-            propose_cut_over(replica, migration).await
+            propose_cut_over(replica, migration, request.force).await
         }
-        Ok(()) => propose_cut_over(replica, migration).await,
+        Ok(()) => propose_cut_over(replica, migration, request.force).await,
         Err(problem) => Err(problem),
     };
 
@@ -195,24 +202,29 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
 async fn propose_cut_over(
     replica: &impl Replica,
     migration: Migration,
+    force: bool,
 ) -> Result<(), CutOverError> {
-    let id = migration.id;
-    let cut_over = true;
-    // `CutOver` keeps the keys that leave the cluster restorable for a while. If the feature level
-    // or the space doesn't allow that, use `EndMigration`, which deletes them.
-    let op = if replica.with_state(State::can_keep_keys_after_migration) {
-        Op::CutOver {
-            id,
-            at: Timestamp::now(),
-        }
-    } else {
-        Op::EndMigration { id, cut_over }
-    };
+    let op = replica.with_state(|state| cut_over_op(state, migration, force))?;
 
     let proposal = async { replica.propose(request_id()?, op).await };
     match proposal.await {
         Ok(_) => Ok(()),
         Err(error) => Err(CutOverError::NotCompared(propose_error(error).to_string())),
+    }
+}
+
+/// Chooses the operation that ends `migration`. `CutOver` keeps the keys that leave the cluster
+/// restorable for a while, but needs a feature level and space. `EndMigration` deletes those keys,
+/// so the operator must ask for it with `force`.
+fn cut_over_op(state: &State, migration: Migration, force: bool) -> Result<Op, CutOverError> {
+    let id = migration.id;
+    if state.can_keep_keys_after_migration() {
+        let at = Timestamp::now();
+        Ok(Op::CutOver { id, at })
+    } else if migration.into_cluster || force {
+        Ok(Op::EndMigration { id, cut_over: true })
+    } else {
+        Err(CutOverError::KeysNotKept)
     }
 }
 
@@ -323,6 +335,29 @@ fn changed_keys(before: &State, after: &State) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::test_samples;
+
+    #[test]
+    fn only_a_forced_cut_over_deletes_keys_that_the_cluster_cannot_keep() {
+        let state = test_samples::cluster(&test_samples::seals(&[1]), 3, 1);
+        assert!(!state.can_keep_keys_after_migration());
+        let outward = Migration {
+            id: 7,
+            into_cluster: false,
+            step: MigrationStep::Complete,
+        };
+        let inward = Migration {
+            into_cluster: true,
+            ..outward
+        };
+
+        let unforced = cut_over_op(&state, outward, false);
+        assert!(matches!(unforced, Err(CutOverError::KeysNotKept)));
+
+        for (migration, force) in [(outward, true), (inward, false)] {
+            let op = cut_over_op(&state, migration, force);
+            assert!(matches!(op, Ok(Op::EndMigration { .. })));
+        }
+    }
 
     #[test]
     fn created_deleted_and_replaced_keys_have_changed() {
