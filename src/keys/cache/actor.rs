@@ -33,8 +33,9 @@ pub struct KeyCacheActor {
     tickers: Vec<SpawnHandle>,
     /// Timer that runs while the keystore is offline.
     offline_ticker: Option<SpawnHandle>,
-    /// Whether an eviction is waiting for the result of a keystore probe.
-    is_probing: bool,
+    /// Timers that have fired, and whose evictions wait for the running keystore probe. Empty if no
+    /// probe is running.
+    timers_awaiting_probe: Vec<Timer>,
     /// Whether a sweep for unused keys is running. A second, concurrent sweep would see all keys as
     /// unused.
     is_sweeping_unused: bool,
@@ -53,7 +54,7 @@ impl KeyCacheActor {
             expiry,
             tickers: Vec::new(),
             offline_ticker: None,
-            is_probing: false,
+            timers_awaiting_probe: Vec::new(),
             is_sweeping_unused: false,
             exit_guard,
         }
@@ -122,12 +123,17 @@ impl KeyCacheActor {
             return;
         }
 
-        // Only one probe runs at a time. Skip this eviction: the timer will fire again.
-        if self.is_probing {
-            return;
+        // Timers that fire during a probe share its result.
+        if self.timers_awaiting_probe.is_empty() {
+            self.start_probe(context);
         }
-        self.is_probing = true;
+        if !self.timers_awaiting_probe.contains(&timer) {
+            self.timers_awaiting_probe.push(timer);
+        }
+    }
 
+    /// Probes the keystore, and then evicts keys for the timers that have waited for the result.
+    fn start_probe(&self, context: &mut Context<Self>) {
         let gateway = self.cache.gateway().clone();
         let probe = async move {
             gateway
@@ -136,9 +142,10 @@ impl KeyCacheActor {
                 .is_err()
         };
         let probe = probe.into_actor(self);
-        context.spawn(probe.map(move |is_offline, actor: &mut Self, context| {
-            actor.is_probing = false;
-            actor.sweep(timer, is_offline, context);
+        context.spawn(probe.map(|is_offline, actor: &mut Self, context| {
+            for timer in std::mem::take(&mut actor.timers_awaiting_probe) {
+                actor.sweep(timer, is_offline, context);
+            }
         }));
     }
 

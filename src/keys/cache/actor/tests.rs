@@ -199,6 +199,24 @@ fn keys_are_not_evicted_before_a_probe_detects_a_keystore_outage() {
     });
 }
 
+#[test]
+fn a_timer_that_fires_during_the_probe_of_another_timer_still_evicts() {
+    run(async {
+        // The timer for unused keys fires at 99 s, and the timer for all keys at 100 s.
+        let fixture = start(100, 198, 1000).await;
+        fixture.advance_seconds(98).await;
+        fixture.load_all().await;
+
+        fixture.store.hold(true);
+        fixture.advance_seconds(2).await;
+        assert_eq!(fixture.cache.len(), 2, "the probe has not ended");
+
+        fixture.store.hold(false);
+        fixture.advance_seconds(1).await;
+        assert_eq!(fixture.cache.len(), 0);
+    });
+}
+
 /// The keystore's status call still succeeds, because it needs no permission.
 #[test]
 fn keys_are_kept_while_the_store_refuses_everything() {
