@@ -115,10 +115,10 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
 /// Like [`redact_keys`], for a name or a request path. Also replaces a 256-bit key in base64 at its
 /// end, which a user has typed in the place of a name.
 pub fn redact_name(text: &str) -> Cow<'_, str> {
-    match (redact_keys(text), text_before_base64_key(text)) {
-        // A borrowed result means that `redact_keys` has found no `kes:` in the text.
-        (Cow::Borrowed(_), Some(start)) => Cow::Owned(format!("{start}…")),
-        (redacted, _) => redacted,
+    let redacted = redact_keys(text);
+    match text_before_base64_key(&redacted) {
+        Some(start) => Cow::Owned(format!("{start}…")),
+        None => redacted,
     }
 }
 
@@ -145,6 +145,10 @@ fn is_key_char(char: char) -> bool {
 /// Removes the credentials, query and fragment from a URL that is given without its scheme. A
 /// trailing colon is treated as punctuation and kept.
 fn redact_url(url: &str) -> String {
+    if may_have_query_in_password(url) {
+        return "…".to_owned();
+    }
+
     let (url, ending) = match url.find(['?', '#']) {
         // A trailing colon could be part of the query, but is assumed to be punctuation.
         Some(index) => (&url[..index], if url.ends_with(':') { ":" } else { "" }),
@@ -158,6 +162,13 @@ fn redact_url(url: &str) -> String {
         None => url.rfind('@').map_or(0, |index| index + 1),
     };
     format!("{}{ending}", &url[host_start..])
+}
+
+/// Returns whether the first `?` or `#` of `url` may be part of a password, as in `me:a?b@host`.
+/// The host is then unknown, because `host:1?b@c` has the same form.
+fn may_have_query_in_password(url: &str) -> bool {
+    url.split_once(['?', '#'])
+        .is_some_and(|(before, after)| before.contains(':') && after.contains('@'))
 }
 
 #[cfg(test)]
@@ -192,6 +203,13 @@ mod tests {
     }
 
     #[test]
+    fn a_bare_key_is_redacted_after_a_key_with_a_prefix() {
+        let bare_key = format!("{}=", "A".repeat(43));
+        let text = format!("kes:v1:abc {bare_key}");
+        assert_eq!(redact_name(&text), "kes:v1:… …");
+    }
+
+    #[test]
     fn urls_keep_scheme_host_and_path() {
         for (text, expected) in [
             ("open /keys/a: no such file", "open /keys/a: no such file"),
@@ -202,6 +220,9 @@ mod tests {
             ("https://me:pw@h/p?q=1#f: reset", "https://h/p: reset"),
             ("'http://me:p/w@h/p' is wrong", "'http://h/p' is wrong"),
             ("GET https://h?token=x", "GET https://h"),
+            ("GET https://h?mail=a@b", "GET https://h"),
+            ("'http://me:p?w@h/p' is wrong", "'http://…' is wrong"),
+            ("'http://me:p#w@h/p' is wrong", "'http://…' is wrong"),
             ("a\nb\u{1b}[1m", "a b [1m"),
         ] {
             assert_eq!(redact_urls(text), expected);
