@@ -1,5 +1,7 @@
 //! The admin's requests about KV secrets. A valid path needs no percent-encoding.
 
+use std::collections::HashSet;
+
 use keswick_base::secret_path::SecretPath;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::parse_key_purge;
@@ -22,7 +24,12 @@ impl Client {
         prefix: &str,
     ) -> Result<SecretList, ClientError> {
         let mut listing = self.secrets_page(kind, prefix, "").await?;
+        let mut seen_tokens = HashSet::new();
         while !listing.continue_at.is_empty() {
+            if !seen_tokens.insert(listing.continue_at.clone()) {
+                return Err(ClientError::EndlessListing(listing.continue_at));
+            }
+
             let page = self
                 .secrets_page(kind, prefix, &listing.continue_at)
                 .await?;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use keswick_base::tasks::task;
 use keswick_crypto::api_key::ApiKey;
 use keswick_wire::error::{self, error_body};
+use keswick_wire::kv::ListingKind;
 
 use super::*;
 use crate::test_server::{Server, http_response, json, redirect};
@@ -533,6 +534,16 @@ async fn an_endless_listing_is_aborted() {
     let endless = client.list_keys("").await.expect_err("endless");
     assert!(matches!(endless, ClientError::EndlessListing(at) if at == "a"));
     assert_eq!(server.request_lines().len(), 2);
+}
+
+#[tokio::test]
+async fn an_endless_listing_of_secrets_is_aborted() {
+    let page = r#"{"secrets":[],"continue_at":"a","mounts":[]}"#;
+    let server = Server::start(move |_, _| json(200, page)).await;
+    let (client, _) = client(&[&server]);
+
+    let listing = client.list_secrets(ListingKind::Current, "").await;
+    assert!(matches!(listing, Err(ClientError::EndlessListing(at)) if at == "a"));
 }
 
 #[tokio::test]
