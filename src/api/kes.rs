@@ -42,7 +42,7 @@ pub(crate) async fn respond(
     client: &Client<'_>,
     body: &mut impl BodyReceiver,
 ) -> Reply {
-    // If no route matches and the client is unidentified too, report the latter.
+    // If no route matches and the client is unidentified too, report the unidentified client.
     let (index, path) = match (find_route(api, head), client.peer_error) {
         (Ok(found), _) => found,
         (Err(reply), None) => return reply,
@@ -169,6 +169,22 @@ fn find_route<'a>(api: &Api, head: &RequestHead<'a>) -> Result<(usize, Cow<'a, s
     }
 }
 
+/// Rejects a key name with dots, unless a key of that name exists.
+async fn check_dotted_name(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    operation: keswick_keys::Operation,
+) -> Result<(), ApiError> {
+    let is_creation = operation == keswick_keys::Operation::Create;
+    match dotted_names::check(api, request, operation).await {
+        // A sidecar, which forwards requests to a cluster, looks the key up with its client's
+        // rights. If even that is denied, the client can't use an existing key either. MinIO would
+        // start without its key after the usual denial, but exits after `CreateDenied`.
+        Err(error) if is_creation && error.is_forwarded_denial() => Err(ApiError::CreateDenied),
+        result => result.map_err(ApiError::from),
+    }
+}
+
 impl FrontEndOperation for Operation {
     fn body_bytes_max(self, route: &Route) -> usize {
         route.body_bytes_max
@@ -202,19 +218,11 @@ impl FrontEndOperation for Operation {
         if let Self::Key(operation) = self
             && has_dots(request.resource())
         {
-            match Box::pin(dotted_names::check(api, request, operation)).await {
-                // This server is a sidecar, and the cluster has denied its client even a
-                // description of the key. The client therefore can't use an existing key either.
-                Err(error)
-                    if error.is_forwarded_denial()
-                        && operation == keswick_keys::Operation::Create =>
-                {
-                    return Err(ApiError::CreateDenied);
-                }
-                result => result?,
-            }
+            Box::pin(check_dotted_name(api, request, operation)).await?;
         }
 
+        // Another server or the command line can send a request of the Vault transit API through
+        // this API. The query then has the fields that a KES request lacks.
         if let (Self::Key(operation), Some(query)) =
             (self, request.head.query.and_then(TransitQuery::parse))
         {

@@ -229,9 +229,19 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Returns the view of a keystore whose last call has ended in `failure`. If `refuses` is set,
-    /// the keystore has an open circuit breaker, and the value says whether it rejects calls.
-    fn view(failure: Option<CallOutcome>, refuses: Option<bool>) -> KeystoreStatusSnapshot {
+    /// State of a keystore's circuit breaker.
+    #[derive(Clone, Copy, PartialEq, Eq)]
+    enum Breaker {
+        /// The keystore has no circuit breaker.
+        Absent,
+        /// The breaker is open, but its pause has ended, so it lets the next call through.
+        OpenAndProbing,
+        /// The breaker is open, and rejects all calls.
+        OpenAndRejecting,
+    }
+
+    /// Returns the view of a keystore whose last call has ended in `failure`.
+    fn view(failure: Option<CallOutcome>, breaker: Breaker) -> KeystoreStatusSnapshot {
         KeystoreStatusSnapshot {
             description: StoreDescription::new("Test", "https://host".to_owned()),
             health: HealthView {
@@ -244,14 +254,14 @@ mod tests {
                 last_success: Some(MINUTE * 2),
                 latency: None,
             },
-            circuit: refuses.map(|refuses| CircuitView {
+            circuit: (breaker != Breaker::Absent).then(|| CircuitView {
                 phase: CircuitPhase::Open,
                 failures: 5,
                 opened: 1,
                 retries: 0,
                 hedges: 0,
                 open_for: Some(MINUTE),
-                refuses,
+                refuses: breaker == Breaker::OpenAndRejecting,
                 last_failure: Some("another reason".to_owned()),
             }),
             migration: None,
@@ -260,26 +270,37 @@ mod tests {
 
     #[test]
     fn the_keystore_status_shows_the_most_significant_state() {
-        for (failure, refuses, state, error) in [
-            (None, None, "ok", ""),
+        for (failure, breaker, state, error) in [
+            (None, Breaker::Absent, "ok", ""),
             // The keystore has recovered, and there has been no request since.
-            (None, Some(false), "ok", ""),
-            (None, Some(true), "circuit open", "another reason"),
-            (Some(CallOutcome::Failed), None, "failed", "a reason"),
+            (None, Breaker::OpenAndProbing, "ok", ""),
             (
-                Some(CallOutcome::Unavailable),
                 None,
-                "unavailable",
+                Breaker::OpenAndRejecting,
+                "circuit open",
+                "another reason",
+            ),
+            (
+                Some(CallOutcome::Failed),
+                Breaker::Absent,
+                "failed",
                 "a reason",
             ),
             (
+                Some(CallOutcome::Unavailable),
+                Breaker::Absent,
+                "unavailable",
+                "a reason",
+            ),
+            // The last call has failed, so the keystore has not recovered.
+            (
                 Some(CallOutcome::Unreachable),
-                Some(false),
+                Breaker::OpenAndProbing,
                 "circuit open",
                 "a reason",
             ),
         ] {
-            let status = keystore_status(&view(failure, refuses));
+            let status = keystore_status(&view(failure, breaker));
             assert_eq!((&*status.state, &*status.error), (state, error));
             assert_eq!(status.since.is_empty(), state == "ok", "{status:?}");
             assert!(!status.last_success.is_empty());

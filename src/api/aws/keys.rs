@@ -33,6 +33,13 @@ const DATA_KEY_BYTES_MAX: u64 = 1024;
 /// Default number of days between rotations.
 const ROTATION_DAYS: u32 = 365;
 
+/// Whether the response with a data key includes the key's plaintext.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Plaintext {
+    Included,
+    Omitted,
+}
+
 /// Performs the authorized operation `call`. Operations without a result respond with `{}`.
 pub(super) async fn handle_operation(
     api: &Api,
@@ -47,17 +54,26 @@ pub(super) async fn handle_operation(
     let arn_of = |name| key_arn(api, body.key_id.as_deref(), name);
     let keys = api.keys();
     let common = &request.common;
-    let path = call.policy_path();
-    let name = common.info.path.strip_prefix(path).unwrap_or_default();
+
+    // By now, the path of the request is that of the equivalent KES request: the policy path of the
+    // operation, followed by the key name.
+    let policy_path = call.policy_path();
+    let key_name = common
+        .info
+        .path
+        .strip_prefix(policy_path)
+        .unwrap_or_default();
 
     // An arm that doesn't return has no result, and gets the empty response at the end.
     match call {
-        AwsOperation::Encrypt => return encrypt(api, request, name, body).await,
+        AwsOperation::Encrypt => return encrypt(api, request, key_name, body).await,
         AwsOperation::Decrypt => return decrypt(api, request, body).await,
         AwsOperation::ReEncrypt => return re_encrypt(api, request, body).await,
-        AwsOperation::GenerateDataKey => return data_key(api, request, name, true, body).await,
+        AwsOperation::GenerateDataKey => {
+            return data_key(api, request, key_name, Plaintext::Included, body).await;
+        }
         AwsOperation::GenerateDataKeyWithoutPlaintext => {
-            return data_key(api, request, name, false, body).await;
+            return data_key(api, request, key_name, Plaintext::Omitted, body).await;
         }
         AwsOperation::DescribeKey
         | AwsOperation::GetKeyRotationStatus
@@ -68,7 +84,7 @@ pub(super) async fn handle_operation(
         | AwsOperation::ListGrants
         | AwsOperation::ListResourceTags => return describe(api, request, call, &body).await,
         AwsOperation::Sign | AwsOperation::Verify | AwsOperation::GetPublicKey => {
-            let arn = arn_of(name);
+            let arn = arn_of(key_name);
             return Box::pin(signing_keys::handle_operation(
                 api, request, call, &arn, body,
             ))
@@ -86,18 +102,18 @@ pub(super) async fn handle_operation(
             keys.edit_if_supported(Permission::of(common)?, Edit(edit_of(call, &body)?))
                 .await?;
         }
-        AwsOperation::CreateKey => return create(api, request, name, &body).await,
-        AwsOperation::ScheduleKeyDeletion => return delete(api, request, &arn_of(name)).await,
+        AwsOperation::CreateKey => return create(api, request, key_name, &body).await,
+        AwsOperation::ScheduleKeyDeletion => return delete(api, request, &arn_of(key_name)).await,
         AwsOperation::CancelKeyDeletion => {
             keys.restore_last(Permission::<Restore>::of(common)?)
                 .await?;
-            return Ok(json(&json!({ "KeyId": arn_of(name) })));
+            return Ok(json(&json!({ "KeyId": arn_of(key_name) })));
         }
         AwsOperation::RotateKeyOnDemand => {
             let permission = Permission::<Rotate>::of(common)?;
             signing_keys::check_rotatable(api, permission.name()).await?;
             keys.change(permission, Rotate).await?;
-            return Ok(json(&json!({ "KeyId": arn_of(name) })));
+            return Ok(json(&json!({ "KeyId": arn_of(key_name) })));
         }
         AwsOperation::EnableKey => {
             let permission = Permission::<Enable>::of(common)?;
@@ -118,8 +134,8 @@ pub(super) async fn handle_operation(
                 signing_keys::check_rotatable(api, permission.name()).await?;
             }
 
-            let every = days.saturating_mul(24);
-            keys.change(permission, Schedule { every }).await?;
+            let hours = days.saturating_mul(24);
+            keys.change(permission, Schedule { every: hours }).await?;
         }
     }
 
@@ -149,11 +165,10 @@ async fn create(
 
     match signing_type {
         Some(key_type) => {
+            // A permission is tied to one type of request, so the one above doesn't fit here.
+            let permission = Permission::<CreateSigning>::of(&request.common)?;
             api.keys()
-                .change(
-                    Permission::of(&request.common)?,
-                    CreateSigning(edit, key_type),
-                )
+                .change(permission, CreateSigning(edit, key_type))
                 .await?
         }
         None => {
@@ -268,13 +283,14 @@ async fn re_encrypt(
     let permission = Permission::<Decrypt>::of(&request.common)?;
     let source = permission.name();
 
-    let id = body.destination_key_id.as_deref();
-    let destination = id.ok_or_else(|| invalid_request("DestinationKeyId is missing"))?;
+    let Some(destination_id) = body.destination_key_id.as_deref() else {
+        return Err(invalid_request("DestinationKeyId is missing"));
+    };
     let client = request.common.identity();
-    let destination =
-        &*aliases::resolve_for(api, client, AwsOperation::Encrypt, destination).await?;
-    let destination =
-        KeyName::parse(destination).ok_or_else(|| KeyError::InvalidName(destination.to_owned()))?;
+    let destination_name =
+        &*aliases::resolve_for(api, client, AwsOperation::Encrypt, destination_id).await?;
+    let destination = KeyName::parse(destination_name)
+        .ok_or_else(|| KeyError::InvalidName(destination_name.to_owned()))?;
 
     let encrypt_permission = permission
         .authorize_additional::<Encrypt>(api.guard(), destination)
@@ -296,10 +312,9 @@ async fn re_encrypt(
     };
     let encrypted = api.keys().use_key(encrypt_permission, encrypt).await?;
 
-    let destination = destination.as_str();
     Ok(key_result_reply(&AwsCryptoResponse {
-        ciphertext: Some(&blob::new(destination, &encrypted.ciphertext)),
-        key: &encrypting_key_arn(api, id, destination),
+        ciphertext: Some(&blob::new(destination.as_str(), &encrypted.ciphertext)),
+        key: &encrypting_key_arn(api, Some(destination_id), destination.as_str()),
         source_key: Some(&key_arn(
             api,
             body.source_key_id.as_deref(),
@@ -313,7 +328,7 @@ async fn data_key(
     api: &Api,
     request: &RoutedRequest<'_>,
     name: &str,
-    with_plaintext: bool,
+    plaintext_in_response: Plaintext,
     body: AwsRequest,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Generate>::of(&request.common)?;
@@ -346,7 +361,7 @@ async fn data_key(
     };
 
     Ok(key_result_reply(&AwsCryptoResponse {
-        plaintext: with_plaintext.then(|| plaintext.expose()),
+        plaintext: (plaintext_in_response == Plaintext::Included).then(|| plaintext.expose()),
         ciphertext: Some(&blob::new(name, &ciphertext)),
         key: &encrypting_key_arn(api, body.key_id.as_deref(), name),
         ..AwsCryptoResponse::default()

@@ -52,6 +52,20 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// The header that names the operation.
 const TARGET_HEADER: &str = "x-amz-target";
 
+/// Why the signature of a request has identified no client.
+enum SignatureFailure {
+    /// The client has failed to authenticate.
+    Rejected(AuthenticationError),
+    /// This server can't derive the secrets, so it can't verify the signature.
+    SecretsUnavailable(KeyError),
+}
+
+impl From<KeyError> for SignatureFailure {
+    fn from(error: KeyError) -> Self {
+        Self::SecretsUnavailable(error)
+    }
+}
+
 /// Returns whether `head` may belong to an AWS KMS request.
 pub(crate) fn is_aws_request(api: &Api, head: &RequestHead<'_>) -> bool {
     head.path == "/" && head.method == "POST" && api.routes.load().aws().is_some()
@@ -91,46 +105,30 @@ pub(crate) async fn respond(
         return error::unknown_operation();
     };
 
-    let bytes = match body {
-        _ if head.may_have_lost(&body) => return call.error_reply(&ApiError::LostBody),
-        Body::Complete(bytes) => bytes,
-        Body::TooLarge | Body::Aborted => return call.error_reply(&ApiError::InvalidBody),
-        Body::TimedOut => return call.error_reply(&ApiError::BodyTimedOut),
-        Body::Overloaded => return call.error_reply(&ApiError::MemoryLimit),
+    let bytes = match complete_body(head, body) {
+        Ok(bytes) => bytes,
+        Err(error) => return call.error_reply(&error),
     };
-
     let Ok(fields) = serde_json::from_slice::<AwsRequest>(&bytes) else {
         return call.error_reply(&ApiError::InvalidBody);
     };
     let call = call.for_request(&fields);
     let target = call.target(fields);
 
-    let signed = SignedRequest {
-        method: head.method,
-        path: head.path,
-        query: head.query.unwrap_or_default(),
-        body: &bytes,
-        header: &|name| match name {
-            "host" => head.headers.text(name).or(head.authority),
-            name => head.headers.text(name),
-        },
+    // Identify the client. A failure is reported below, once the request can get an audit record.
+    let signer = authenticate_client(api, head, client, &bytes).await;
+    let identity = match &signer {
+        Ok((identity, _)) => {
+            client.last_token.record_signer(identity);
+            Ok(identity.clone())
+        }
+        Err(SignatureFailure::Rejected(error)) => Err(*error),
+        // An unverified signature identifies no client either.
+        Err(SignatureFailure::SecretsUnavailable(_)) => Err(AuthenticationError::InvalidSignature),
     };
-
-    // Identify the client. A failure is reported later, when the request can get an audit record.
-    let authentication = authenticate_client(api, client, &signed).await;
-    let signer = match &authentication {
-        Ok(result) => result.clone(),
-        // The secrets are unavailable. The request is rejected below, once it has a route.
-        Err(_) => Err(AuthenticationError::InvalidSignature),
-    };
-    let has_old_secret = matches!(signer, Ok((_, SecretAge::Old)));
-    if let Ok((identity, _)) = &signer {
-        client.last_token.record_signer(identity);
-    }
-
     let peer = Peer {
         ip: client.peer.ip,
-        identity: signer.map(|(identity, _)| identity),
+        identity,
     };
 
     // An operation without a key shares the limits and metrics of a route that needs no keystore.
@@ -148,39 +146,29 @@ pub(crate) async fn respond(
         request.settings.access = Access::Authorized;
     }
 
-    if let Err(error) = authentication {
-        let error = ApiError::NoClientsKey(error);
-        api.guard().mark_unidentified(&mut request.common);
-        log_failure(api, &request.common, &error);
-        return refuse(api, call, &request, &error);
-    }
-
-    if has_old_secret {
-        request.common.add_detail("aws_secret", Detail::text("old"));
+    match signer {
+        Err(SignatureFailure::SecretsUnavailable(error)) => {
+            return refuse_without_secrets(api, call, &mut request, error);
+        }
+        Ok((_, SecretAge::Old)) => {
+            request.common.add_detail("aws_secret", Detail::text("old"));
+        }
+        // `dispatch` refuses a client whose signature was rejected.
+        Ok((_, SecretAge::Current)) | Err(SignatureFailure::Rejected(_)) => {}
     }
     if call == AwsOperation::CreateKey {
         // The new key has a random name, so only a wildcard rule can allow the request.
         request.common.rule_to_suggest = Some("/v1/key/create/*");
     }
 
-    // A ciphertext of another service names no key, so no policy could allow the request. Tell a
-    // known client that the ciphertext is invalid, instead of denying access.
-    let decrypts = matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt);
+    if let Some(error) = alias_error {
+        return refuse_without_key(api, call, &mut request, &target, error);
+    }
+    // No policy can allow a request without a key. Tell a known client that its ciphertext is
+    // invalid, instead of denying access.
     let is_known = |identity| api.authorizer.is_known_identity(identity);
-    let is_foreign_ciphertext =
-        decrypts && request.resource().is_empty() && peer.identity.as_ref().is_ok_and(is_known);
-    let key_error = match alias_error {
-        None if is_foreign_ciphertext => Some(KeyError::NotAuthentic),
-        error => error,
-    };
-    if let Some(error) = key_error {
-        // Without a key, no policy applies. This check only gives the request an audit record.
-        let error = match api.guard().check(&mut request.common, Access::Identified) {
-            Ok(()) => unresolved_key_error(&target, error),
-            Err(refusal) => refusal.into(),
-        };
-        log_failure(api, &request.common, &error);
-        return refuse(api, call, &request, &error);
+    if has_foreign_ciphertext(call, &request) && peer.identity.as_ref().is_ok_and(is_known) {
+        return refuse_without_key(api, call, &mut request, &target, KeyError::NotAuthentic);
     }
 
     dispatch(
@@ -193,6 +181,55 @@ pub(crate) async fn respond(
         },
     )
     .await
+}
+
+/// Returns the bytes of `body`, or the error for a body that has not arrived completely.
+fn complete_body(head: &RequestHead<'_>, body: Body) -> Result<Bytes, ApiError> {
+    match body {
+        _ if head.may_have_lost(&body) => Err(ApiError::LostBody),
+        Body::Complete(bytes) => Ok(bytes),
+        Body::TooLarge | Body::Aborted => Err(ApiError::InvalidBody),
+        Body::TimedOut => Err(ApiError::BodyTimedOut),
+        Body::Overloaded => Err(ApiError::MemoryLimit),
+    }
+}
+
+/// Returns whether `request` decrypts a ciphertext that names no key, such as a ciphertext of
+/// another service.
+fn has_foreign_ciphertext(call: AwsOperation, request: &RoutedRequest<'_>) -> bool {
+    let key_name = request.resource();
+    matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt) && key_name.is_empty()
+}
+
+/// Refuses a request whose signature can't be verified, because deriving the secrets has failed
+/// with `error`.
+fn refuse_without_secrets(
+    api: &Api,
+    call: AwsOperation,
+    request: &mut RoutedRequest<'_>,
+    error: KeyError,
+) -> Reply {
+    let error = ApiError::NoClientsKey(error);
+    api.guard().mark_unidentified(&mut request.common);
+    log_failure(api, &request.common, &error);
+    refuse(api, call, request, &error)
+}
+
+/// Refuses a request whose `target` leads to no key because of `error`.
+fn refuse_without_key(
+    api: &Api,
+    call: AwsOperation,
+    request: &mut RoutedRequest<'_>,
+    target: &Target,
+    error: KeyError,
+) -> Reply {
+    // Without a key, no policy applies. This check only gives the request an audit record.
+    let error = match api.guard().check(&mut request.common, Access::Identified) {
+        Ok(()) => unresolved_key_error(target, error),
+        Err(refusal) => refusal.into(),
+    };
+    log_failure(api, &request.common, &error);
+    refuse(api, call, request, &error)
 }
 
 /// Returns the error for a request whose `target` leads to no key because of `error`.
@@ -229,14 +266,27 @@ async fn kes_path(
 }
 
 /// Verifies the request signature, and returns the signer's identity and which of its secrets it
-/// has used. The inner error is an authentication failure. The outer error means that the secrets
-/// can't be derived.
+/// has used.
 async fn authenticate_client(
     api: &Api,
+    head: &RequestHead<'_>,
     connection: &Client<'_>,
-    request: &SignedRequest<'_>,
-) -> Result<Result<(Identity, SecretAge), AuthenticationError>, KeyError> {
-    let invalid = Ok(Err(AuthenticationError::InvalidSignature));
+    body: &[u8],
+) -> Result<(Identity, SecretAge), SignatureFailure> {
+    let request = SignedRequest {
+        method: head.method,
+        path: head.path,
+        query: head.query.unwrap_or_default(),
+        body,
+        header: &|name| match name {
+            "host" => head.headers.text(name).or(head.authority),
+            name => head.headers.text(name),
+        },
+    };
+
+    let invalid = Err(SignatureFailure::Rejected(
+        AuthenticationError::InvalidSignature,
+    ));
     let routes = api.routes.load_full();
     let authorization = (request.header)("authorization").and_then(Authorization::parse);
     let (Some(settings), Some(authorization)) = (routes.aws(), authorization) else {
@@ -244,10 +294,12 @@ async fn authenticate_client(
     };
 
     if settings.requires_certificate && !connection.has_certificate() {
-        return Ok(Err(AuthenticationError::NoCertificate));
+        return Err(SignatureFailure::Rejected(
+            AuthenticationError::NoCertificate,
+        ));
     }
     if !settings.accepts_host((request.header)("host").unwrap_or_default()) {
-        return Ok(Err(AuthenticationError::OtherHost));
+        return Err(SignatureFailure::Rejected(AuthenticationError::OtherHost));
     }
 
     // The configuration can contain values that are not key hashes, such as `disabled` for the
@@ -267,12 +319,14 @@ async fn authenticate_client(
         };
 
         let (secret, is_trusted) = derive_secret(api, clients_key, &client, message).await?;
-        if signature::is_authentic(request, &authorization, &secret, Timestamp::now()) {
-            return Ok(if is_trusted {
+        if signature::is_authentic(&request, &authorization, &secret, Timestamp::now()) {
+            return if is_trusted {
                 Ok((client, age))
             } else {
-                Err(AuthenticationError::UntrustedSecret)
-            });
+                Err(SignatureFailure::Rejected(
+                    AuthenticationError::UntrustedSecret,
+                ))
+            };
         }
     }
 
@@ -283,7 +337,10 @@ async fn authenticate_client(
 }
 
 /// Derives a secret of `client` from the HMAC input `message`. Also returns whether the secret can
-/// be trusted: an admin's can't if an ordinary client has created `clients_key`.
+/// be trusted.
+///
+/// The secret of an admin is not trusted if an ordinary client has created `clients_key`. That
+/// client may know the key, and could then derive the secret and sign as the admin.
 async fn derive_secret(
     api: &Api,
     clients_key: KeyName<'_>,

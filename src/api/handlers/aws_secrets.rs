@@ -9,7 +9,7 @@ use keswick_access::audit::Detail;
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::{KeyName, OwnedKeyName};
-use keswick_crypto::signing_secret::{SecretAge, message_for};
+use keswick_crypto::signing_secret::{SecretAge, message_for as unsalted_message_for};
 use keswick_keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX, KeyError};
 use keswick_state_machine::level::AWS_SECRET_REPLACEMENT_LEVEL;
 use keswick_wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY};
@@ -34,8 +34,8 @@ pub(crate) async fn change(
 
     let keys = api.keys().clone();
     let clients_key = clients_key(api)?;
-    // The client may name the key that it means, so that it doesn't change other secrets by
-    // mistake.
+    // The query may name the `clients_key` that the caller expects, so that the caller doesn't
+    // change the secrets of another key by mistake.
     let expected = request
         .head
         .query
@@ -120,15 +120,15 @@ pub(crate) async fn hmac_input(
         return Ok(message);
     }
 
-    // There is no valid old secret, as far as this server knows. An edge server, which forwards to
-    // this one, asks for the old secret as its last attempt before it rejects its client's
-    // signature. Clients don't retry after that, so fail instead if this server may have missed a
-    // replacement.
+    // The request is for an old secret, and this server knows no valid one. Before falling back to
+    // the current secret, check that this server has not missed a replacement. A wrong secret would
+    // make the requesting server reject a valid signature, and AWS clients don't retry after that.
     secrets.check_confirmed()?;
 
+    // The unsalted message is never used: only an old secret can lack a message.
     Ok(secrets
         .message_for(&client, SecretAge::Current)
-        .unwrap_or_else(|| message_for(client.as_str()).into_bytes()))
+        .unwrap_or_else(|| unsalted_message_for(client.as_str()).into_bytes()))
 }
 
 fn clients_key(api: &Api) -> Result<OwnedKeyName, KeyError> {

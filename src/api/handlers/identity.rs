@@ -1,4 +1,10 @@
 //! Handlers of `/v1/identity/`, and of the route that adds an admin.
+//!
+//! There are two kinds of admin. The *configured admin* is in the configuration file, and has no
+//! policy. A *named admin* was added through the API, and is stored as the assignment of a special
+//! policy.
+
+use std::sync::Arc;
 
 use keswick_access::audit::Detail;
 use keswick_access::authz::policy_set::PolicySet;
@@ -25,15 +31,17 @@ pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
     let literal = named_identity(request)?;
     let normalized = Identity::from_user_input(literal.as_str());
 
-    let find =
+    // The source of the identity decides whether this node must first catch up with the leader.
+    let find_source =
         |policies: &PolicySet| source(policies, &literal).or_else(|| source(policies, &normalized));
-    let policies = policies_for_lookup(api, find).await?;
+    let policies = policies_for_lookup(api, find_source).await?;
     let identity = match source(&policies, &literal) {
         Some(_) => literal,
         None => normalized,
     };
 
-    if policies.is_admin(&identity) {
+    let is_configured_admin = policies.is_admin(&identity);
+    if is_configured_admin {
         let created_at = policies.created_at().to_rfc3339_local();
         let description = IdentityDescription {
             admin: true,
@@ -89,9 +97,7 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
 
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let prefix = pattern(request)?.prefix.to_owned();
-
-    // A listing must be complete, so always catch up with the leader first.
-    let policies = policies_for_lookup(api, |_| None).await?;
+    let policies = latest_policies(api).await?;
 
     let write = move || {
         let identities = policies.identities(&prefix).map(Identity::to_string);
@@ -109,9 +115,10 @@ pub(crate) async fn describe_self(
 ) -> Result<Reply, ApiError> {
     let caller = request.common.identity();
     let policies = policies_for_lookup(api, |policies| source(policies, caller)).await?;
-    let identity = request.common.identity().to_string();
+    let identity = caller.to_string();
 
-    if policies.is_admin(request.common.identity()) {
+    let is_configured_admin = policies.is_admin(caller);
+    if is_configured_admin {
         let created_at = policies.created_at().to_rfc3339_local();
         let description = SelfDescription {
             identity,
@@ -126,7 +133,7 @@ pub(crate) async fn describe_self(
     }
 
     let assigned = policies
-        .assigned_policy(request.common.identity())
+        .assigned_policy(caller)
         .ok_or(ApiError::IdentityNotFound)?;
     Ok(Reply::json(to_go_json(&SelfDescription {
         identity,
@@ -137,6 +144,12 @@ pub(crate) async fn describe_self(
         deny: rules(assigned.policy.deny()),
         admin: policies.is_any_admin(caller),
     })))
+}
+
+/// Returns the policies after catching up with the leader, so that a listing is complete.
+async fn latest_policies(api: &Api) -> Result<Arc<PolicySet>, ApiError> {
+    // A lookup that finds nothing never settles for this node's own copy of a cluster's policies.
+    policies_for_lookup(api, |_| None).await
 }
 
 /// Returns where `identity` gets its rights, or `None` if it has none.

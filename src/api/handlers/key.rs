@@ -100,8 +100,9 @@ pub(crate) async fn hmac(
     let permission = Permission::of(&request.common)?;
     let mut message = parse_body(body, parse_hmac).await?.message;
 
-    // The HMAC of a certain message with the reserved key `aws_kms.clients_key` is the secret of an
-    // AWS KMS client. Such a message needs the salt of the last replacement of the secrets.
+    // The secret of an AWS KMS client is an HMAC with the reserved key `aws_kms.clients_key`, of a
+    // message that names the client. Each rotation of these secrets chooses a salt, which is added
+    // to the message here.
     if let Some(requested) = requested_secret(&message)
         && api.guard().is_reserved(request.resource())
     {
@@ -115,24 +116,30 @@ pub(crate) async fn hmac(
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
 
-    // With these queries, an edge server asks which key an alias refers to. An empty name means
-    // none.
     if let Some(query @ (ALIAS_QUERY | CONFIRMED_ALIAS_QUERY)) = request.head.query {
-        let accepts_local_copy = query == ALIAS_QUERY;
-        let resolution = api
-            .keys()
-            .resolve_alias(permission.name().as_str(), |_| accepts_local_copy);
-        let key_name = match Box::pin(resolution).await {
-            Err(error) if error.is_not_found() => String::new(),
-            name => name?.into_owned(),
-        };
-        let alias_of = Some(key_name);
-        return Ok(Reply::json(to_go_json(&AliasResolution { alias_of })));
+        return resolve_alias(api, permission.name().as_str(), query).await;
     }
 
     let with_versions = request.head.has_flag(WITH_VERSIONS.trim_start_matches('?'));
     let description = api.keys().describe(permission, with_versions).await?;
     Ok(Reply::json(to_go_json(&description)))
+}
+
+/// Responds with the name of the key that `alias` refers to, or with an empty name if there is no
+/// such key. The `query` says how recent the result must be:
+///
+/// * [`ALIAS_QUERY`] accepts this node's copy of the alias, which may be outdated.
+/// * [`CONFIRMED_ALIAS_QUERY`] requires that the cluster confirms the result.
+async fn resolve_alias(api: &Api, alias: &str, query: &str) -> Result<Reply, ApiError> {
+    let accepts_local_result = |_key_name: &str| query == ALIAS_QUERY;
+    let resolution = api.keys().resolve_alias(alias, accepts_local_result);
+    let key_name = match Box::pin(resolution).await {
+        Err(error) if error.is_not_found() => String::new(),
+        name => name?.into_owned(),
+    };
+
+    let alias_of = Some(key_name);
+    Ok(Reply::json(to_go_json(&AliasResolution { alias_of })))
 }
 
 pub(crate) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
@@ -211,8 +218,8 @@ pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     .await
 }
 
-/// Calls `write`, which builds the response to a listing of `count` items. A long listing leaves
-/// the connection's thread, so that the uses of keys don't wait for it.
+/// Calls `write`, which builds the response to a listing of `count` items. For a long listing, it
+/// runs on another thread, so that it doesn't delay the other requests of this worker thread.
 pub(crate) async fn listing_reply(
     count: usize,
     write: impl FnOnce() -> Reply + Send + 'static,

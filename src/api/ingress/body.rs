@@ -79,7 +79,7 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
             // Read the rest, because most clients see a response only after they have sent their
             // whole request.
             Body::Overloaded => {
-                reservation.resize(0);
+                reservation.keep_only_base();
                 let rest = Box::pin(tokio::time::timeout(timeout, discard(self.source, keep)));
                 matches!(rest.await, Ok(Body::Complete(_)))
             }

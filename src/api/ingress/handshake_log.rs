@@ -1,5 +1,6 @@
 //! Reports failed TLS handshakes and expired client certificates, within each client's limit of log
-//! lines. Also selects the client certificates whose expiry is watched.
+//! lines. Also selects the client certificates to watch, so that the operator is warned before they
+//! expire.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -46,7 +47,8 @@ pub(super) fn report_failure(
         // The handshake ended before the client proved that it has the certificate's key.
         has_rights: false,
         ip: address.map(|address| address.ip().to_canonical()),
-        // The reason for rejecting a certificate may contain the current time.
+        // Repetitions of a problem are recognized by their topic, and logged only once an hour. The
+        // reason for rejecting a certificate is no usable topic: it may contain the current time.
         topic: if rejected.is_some() { "" } else { reason },
         key: None,
         part: KeyPart::Unknown,
@@ -71,10 +73,12 @@ pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &Certificat
         return;
     }
 
-    // Clients generate such a certificate from their API key at their start, so there is no file to
-    // renew.
+    // A client with an API key generates its certificate when it starts, so the operator has no
+    // file to renew.
     let days = (end - valid.start()) / 86_400;
-    if days == API_KEY_CERTIFICATE_DAYS && subject_of(certificate) == Ok(format!("CN={identity}")) {
+    let is_generated_from_api_key =
+        days == API_KEY_CERTIFICATE_DAYS && subject_of(certificate) == Ok(format!("CN={identity}"));
+    if is_generated_from_api_key {
         return;
     }
 

@@ -289,7 +289,7 @@ struct Http1Body<'a> {
 impl BodySource for Http1Body<'_> {
     async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
         let awaited = match self.remaining {
-            0 => AwaitedBody::UnknownLength,
+            0 => AwaitedBody::ChunksOrEnd,
             bytes => AwaitedBody::Bytes(bytes),
         };
         self.connection.awaited_body.set(awaited);

@@ -199,6 +199,7 @@ impl Service<TcpStream> for Worker {
         // connections.
         let open = OpenConnectionGuard::count(&shared.handler.api.metrics);
 
+        // The server may evict (close) the connection at any time, to stay within its limits.
         let serve = |slot| Box::pin(serve_connection(shared, stream, slot));
         let connection_future = until_evicted(&self.shared.handler, &self.shared.limits, serve);
         Box::pin(async move {
@@ -209,13 +210,20 @@ impl Service<TcpStream> for Worker {
     }
 }
 
+/// Performs the TLS handshake, identifies the client, and serves its HTTP requests until the
+/// connection ends.
+///
+/// After the handshake, the state of the connection is put into `slot`. The server reads it there
+/// when it chooses connections to close because of its limits.
 async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: ConnectionSlot) {
     configure(&stream);
 
     let api = &shared.handler.api;
     let address = stream.peer_addr().ok();
     let tls = shared.handler.tls.load_full();
-    let is_open_port = !shared.handler.port.kes;
+    // Only the main port serves the KES API. The others are open to clients without a certificate.
+    let serves_kes_api = shared.handler.port.kes;
+    let is_open_port = !serves_kes_api;
     let config = tls.config(is_open_port);
     let Some(stream) = handshake(config, stream, address, api).await else {
         return;
@@ -223,7 +231,7 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
 
     let (_, session) = stream.get_ref();
     let certificates = session.peer_certificates().unwrap_or_default();
-    let is_http2 = session.alpn_protocol() == Some(b"h2");
+    let is_http1 = session.alpn_protocol() != Some(b"h2");
     let chain = ClientChain::new(certificates, &tls);
     let peer = peer(address, certificates);
 
@@ -232,17 +240,21 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
     {
         handshake_log::report_if_expired(api, &peer, certificate);
     }
-    let _token = handshake_log::certificate_to_watch(api, &tls, &peer, certificates)
+
+    // Record the certificate for expiry warnings. The guard marks it as in use until the connection
+    // ends.
+    let _certificate_guard = handshake_log::certificate_to_watch(api, &tls, &peer, certificates)
         .map(|(identity, presented)| api.client_certificates.record(identity, presented));
 
     let connection = Rc::new(Connection::new(peer, chain));
+    // The slot is still empty, so this fills it.
     slot.get_or_init(|| Rc::clone(&connection));
 
-    let stream = IdentifiedStream::new(stream, Rc::clone(&connection), !is_http2);
-    if is_http2 {
-        http2::serve(Rc::clone(&shared.handler), connection, stream).await;
-    } else {
+    let stream = IdentifiedStream::new(stream, Rc::clone(&connection), is_http1);
+    if is_http1 {
         shared.http1.serve(&shared.handler, stream, address).await;
+    } else {
+        http2::serve(Rc::clone(&shared.handler), connection, stream).await;
     }
 }
 
@@ -282,16 +294,16 @@ async fn handshake(
     let has_data = Cell::new(false);
 
     let accept = async {
-        let mut first = [0; 5];
-        has_data.set(stream.peek(&mut first).await? > 0);
-        let stream = plain_http::refuse(stream, first).await?;
+        let mut first_bytes = [0; 5];
+        has_data.set(stream.peek(&mut first_bytes).await? > 0);
+        let stream = plain_http::refuse_if_plain_http(stream, first_bytes).await?;
         let acceptor = TlsAcceptor::from(Arc::clone(config));
         acceptor.accept(stream).await
     };
 
     let accept = pin!(with_lazy_timeout(TLS_HANDSHAKE_TIMEOUT, accept));
-    let (accepted, rejected) = with_rejected_certificate(accept).await;
-    let (outcome, reason) = match accepted {
+    let (result, rejected_certificate) = with_rejected_certificate(accept).await;
+    let (outcome, reason) = match result {
         Some(Ok(stream)) => {
             metrics.record_handshake(HandshakeOutcome::Ok, started.elapsed());
             return Some(stream);
@@ -306,7 +318,7 @@ async fn handshake(
         return None;
     }
 
-    handshake_log::report_failure(api, address, &reason, rejected.as_ref());
+    handshake_log::report_failure(api, address, &reason, rejected_certificate.as_ref());
     None
 }
 

@@ -41,8 +41,8 @@ const BYTES_PER_BODY_BYTE: usize = 4;
 /// takes the most.
 const BYTES_PER_VALUE: usize = 512;
 
-/// Largest memory for the JSON values of one body. Only a body of the Vault transit API can have
-/// more values than this allows for, and its parser keeps only a limited number of them.
+/// Cap on the estimated memory for the JSON values of one body. The cap is safe: only a body of the
+/// Vault transit API can have enough values to reach it, and that API's parser drops excess values.
 const PARSED_BYTES_MAX: usize = 32 << 20;
 
 /// Memory for each header, in addition to its text.
@@ -216,6 +216,11 @@ impl Reservation {
         true
     }
 
+    /// Releases the memory for a large body or response. The request keeps its base.
+    pub(super) fn keep_only_base(&mut self) {
+        self.resize(0);
+    }
+
     /// Moves the memory above the base to `response`, which holds it until its last byte has been
     /// sent or dropped.
     pub(super) fn transfer_to(&mut self, response: Bytes) -> Bytes {
@@ -274,6 +279,8 @@ mod tests {
         let large = fill(budget, 1 << 20, true);
         let of_unknown_clients = fill(budget, 0, false);
         let of_known_clients = fill(budget, 0, true);
+
+        // Each reserve of 48 MiB has space for 3072 requests of 16 KiB.
         assert!(of_unknown_clients.len() >= 3000 && of_known_clients.len() >= 3000);
         assert_eq!(
             budget.0.reserved.load(Ordering::Relaxed),
@@ -287,13 +294,18 @@ mod tests {
     fn the_budget_follows_a_memory_limit_in_both_directions() {
         let budget = MemoryBudget::new();
 
-        // A cluster state of 830 MiB leaves little of a limit of 1 GiB.
+        // With a cluster state of 830 MiB, a limit of 1 GiB leaves less than 20 MiB for large
+        // requests.
         budget.limit_to(&MemoryBudgets::within(Some(1 << 30), 830 << 20));
         let large = fill(budget, 1 << 20, true);
-        assert!((10..20).contains(&large.len()) && fill(budget, 0, true).len() >= 500);
+        assert!((10..20).contains(&large.len()));
+        // The two reserves have at least 4 MiB each, which is space for 512 requests of 16 KiB.
+        assert!(fill(budget, 0, true).len() >= 500);
 
+        // Without a limit, large requests get 192 MiB again. `large` still holds a part of that.
         budget.limit_to(&MemoryBudgets::within(None, 830 << 20));
-        assert!((170..192).contains(&fill(budget, 1 << 20, true).len()));
+        let more_large = fill(budget, 1 << 20, true);
+        assert!((170..192).contains(&more_large.len()));
     }
 
     #[tokio::test(start_paused = true)]

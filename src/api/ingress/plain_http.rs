@@ -32,7 +32,10 @@ const PROXY_PREFIXES: [&[u8; 5]; 2] = [b"PROXY", b"\r\n\r\n\0"];
 ///
 /// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O
 /// errors.
-pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<TcpStream> {
+pub(super) async fn refuse_if_plain_http(
+    mut stream: TcpStream,
+    first: [u8; 5],
+) -> io::Result<TcpStream> {
     if PROXY_PREFIXES.contains(&&first) {
         // Read the header, because closing a socket with unread data would reset the connection.
         let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await?;

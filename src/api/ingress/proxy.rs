@@ -19,8 +19,8 @@ use crate::Api;
 use crate::ingress::handshake_log::certificate_to_watch;
 use crate::{ApiError, Headers};
 
-/// Returns the original client of a request that a trusted proxy has forwarded, or `None` if the
-/// peer is not a proxy.
+/// Returns the original client of a request that a trusted proxy has forwarded, or `None` if
+/// `direct_peer`, the other end of the connection, is not a proxy.
 ///
 /// # Errors
 ///
@@ -29,14 +29,16 @@ use crate::{ApiError, Headers};
 pub(super) fn forwarded_peer(
     api: &Api,
     tls: &TlsState,
-    proxy: &Peer,
+    direct_peer: &Peer,
     headers: &dyn Headers,
 ) -> Result<Option<Peer>, ApiError> {
     if tls.proxy.identities.is_empty() {
         return Ok(None);
     }
 
-    let identity = match &proxy.identity {
+    // A peer without an identity of its own may be a proxy or a client, so the request's client is
+    // unknown. It gets the same errors as a proxy that forwards no certificate, or several.
+    let identity = match &direct_peer.identity {
         Ok(identity) => identity,
         Err(AuthenticationError::SeveralCertificates) => {
             return Err(ApiError::SeveralForwardedCertificates);
@@ -54,7 +56,9 @@ pub(super) fn forwarded_peer(
             .map_err(|_| ApiError::UntrustedForwardedCertificate)?;
     }
 
-    let mut client = peer(None, std::slice::from_ref(&certificate));
+    let mut client = peer(/* address */ None, std::slice::from_ref(&certificate));
+
+    // Record the certificate, so that the operator is warned before it expires.
     if let Some((identity, presented)) = certificate_to_watch(api, tls, &client, &[certificate]) {
         api.client_certificates
             .record_forwarded(identity, presented);
@@ -65,7 +69,7 @@ pub(super) fn forwarded_peer(
     } else {
         headers.last("x-forwarded-for").and_then(parse_address)
     };
-    client.ip = forwarded_ip.or(proxy.ip);
+    client.ip = forwarded_ip.or(direct_peer.ip);
     Ok(Some(client))
 }
 

@@ -22,11 +22,12 @@ const HEAD_BYTES_PER_TURN: usize = 8 << 10;
 const DATA_BYTES_PER_TURN: usize = 64 << 10;
 
 /// What a connection is ready to receive.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Expected {
     /// The connection is busy with an earlier request.
-    Nothing,
+    Busy,
     /// A request head or a chunked body, both of which end with a blank line.
+    #[default]
     Lines,
     /// This number of bytes, which are certainly not an HTTP/1.1 head.
     Data(usize),
@@ -37,12 +38,10 @@ pub(super) enum Expected {
 pub(super) struct ReadAhead {
     /// Whether a turn has begun, and no read has returned `Pending` since.
     is_in_turn: bool,
-    /// Whether the connection was busy when the turn began.
-    is_busy: bool,
+    /// What the connection was ready to receive when the turn began.
+    expected: Expected,
     /// Number of bytes that this turn may still pass on.
     bytes_left: usize,
-    /// Whether the bytes need no search for blank lines.
-    is_data: bool,
     /// Whether this turn may still pass on the blank line that ends a head.
     may_end_head: bool,
     /// Length of the current line so far.
@@ -70,10 +69,9 @@ impl ReadAhead {
         }
 
         let allowed = &available[..available.len().min(self.bytes_left)];
-        let count = if self.is_data {
-            allowed.len()
-        } else {
-            self.take_lines(allowed)
+        let count = match self.expected {
+            Expected::Data(_) => allowed.len(),
+            Expected::Lines | Expected::Busy => self.take_lines(allowed),
         };
         self.bytes_left -= count;
 
@@ -83,8 +81,9 @@ impl ReadAhead {
 
         // Input is available, but this turn may not pass it on, so end the turn with `Pending`.
         // Unless the connection is busy, the next turn can begin at once.
-        self.has_backlog = self.is_busy;
-        if !self.is_busy {
+        let is_busy = self.expected == Expected::Busy;
+        self.has_backlog = is_busy;
+        if !is_busy {
             context.waker().wake_by_ref();
         }
         Poll::Pending
@@ -98,15 +97,14 @@ impl ReadAhead {
     fn begin_turn(&mut self, expected: Expected) {
         self.is_in_turn = true;
         self.has_backlog = false;
-        self.is_busy = expected == Expected::Nothing;
+        self.expected = expected;
         self.may_end_head = expected == Expected::Lines;
 
-        self.is_data = matches!(expected, Expected::Data(_));
         self.bytes_left = match expected {
             // A busy connection gets no new allowance, but keeps what the previous turn has left.
-            // If it read nothing at all, a stray line break after a request would stay unread, and
-            // hide that the client has disconnected.
-            Expected::Nothing => self.bytes_left,
+            // It must still consume a stray line break after a request. Otherwise it would never
+            // reach the EOF behind it, which shows that the client has disconnected.
+            Expected::Busy => self.bytes_left,
             Expected::Lines => HEAD_BYTES_PER_TURN,
             Expected::Data(bytes) => bytes.min(DATA_BYTES_PER_TURN),
         };
@@ -152,12 +150,12 @@ mod tests {
         let turns = [
             // The turn completes the first head, and stops one byte before the end of the second.
             (Expected::Lines, "\r\nGET /a\r\n\r\nPUT /b\r\n\r"),
-            (Expected::Nothing, ""),
+            (Expected::Busy, ""),
             // A blank line in the body ends the turn too, because it looks like the end of a head.
             (Expected::Lines, "\nbody\n"),
             // Once the length of the body is known, blank lines don't matter.
             (Expected::Data(6), "\nxy\n\nz"),
-            (Expected::Nothing, ""),
+            (Expected::Busy, ""),
             // Lines may also end without a carriage return.
             (Expected::Lines, "GET /c\n\nGET /d\n"),
         ];
@@ -177,7 +175,7 @@ mod tests {
                 }
                 reader.end_turn();
                 assert_eq!(before - rest.len(), text.len(), "{text:?}");
-                assert_eq!(reader.has_backlog, expected == Expected::Nothing);
+                assert_eq!(reader.has_backlog, expected == Expected::Busy);
             }
         }
     }

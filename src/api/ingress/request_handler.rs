@@ -74,8 +74,9 @@ pub(super) struct Connection {
 pub(super) enum AwaitedBody {
     /// No handler is waiting for a body.
     Nothing,
-    /// The body is chunked, or all of its declared bytes have arrived.
-    UnknownLength,
+    /// More chunks of a chunked body, or the end of a body whose declared bytes have all arrived.
+    /// The next input is therefore a chunk or the head of the next request.
+    ChunksOrEnd,
     /// This number of bytes has not arrived yet.
     Bytes(usize),
 }
@@ -117,8 +118,8 @@ impl Connection {
     pub(super) fn expected_input(&self) -> Expected {
         let is_busy = self.is_active() || self.has_stream.get();
         match self.awaited_body.get() {
-            AwaitedBody::Nothing if is_busy => Expected::Nothing,
-            AwaitedBody::Nothing | AwaitedBody::UnknownLength => Expected::Lines,
+            AwaitedBody::Nothing if is_busy => Expected::Busy,
+            AwaitedBody::Nothing | AwaitedBody::ChunksOrEnd => Expected::Lines,
             AwaitedBody::Bytes(bytes) => Expected::Data(bytes),
         }
     }
@@ -274,16 +275,16 @@ impl RequestHandler {
 
         // Read and discard the body of a request that was rejected without it.
         if body.progress == ReadProgress::NotAttempted {
-            body.receive(0, REQUEST_BODY_TIMEOUT).await;
+            body.receive(/* keep */ 0, REQUEST_BODY_TIMEOUT).await;
         }
 
-        // A large response holds its memory until it has been sent. A tiny one needs no more than
-        // the base of the reservation.
+        // A large response holds its memory until it has been sent. A tiny one fits into the base,
+        // which is the memory that every request reserves.
         if let (ReplyBody::Bytes(bytes), Some(memory)) = (&mut reply.body, &mut body.reservation) {
             if bytes.len() > TINY_BODY_BYTES_MAX {
                 *bytes = memory.transfer_to(std::mem::take(bytes));
             } else {
-                memory.resize(0);
+                memory.keep_only_base();
             }
         }
 

@@ -169,7 +169,7 @@ impl AsyncWrite for IdentifiedStream {
         if result.is_ready() {
             let has_backlog = self.read_ahead.has_backlog;
             self.connection.memory.record_flushed(has_backlog);
-            if has_backlog && self.connection.expected_input() != Expected::Nothing {
+            if has_backlog && self.connection.expected_input() != Expected::Busy {
                 context.waker().wake_by_ref();
             }
         }

@@ -3,6 +3,9 @@
 //! [`explain`] and [`explain_secret`] describe a failure when it occurs. A diagnosis later shows a
 //! summary of each client's failures, and [`update_summaries`] first marks or drops those that have
 //! been resolved since.
+//!
+//! In a summary, `keys` names the affected keys, and `message` describes the latest failure.
+//! `whole_key` names the key of that failure, if it concerned the whole key and not one version.
 
 use keswick_access::{KeyPart, Request};
 use keswick_base::clock::Timestamp;
@@ -180,8 +183,8 @@ fn update_version(api: &Api, summary: &mut ClientProblemSummary) {
         && let Some(name) = summary.keys.first()
         && cluster.has_usable_version(name, number)
     {
-        // A version that was created after the failure has only the number of the missing one: a
-        // rotation reuses the number of a lost version, but generates another secret.
+        // A version that was created after the failure is not the missing version, although it has
+        // the same number. A rotation reuses the number of a lost version, but with a new secret.
         let is_number_reused = summary.kind == ClientProblemKind::BadCiphertext
             && cluster.version_created_at(name, number) > summary.occurred_at;
 
@@ -212,7 +215,10 @@ fn update_removed_key(api: &Api, summary: &mut ClientProblemSummary) {
         return;
     }
 
-    summary.is_resolved = cluster.latest_removal(name).is_none();
+    // If the removed key can still be restored, the current key is a different one of the same
+    // name, which can't decrypt the old data.
+    let has_removed_key = cluster.latest_removal(name).is_some();
+    summary.is_resolved = !has_removed_key;
     summary.message = if summary.is_resolved {
         format!("key '{name}' was requested while it was removed, and exists again")
     } else {

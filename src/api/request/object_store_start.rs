@@ -8,6 +8,9 @@
 //! This module therefore chooses the error for a rejected request. `refusal.into()` gives the usual
 //! text. [`ApiError::ObjectStoreDenied`] and [`ApiError::CreateDenied`] have other texts, and stop
 //! MinIO.
+//!
+//! MinIO decrypts its configuration with the default key. A client that may decrypt with an
+//! existing key can therefore start safely, and gets the usual text.
 
 use keswick_access::Refusal;
 use keswick_base::name::KeyName;
@@ -23,12 +26,15 @@ use crate::request::routed_request::RoutedRequest;
 /// Body of MinIO's first request. Its context is `{}`.
 const FIRST_BODY: &[u8] = br#"{"context":"e30="}"#;
 
-/// Returns whether a request may be MinIO's first one. A sidecar must check this itself: it encodes
-/// the `body` again when it forwards the request, so the node that denies the request can't
-/// recognize it.
+/// Returns whether a request may be MinIO's first one.
+///
+/// A sidecar, which forwards requests to a cluster, must check this itself. It encodes the `body`
+/// again, so the node that denies the request can't recognize it.
 pub(super) fn may_be_first_request(head: &RequestHead<'_>, body: &Body) -> bool {
-    (matches!(body, Body::Complete(bytes) if bytes == FIRST_BODY) || head.may_have_lost(body))
-        && head.path.starts_with(Operation::Generate.path())
+    let is_for_data_key = head.path.starts_with(Operation::Generate.path());
+    let has_first_body = matches!(body, Body::Complete(bytes) if bytes == FIRST_BODY);
+    // MinIO loses the body when it fails over to another server, and sends an empty one instead.
+    is_for_data_key && (has_first_body || head.may_have_lost(body))
 }
 
 /// Returns the error for a request that was rejected before its body was read.
@@ -38,7 +44,7 @@ pub(super) async fn error_before_body(
     refusal: Refusal,
     receiver: &mut impl BodyReceiver,
 ) -> ApiError {
-    if !is_denied_data_key(api, request, refusal) {
+    if !is_denied_generate_and_decrypt(api, request, refusal) {
         return error_for_any_body(api, request, refusal).await;
     }
 
@@ -47,7 +53,7 @@ pub(super) async fn error_before_body(
         .await;
     if let Body::TooLarge = body {
         // Discard the rest, so that the connection can be reused.
-        receiver.receive(0, REQUEST_BODY_TIMEOUT).await;
+        receiver.receive(/* keep */ 0, REQUEST_BODY_TIMEOUT).await;
     }
 
     error_after_body(api, request, refusal, &body).await
@@ -60,13 +66,14 @@ pub(super) async fn error_after_body(
     refusal: Refusal,
     body: &Body,
 ) -> ApiError {
-    if !is_denied_data_key(api, request, refusal) {
+    if !is_denied_generate_and_decrypt(api, request, refusal) {
         return error_for_any_body(api, request, refusal).await;
     }
 
     match body {
         Body::Complete(bytes) if bytes == FIRST_BODY => ApiError::ObjectStoreDenied,
-        // In these cases the body is unknown, so the request may be MinIO's first one.
+        // In the next three cases, the intended body is unknown, so the request may be MinIO's
+        // first one. A lost body is the empty one that MinIO sends after a failover.
         Body::Complete(_) if request.head.may_have_lost(body) => ApiError::LostBody,
         Body::Overloaded => ApiError::MemoryLimit,
         Body::TimedOut => ApiError::BodyTimedOut,
@@ -77,8 +84,9 @@ pub(super) async fn error_after_body(
 
 /// Returns the error for a rejected request whose body doesn't matter.
 ///
-/// A client that may not create a key gets the usual text only if it may decrypt with the key, and
-/// the key exists and gives data keys. In that case it is safe for MinIO to start.
+/// A client that may not create a key gets the usual text only if MinIO can start safely. For that,
+/// the client must be allowed to decrypt, and the key must exist, be enabled, and be of a type that
+/// can generate data keys.
 async fn error_for_any_body(api: &Api, request: &RoutedRequest<'_>, refusal: Refusal) -> ApiError {
     if !is_denied(request, refusal, Operation::Create) {
         return refusal.into();
@@ -100,7 +108,11 @@ async fn error_for_any_body(api: &Api, request: &RoutedRequest<'_>, refusal: Ref
 }
 
 /// Returns whether a client of the KES API was denied a data key, and may not decrypt either.
-fn is_denied_data_key(api: &Api, request: &RoutedRequest<'_>, refusal: Refusal) -> bool {
+fn is_denied_generate_and_decrypt(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    refusal: Refusal,
+) -> bool {
     is_denied(request, refusal, Operation::Generate) && !may_decrypt(api, request)
 }
 

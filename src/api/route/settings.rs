@@ -39,13 +39,14 @@ pub(crate) struct RouteSettings {
     pub(crate) access: Access,
     pub(crate) timeout: Duration,
     /// Whether the configuration has opened the route to clients without a certificate.
-    is_opened: bool,
+    skips_auth: bool,
 }
 
 impl RouteSettings {
-    /// Returns whether unauthenticated clients may call the route.
+    /// Returns whether unauthenticated clients may call the route, by default or because of the
+    /// configuration.
     pub(crate) fn is_open(self) -> bool {
-        self.access == Access::Public || self.is_opened
+        self.access == Access::Public || self.skips_auth
     }
 }
 
@@ -66,12 +67,14 @@ impl RouteSettingsTable {
                 let mut settings = RouteSettings {
                     access: route.access,
                     timeout: route.timeout,
-                    is_opened: false,
+                    skips_auth: false,
                 };
 
                 for route_override in route_overrides {
                     if route_override.skip_auth && route.may_skip_auth {
-                        settings.is_opened = true;
+                        settings.skips_auth = true;
+                        // `Identified` admits all clients without a policy check. Unlike `Public`,
+                        // it still identifies the clients that have a certificate.
                         if settings.access != Access::Public {
                             settings.access = Access::Identified;
                         }
@@ -96,8 +99,9 @@ impl RouteSettingsTable {
     }
 
     /// Returns whether the configuration has opened any route to clients without a certificate.
+    /// Routes that are public by default don't count.
     pub fn is_any_open(&self) -> bool {
-        self.settings.iter().any(|settings| settings.is_opened)
+        self.settings.iter().any(|settings| settings.skips_auth)
     }
 
     /// Returns the settings of the Vault transit API, or `None` if it is disabled.
@@ -145,7 +149,7 @@ impl RouteSettingsTable {
         self.settings.get(index).copied().unwrap_or(RouteSettings {
             access: Access::Authorized,
             timeout: Duration::from_secs(15),
-            is_opened: false,
+            skips_auth: false,
         })
     }
 

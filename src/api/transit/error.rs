@@ -24,11 +24,13 @@ pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {
         Operation::Secret(_) if matches!(error, ApiError::Secret(SecretError::Absent)) => {
             (404, "".into())
         }
+        // The KV API responds with 400 to every request that exceeds a limit, also a size limit.
         Operation::Secret(_) if status == 413 => (400, text),
-        // A KV client replaces its key if it believes that its secret is missing. No other error
-        // may therefore look like a missing secret, either in its status or in its text.
-        _ if status == 404 => (503, without_words_of_absence(&text)),
-        _ => (status, without_words_of_absence(&text)),
+        // The remaining arms cover all other errors that a KV client can get, also from logins and
+        // mounts. Such a client replaces its key if it believes that its secret is missing, so
+        // neither the status nor the text may suggest that.
+        _ if status == 404 => (503, reword_not_found(&text)),
+        _ => (status, reword_not_found(&text)),
     };
 
     Reply {
@@ -38,9 +40,10 @@ pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {
     }
 }
 
-/// Replaces the words that NooBaa takes for a missing secret, even in the error of a login. They
-/// may come from a lower layer, or from the request.
-fn without_words_of_absence(text: &str) -> Cow<'static, str> {
+/// Replaces the phrases "not found" and "does not exist", which may come from a lower layer or from
+/// the request. NooBaa, a KV client, treats any error with these phrases as a missing secret, even
+/// the error of a login.
+fn reword_not_found(text: &str) -> Cow<'static, str> {
     let text = text.replace("not found", "missing");
     text.replace("does not exist", "is missing").into()
 }
@@ -48,7 +51,7 @@ fn without_words_of_absence(text: &str) -> Cow<'static, str> {
 /// Returns the 404 response for an unknown path.
 pub(super) fn no_route(path: &str) -> Reply {
     let path = path.strip_prefix("/v1/").unwrap_or(path);
-    let text = without_words_of_absence(&format!("no handler for route \"{path}\""));
+    let text = reword_not_found(&format!("no handler for route \"{path}\""));
     Reply {
         status: 404,
         ..Reply::with_content_type("application/json", Bytes::from(error_response(&text)))

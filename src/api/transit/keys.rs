@@ -1,4 +1,7 @@
 //! Handlers of the Vault transit API that read and change keys.
+//!
+//! An *edge server* uses another KES server, its *central server*, as its keystore. Its policy on
+//! the central server may not allow it to describe keys.
 
 use keswick_access::Peer;
 use keswick_access::audit::Detail;
@@ -40,7 +43,10 @@ const VERSIONS_ONE_BY_ONE: &str = "versions are disabled one by one; use 'kes ke
 
 pub(super) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
-    let key = api.keys().describe(permission, true).await?;
+    let key = api
+        .keys()
+        .describe(permission, /* with_versions */ true)
+        .await?;
     Ok(data_reply(request, &key_data(&key)))
 }
 
@@ -62,18 +68,9 @@ pub(super) async fn create(
     }
 
     let cipher = match kind {
-        // A signing key doesn't use the cipher.
-        _ if signing_type.is_some() => Cipher::preferred(),
-        None => Cipher::preferred(),
-        Some("aes256-gcm96") => Cipher::Aes256,
-        Some("chacha20-poly1305" | "xchacha20-poly1305") => Cipher::ChaCha20,
-        Some(kind) => {
-            let text = format!(
-                "key type '{kind}' is not supported; use aes256-gcm96, or for signing one of {}",
-                SigningKeyType::all_names()
-            );
-            return Err(ApiError::Unusable(text.into()));
-        }
+        Some(kind) if signing_type.is_none() => cipher_of(kind)?,
+        // The client has requested no type, or a signing key, which doesn't use the cipher.
+        _ => Cipher::preferred(),
     };
 
     if settings.convergent_encryption == Some(true) {
@@ -97,11 +94,10 @@ pub(super) async fn create(
     let mut warnings = Vec::new();
     let creation = match signing_type {
         Some(key_type) => {
+            // A permission is tied to one type of request, so the one above doesn't fit here.
+            let permission = Permission::<CreateSigning>::of(&request.common)?;
             api.keys()
-                .change(
-                    Permission::of(&request.common)?,
-                    CreateSigning(edit, key_type),
-                )
+                .change(permission, CreateSigning(edit, key_type))
                 .await
         }
         None => {
@@ -111,19 +107,10 @@ pub(super) async fn create(
         }
     };
 
-    // An edge server can't create signing keys, and reports that even if the key exists. Clients
-    // also request the creation of existing keys, so look the key up in that case.
-    let is_unsupported = |error: &StoreError| matches!(error, StoreError::Unsupported { .. });
     let exists = match &creation {
-        Err(KeyError::Store(_, error)) if is_unsupported(error) && signing_type.is_some() => {
-            let permission = Permission::<CreateWith>::of(&request.common)?;
-            let describe = permission.additional_if_allowed::<Describe>(api.guard());
-            describe_after_change(api, describe).await.is_some()
-        }
-        Err(KeyError::Store(_, error)) => matches!(**error, StoreError::Exists),
-        _ => false,
+        Ok(_) => false,
+        Err(error) => key_already_existed(api, request, signing_type, error).await?,
     };
-
     if exists {
         request
             .common
@@ -149,6 +136,45 @@ pub(super) async fn create(
 
     let id = &request.common.info.trace.request;
     Ok(Reply::json(data_response(id, &data, &warnings)))
+}
+
+/// Returns the cipher for Vault's name of a key type.
+fn cipher_of(kind: &str) -> Result<Cipher, ApiError> {
+    match kind {
+        "aes256-gcm96" => Ok(Cipher::Aes256),
+        "chacha20-poly1305" | "xchacha20-poly1305" => Ok(Cipher::ChaCha20),
+        _ => {
+            let text = format!(
+                "key type '{kind}' is not supported; use aes256-gcm96, or for signing one of {}",
+                SigningKeyType::all_names()
+            );
+            Err(ApiError::Unusable(text.into()))
+        }
+    }
+}
+
+/// Returns whether a key already existed when its creation failed with `error`.
+async fn key_already_existed(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    signing_type: Option<SigningKeyType>,
+    error: &KeyError,
+) -> Result<bool, ApiError> {
+    let KeyError::Store(_, error) = error else {
+        return Ok(false);
+    };
+
+    match **error {
+        StoreError::Exists => Ok(true),
+        // An edge server can't create signing keys, and reports that even if the key exists.
+        // Clients also request the creation of existing keys, so look the key up.
+        StoreError::Unsupported { .. } if signing_type.is_some() => {
+            let create = Permission::<CreateWith>::of(&request.common)?;
+            let describe = create.additional_if_allowed::<Describe>(api.guard());
+            Ok(describe_after_change(api, describe).await.is_some())
+        }
+        _ => Ok(false),
+    }
 }
 
 pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
@@ -191,9 +217,9 @@ pub(super) async fn configure(
     let requests_no_change = requested.every.is_none() && requested.is_protected.is_none();
     let allows_deletion = requested.is_protected == Some(false);
 
-    // Before Ceph 18 and 19 delete a key, they send a request that only allows the deletion. They
-    // continue only after an empty response, as older releases of Vault sent it. Other clients read
-    // the key from the response, and unlike Ceph they send a user agent.
+    // To delete a key, Ceph 18 and 19 first send a request that only allows the deletion. They
+    // continue only if the response is empty, as it was in older releases of Vault. Other clients
+    // read the key from the response. Unlike Ceph, they send a user agent.
     let is_ceph = allows_deletion && requested.every.is_none() && !has_user_agent(request.head);
 
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
@@ -208,18 +234,18 @@ pub(super) async fn configure(
         }
     }
 
-    // Drop the entries that turn off a setting which is already off. `None` means that this is an
-    // edge server that may not read the current settings. It then leaves a protection in place.
     let needed = api.keys().needed_settings(&permission, requested).await?;
     let may_stay_protected = needed.is_none() && allows_deletion;
-    let change = needed.unwrap_or(Configure {
-        is_protected: if allows_deletion {
-            None
-        } else {
-            requested.is_protected
+    let change = match needed {
+        // This is the requested change, except that it doesn't turn off what is already off.
+        Some(needed) => needed,
+        // This edge server may not read the current settings, so it leaves the protection as it is.
+        None if allows_deletion => Configure {
+            is_protected: None,
+            ..requested
         },
-        ..requested
-    });
+        None => requested,
+    };
 
     if change.every.is_some() || change.is_protected.is_some() {
         let edit = KeyEdit {
@@ -341,7 +367,11 @@ async fn describe_after_change(
     api: &Api,
     permission: Option<Permission<'_, Describe>>,
 ) -> Option<Value> {
-    let key = api.keys().describe(permission?, true).await.ok()?;
+    let key = api
+        .keys()
+        .describe(permission?, /* with_versions */ true)
+        .await
+        .ok()?;
     Some(key_data(&key))
 }
 

@@ -55,11 +55,13 @@ pub(crate) enum VaultRequest<'a> {
 /// Finds the Vault route for a request. Returns `None` if the request belongs to another API.
 pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<VaultRequest<'a>> {
     let routes = api.routes.load();
+    // `has` doesn't decode the path, and misses a KV mount whose name is percent-encoded. So also
+    // look for a route if a Vault client requests a path that the KES API doesn't have.
     let Some(settings) = routes
         .transit()
         .filter(|settings| settings.has(head.path) || unserved::is_for_another_engine(api, head))
     else {
-        // This API is disabled or doesn't have the path, but the client may still be one of Vault.
+        // This API is disabled or lacks the path, but the client may still be a Vault client.
         return unserved::needs_vault_response(api, head).then_some(VaultRequest::Unserved);
     };
 
@@ -103,7 +105,7 @@ pub(crate) async fn respond(
     let VaultRequest::Routed(mut found) = vault_request else {
         return reject();
     };
-    let Some(index) = index_of(found.operation) else {
+    let Some(index) = index_of(found.kes_operation) else {
         return reject();
     };
 
@@ -124,8 +126,9 @@ pub(crate) async fn respond(
 
     let mut request = RoutedRequest::new(api, head, &peer, index, found.path);
     request.settings.access = match found.call.access().unwrap_or(request.settings.access) {
-        // A login is open to clients without an identity, and can take an API key from its body.
-        // If a required certificate is missing, require a policy, which rejects the client first.
+        // `Identified` admits even anonymous clients, such as a login with an API key in its body.
+        // That must not bypass a required certificate. With `Authorized`, the anonymous client is
+        // rejected before its body is read.
         Access::Identified if lacks_certificate => Access::Authorized,
         access => access,
     };

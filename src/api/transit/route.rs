@@ -215,7 +215,7 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
 pub(crate) struct TransitRoute<'a> {
     pub(super) call: TransitOperation,
     /// The equivalent operation of the KES API.
-    pub(super) operation: Operation,
+    pub(super) kes_operation: Operation,
     /// The equivalent path in the KES API, percent-decoded.
     pub(super) path: Cow<'a, str>,
 }
@@ -458,7 +458,7 @@ pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<
     };
     Some(TransitRoute {
         call,
-        operation: call.operation(),
+        kes_operation: call.operation(),
         path: Cow::Borrowed(head.path),
     })
 }
@@ -497,7 +497,7 @@ pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRo
 
     TransitRoute {
         call,
-        operation,
+        kes_operation: operation,
         path,
     }
 }

@@ -36,7 +36,7 @@ pub(super) async fn respond(
         .unwrap_or_default();
     let signature = transit_route(TransitOperation::VerifySignature(arguments), name);
     let Some((hmac_index, signature_index)) =
-        index_of(hmac.operation).zip(index_of(signature.operation))
+        index_of(hmac.kes_operation).zip(index_of(signature.kes_operation))
     else {
         return no_route(head.path);
     };
