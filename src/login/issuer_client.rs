@@ -123,9 +123,11 @@ impl IssuerClient {
     ) -> Result<T, RemoteError> {
         let mut request = request.response_bytes_max(RESPONSE_BYTES_MAX);
 
-        // A discovery document may name any public server, which must not get the token.
-        let is_trusted = server.origin() == self.address().origin()
-            || (self.has_own_ca && server.scheme() == "https");
+        // The issuer's discovery document may name any public server, which must not get the token.
+        let is_issuer = server.origin() == self.address().origin();
+        // With a configured CA, only servers that this CA has certified pass the TLS handshake.
+        let is_certified_by_own_ca = self.has_own_ca && server.scheme() == "https";
+        let is_trusted = is_issuer || is_certified_by_own_ca;
         if let Some(token) = self.own_token()
             && is_trusted
         {
@@ -141,12 +143,10 @@ impl IssuerClient {
             300..=399 => "only one redirect is followed, and only to the same host and port",
             _ => "unexpected status",
         };
-        let what = format!(
-            "{}: {}",
-            server.origin().ascii_serialization(),
-            response.asked
-        );
-        Err(response.refused(&what, |_| Some(advice.to_owned())))
+        let origin = server.origin().ascii_serialization();
+        let method_and_path = &response.asked;
+        let operation = format!("{origin}: {method_and_path}");
+        Err(response.refused(&operation, |_| Some(advice.to_owned())))
     }
 
     /// Records `result` as the state of the issuer, and converts its error.
