@@ -1,4 +1,12 @@
 //! Response bodies of `/v1/policy/describe/`, `/v1/policy/read/` and `/v1/policy/list/`.
+//!
+//! A listing is requested with a pattern. A policy or an admin *matches* if its name fits that
+//! pattern. The listing also maps each matching policy name to the login roles that use the name,
+//! even if no such policy exists.
+//!
+//! *KV secrets* are the values that clients store through Vault's key-value API. Rules for them are
+//! *inactive* if the policy was stored before the cluster supported that API. An admin activates
+//! the rules by writing the policy again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

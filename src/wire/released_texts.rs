@@ -3,7 +3,7 @@
 //!
 //! Servers that are already released report some facts only as text, such as why a member is
 //! unreachable. Clients and other nodes search for the texts in this module, so they must not
-//! change. Current servers also have only text in error bodies, and in refusals between nodes.
+//! change. Even current servers send error bodies, and refusals between nodes, as plain text.
 //!
 //! Don't add to this module: report a new fact in a field of its own.
 
@@ -14,7 +14,8 @@ use keswick_base::cluster_error::DISK_IS_HUNG;
 /// follows.
 pub const TLS_ALERT_PREFIX: &str = "remote error: tls: ";
 
-/// Start of the report of a KV request that fails until the operator acts, as at a limit.
+/// Start of the report about a request to Vault's key-value (KV) API that keeps failing until the
+/// operator acts, for example because a storage limit was reached.
 pub const KV_FAILURE_PREFIX: &str = "a KV request has failed: ";
 
 /// Part of the error message (409) when a policy can't be deleted because it is still assigned.
@@ -126,7 +127,8 @@ pub(crate) fn is_directory_lost(problem: &str) -> bool {
     problem == DIRECTORY_LOST
 }
 
-/// Returns whether a `gap` of an audit search is the one before the oldest file.
+/// Returns whether `gap` says that the searched period begins before the oldest audit file. A gap
+/// is a message that explains why the result of an audit search may be incomplete.
 pub(crate) fn is_retention_gap(gap: &str) -> bool {
     gap.ends_with(DELETED_FILES)
 }

@@ -45,6 +45,15 @@ const PREFIX: &str = "vault:v";
 /// Buffer space for the envelope of a response, excluding the data and the request ID.
 const ENVELOPE_BYTES: usize = 192;
 
+/// Buffer space for the field names, the prefix and the version in a response with a ciphertext.
+const CIPHERTEXT_FIELDS_BYTES: usize = 80;
+
+/// Buffer space for the field name and the punctuation in a response with a plaintext.
+const PLAINTEXT_FIELD_BYTES: usize = 16;
+
+/// Buffer space for a login response, excluding the token and the metadata.
+const LOGIN_RESPONSE_BYTES: usize = 640;
+
 const PLAINTEXT_FAULT: &str = "failed to base64-decode plaintext";
 
 /// Error messages for each way in which a text of the form `vault:v<version>:<base64>` can be
@@ -310,9 +319,9 @@ pub fn ciphertext_response(
     ciphertext: &[u8],
     plaintext: Option<&[u8]>,
 ) -> Vec<u8> {
-    // 80 bytes suffice for the field names, the prefix and the version.
-    let data_bytes =
-        encoded_length(ciphertext) + encoded_length(plaintext.unwrap_or_default()) + 80;
+    let data_bytes = encoded_length(ciphertext)
+        + encoded_length(plaintext.unwrap_or_default())
+        + CIPHERTEXT_FIELDS_BYTES;
     encode_envelope(request, data_bytes, |text| {
         let _ = write!(text, r#"{{"ciphertext":"{PREFIX}{version}:"#);
         base64::encode_into(ciphertext, text);
@@ -328,7 +337,8 @@ pub fn ciphertext_response(
 
 /// Encodes a response with a plaintext. `request` is the request ID.
 pub fn plaintext_response(request: &impl Display, plaintext: &[u8]) -> Vec<u8> {
-    encode_envelope(request, encoded_length(plaintext) + 16, |text| {
+    let data_bytes = encoded_length(plaintext) + PLAINTEXT_FIELD_BYTES;
+    encode_envelope(request, data_bytes, |text| {
         text.push_str(r#"{"plaintext":""#);
         base64::encode_into(plaintext, text);
         text.push_str(r#""}"#);
@@ -374,7 +384,7 @@ pub fn login_response(
     seconds: u64,
 ) -> Vec<u8> {
     let metadata = metadata.to_string();
-    let mut text = String::with_capacity(640 + token.len() + metadata.len());
+    let mut text = String::with_capacity(LOGIN_RESPONSE_BYTES + token.len() + metadata.len());
 
     let _ = write!(text, r#"{{"request_id":"{request}","lease_id":"","#);
     text.push_str(r#""renewable":false,"lease_duration":0,"data":null,"wrap_info":null,"#);
@@ -457,30 +467,42 @@ mod tests {
 
     #[test]
     fn responses_are_json_and_fit_into_their_buffer() {
+        let id = "0123456789abcdef";
         let plaintext = [0xa5; 64];
-        for body in [
-            ciphertext_response(
-                &"0123456789abcdef",
-                u32::MAX,
-                &[7; 300],
-                Some(&plaintext[..]),
+        let ciphertext = [7; 300];
+        let token = "kes:v1:x";
+        let metadata = serde_json::json!({"identity": "f".repeat(64)});
+
+        // Each row has a response, and the size with which its buffer was allocated.
+        for (body, allocated_bytes) in [
+            (
+                ciphertext_response(&id, u32::MAX, &ciphertext, Some(&plaintext[..])),
+                ENVELOPE_BYTES
+                    + CIPHERTEXT_FIELDS_BYTES
+                    + encoded_length(&ciphertext)
+                    + encoded_length(&plaintext),
             ),
-            ciphertext_response(&"0123456789abcdef", 1, b"", None),
-            plaintext_response(&"0123456789abcdef", &plaintext),
-            login_response(
-                &"0123456789abcdef",
-                "kes:v1:x",
-                &serde_json::json!({"identity": "f".repeat(64)}),
-                u64::MAX,
+            (
+                ciphertext_response(&id, 1, b"", None),
+                ENVELOPE_BYTES + CIPHERTEXT_FIELDS_BYTES,
+            ),
+            (
+                plaintext_response(&id, &plaintext),
+                ENVELOPE_BYTES + PLAINTEXT_FIELD_BYTES + encoded_length(&plaintext),
+            ),
+            (
+                login_response(&id, token, &metadata, u64::MAX),
+                LOGIN_RESPONSE_BYTES + token.len() + metadata.to_string().len(),
             ),
         ] {
             // A reallocation would have left a copy of the plaintext behind.
-            assert!(
-                body.capacity() < 2 * ENVELOPE_BYTES + body.len(),
+            assert_eq!(
+                body.capacity(),
+                allocated_bytes,
                 "the buffer was reallocated"
             );
             let response: Value = serde_json::from_slice(&body).expect("JSON");
-            assert_eq!(response["request_id"], "0123456789abcdef");
+            assert_eq!(response["request_id"], id);
         }
 
         let body = ciphertext_response(&7, 3, b"hi", Some(&b"ab"[..]));

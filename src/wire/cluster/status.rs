@@ -1,4 +1,13 @@
 //! The status of a cluster and its members, as `/v1/cluster/status` reports it.
+//!
+//! The fields use these terms:
+//!
+//! * An *essential key* is one that the operator has marked, so that it also encrypts on a node
+//!   without a quorum. With all other keys, such a node can only decrypt.
+//! * A *site* is a group of members with the same `cluster.site`, such as those in a data center.
+//! * In a *takeover*, one site continues after the loss of another, and excludes the lost members.
+//!   The takeover lasts until the operator ends it.
+//! * *KV secrets* are the values that clients store through Vault's key-value API.
 
 use std::collections::BTreeMap;
 
@@ -47,10 +56,7 @@ pub struct ClusterStatus {
     /// All members of the cluster.
     pub members: Vec<MemberStatus>,
     /// Feature level, which decides the formats that the nodes write. Older servers omit it.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "Option::deserialize"
-    )]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<u64>,
     /// The next feature level and what is blocking it. Omitted if the node supports no higher
     /// level.
@@ -83,17 +89,10 @@ pub struct ClusterStatus {
     pub takeover_excluded: Vec<String>,
     /// Hours within which the members begin to erase deleted and expired keys from their disks.
     /// Omitted if no erasure is scheduled.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "Option::deserialize"
-    )]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub erasure_in_hours: Option<u64>,
     /// Number of KV secrets among `keys`; omitted if there are none.
-    #[serde(
-        default,
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "Option::deserialize"
-    )]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub kv_secrets: Option<u64>,
     /// A log index that covers all changes acknowledged before the request. Omitted if the node
     /// could not catch up with a quorum, and by older releases.
@@ -292,17 +291,11 @@ pub struct MemberStatus {
     /// Whether the member counts towards the quorum.
     pub voter: bool,
     /// Index of the last entry that the member is known to have; omitted if unknown.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "Option::deserialize"
-    )]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub applied: Option<u64>,
     /// Replication lag in log entries, relative to the newest entry known to the responding node.
     /// Omitted if unknown.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "Option::deserialize"
-    )]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
     /// Whether the member responds.
     pub reachable: bool,
@@ -324,18 +317,12 @@ pub struct MemberStatus {
     pub other_copies: Vec<String>,
     /// The paths in `other_copies` that are inside the data directory. Omitted without
     /// `other_copies`, and if the member or the responding node runs an older release.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "Option::deserialize"
-    )]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub copies_in_data_directory: Option<Vec<String>>,
     /// Program version of the member; empty if it doesn't respond.
     pub version: String,
     /// Highest feature level that the member supports; omitted if it doesn't respond.
-    #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "Option::deserialize"
-    )]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<u64>,
     /// The member's readiness, as in the `phase` field of `/v1/status`; omitted if not reported.
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -21,6 +21,8 @@ pub fn unsigned(value: &Value) -> Option<u64> {
 
 /// A number as [`unsigned`] converts it, or `None` for any other value. Arrays and objects are
 /// skipped without being stored, so a field of this type takes no memory in a large request.
+///
+/// Unlike [`unsigned`], this type rejects `null`. Use `Option<Unsigned>` for a field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unsigned(pub Option<u64>);
 
