@@ -116,19 +116,21 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
 }
 
 /// Counts the keys that exist in both states, but have a version in `own` that `later` lacks.
-/// Within one history, that is only possible if the key was deleted in between, so each such key
-/// must be explained by a deletion too.
+/// Within one history, that is only possible if the key was deleted, and then came back with its
+/// original request ID from an older backup. Each such key therefore needs a deletion too.
 fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
     let id_of = |state: &State, name: &str| state.key(name).map(|key| key.request_id);
-    let own_versions = own.versions_from("");
-    // Skip each key's first version, whose record can disappear without a deletion: the record only
-    // marks that version as unusable, and is removed when the version is enabled again.
-    let lost_versions = own_versions
-        .filter(|(_, number, _)| *number > FIRST_VERSION)
-        .filter(|(name, number, version)| {
-            let later_id = later.version(name, *number).map(|record| record.request_id);
-            later_id != Some(version.request_id) && id_of(own, name) == id_of(later, name)
-        });
+    let is_same_key = |name: &str| id_of(own, name) == id_of(later, name);
+    let lost_versions = own.versions_from("").filter(|&(name, number, version)| {
+        // The record of a key's first version can disappear without a deletion: it only marks that
+        // version as unusable, and is removed when the version is enabled again.
+        if number <= FIRST_VERSION {
+            return false;
+        }
+        let later_id = later.version(name, number).map(|record| record.request_id);
+        let is_lost = later_id != Some(version.request_id);
+        is_lost && is_same_key(name)
+    });
 
     // The versions of a key are adjacent, so `dedup` leaves each name once.
     let mut names: Vec<&str> = lost_versions.map(|(name, _, _)| name).collect();
@@ -250,6 +252,12 @@ impl LogHistory {
         self.lock_state().entry_at(index).copied()
     }
 
+    /// Returns whether this node remembers an entry with the ID `log_id`.
+    pub(crate) fn contains(&self, log_id: LogId) -> bool {
+        self.entry_at(log_id.index)
+            .is_some_and(|(own, _)| own == log_id)
+    }
+
     /// Returns the fingerprints of the last few entries up to and including `last`. Empty if `last`
     /// is unknown.
     pub fn fingerprints_up_to(&self, last: LogId) -> Vec<EntryFingerprint> {
@@ -344,11 +352,13 @@ impl LogHistory {
 
         if let Some(own) = state.committed {
             // A snapshot that reaches the index of the committed entry `own` must include that
-            // entry. The snapshot lacks the entry if its last entry is from an earlier leader than
-            // `own`, or if its leader history has no place for `own`.
+            // entry. It can't if its last entry is from an earlier leader than `own`.
             let must_include_own = own.index <= last.index;
-            let lacks_own = own.leader_id > last.leader_id
-                || leaders.contains_entry(own, &state.leaders, last) == Some(false);
+            let ends_with_earlier_leader = own.leader_id > last.leader_id;
+            // Comparing the two leader histories shows whether the snapshot's log, which ends at
+            // `last`, has `own` or another entry at that index. `None` means that it can't tell.
+            let contains_own = leaders.contains_entry(own, &state.leaders, last);
+            let lacks_own = ends_with_earlier_leader || contains_own == Some(false);
             if !is_successor || (must_include_own && lacks_own) {
                 return Err(Contradiction { own, theirs: last });
             }

@@ -73,9 +73,13 @@ pub struct LogStore {
     first_index: Arc<AtomicU64>,
     /// Task that deletes purged entries.
     removal: Option<JoinHandle<()>>,
+    /// Trace contexts of proposals, so that their appends appear in their traces.
     traced: TracedProposals,
+    /// Duration of recent durable writes, by which Raft's timeouts are extended.
     write_delay: WriteDelay,
+    /// In-memory summary of the log, which reveals a leader whose log diverges from it.
     history: LogHistory,
+    /// Remembers whether the disk was cleaned of data that is encrypted with old root keys.
     cleanup_tracker: DiskCleanupTracker,
 }
 
@@ -99,6 +103,35 @@ pub(crate) struct LogStoreParts {
     pub(crate) state: StateWriter,
     pub(crate) traced: TracedProposals,
     pub(crate) cleanup_tracker: DiskCleanupTracker,
+}
+
+/// Log entries in the forms in which they are stored.
+struct EncodedEntries {
+    /// Index and encoding of each entry, for the database.
+    rows: Vec<(u64, Vec<u8>)>,
+    /// Size of each encoding in bytes.
+    sizes: Vec<usize>,
+    /// The same entries, for the mirror.
+    mirrored: MirrorRecords,
+}
+
+impl EncodedEntries {
+    fn new(entries: &[Entry]) -> Result<Self, DbError> {
+        let mut rows = Vec::with_capacity(entries.len());
+        let mut sizes = Vec::with_capacity(entries.len());
+        let mut mirrored = MirrorRecords::default();
+        for entry in entries {
+            let encoded = encode_entry(entry)?;
+            mirrored.push_entry(entry.log_id.index, &encoded);
+            sizes.push(encoded.len());
+            rows.push((entry.log_id.index, encoded));
+        }
+        Ok(Self {
+            rows,
+            sizes,
+            mirrored,
+        })
+    }
 }
 
 impl LogStore {
@@ -214,60 +247,53 @@ impl LogStore {
             .map(|entry| (entry.log_id, fingerprint_of(entry)))
             .collect();
 
-        let mut encoded = Vec::with_capacity(entries.len());
-        let mut sizes = Vec::with_capacity(entries.len());
-        let mut mirrored = MirrorRecords::default();
-        for entry in &entries {
-            let entry_encoded = encode_entry(entry)?;
-            mirrored.push_entry(entry.log_id.index, &entry_encoded);
-            sizes.push(entry_encoded.len());
-            encoded.push((entry.log_id.index, entry_encoded));
-        }
+        let EncodedEntries {
+            rows,
+            sizes,
+            mirrored,
+        } = EncodedEntries::new(&entries)?;
 
-        // The epoch numbers the root keys. An entry that is encrypted with an old root key makes
-        // the disk need another cleanup, which `cleanup_tracker` records before the entry is
-        // written.
         let oldest_root_epoch = entries.iter().filter_map(oldest_epoch).min();
         let cleanup_tracker = self.cleanup_tracker.clone();
+        let disk = self.disk.clone();
+        let write = move |tables: &Tables| {
+            // If an entry is encrypted with an old root key, the disk no longer counts as cleaned
+            // of such data. Store that before the entry.
+            cleanup_tracker.reset_if_older_epoch(tables, oldest_root_epoch)?;
+            write_rows(tables, rows)?;
+            disk.reached(Step::EntriesWritten);
+            Ok(())
+        };
+
         let update_mirror = move |mirror: &LogMirror| mirror.append(&mirrored);
         let on_durable = self.durable_write_callback(positions, Step::EntriesSynced, update_mirror);
         let append_spans = self.traced.start_append_spans(&entries);
         let write_delay = self.write_delay.clone();
         let started = Instant::now();
-        let disk = self.disk.clone();
+        let acknowledge = move |outcome: Result<(), DbError>| {
+            let outcome = on_durable(outcome);
+            append_spans.finish();
+            write_delay.record(started.elapsed());
+            callback.log_io_completed(outcome.map_err(io::Error::other));
+        };
 
-        // The first closure writes the entries, and the second acknowledges them after the fsync.
-        // The call returns as soon as the entries can be read.
-        self.disk
-            .write_then(
-                move |tables| {
-                    cleanup_tracker.reset_if_older_epoch(tables, oldest_root_epoch)?;
-                    let mut batch = Batch::default();
-                    for (index, entry) in encoded {
-                        batch.put(&tables.log, &index.to_be_bytes(), &entry)?;
-                    }
-                    tables.log.apply(batch)?;
-                    disk.reached(Step::EntriesWritten);
-                    Ok(())
-                },
-                move |outcome| {
-                    let outcome = on_durable(outcome);
-                    append_spans.finish();
-                    write_delay.record(started.elapsed());
-                    callback.log_io_completed(outcome.map_err(io::Error::other));
-                },
-            )
-            .await?;
+        // This returns as soon as the entries can be read. `acknowledge` runs after the fsync.
+        self.disk.write_then(write, acknowledge).await?;
 
         self.positions = positions;
         self.history.record_appended(fingerprints);
+        self.cache_appended(entries, sizes);
+        Ok(())
+    }
+
+    /// Keeps the appended `entries` and their encoded `sizes` in memory.
+    fn cache_appended(&self, entries: Vec<Entry>, sizes: Vec<usize>) {
         for (entry, bytes) in entries.iter().zip(&sizes) {
             self.history
                 .sizes()
                 .record_appended(entry.log_id.index, *bytes);
         }
         self.recent.record_appended(entries.into_iter().zip(sizes));
-        Ok(())
     }
 
     async fn store_vote(&mut self, vote: Vote) -> Result<(), DbError> {
@@ -394,7 +420,7 @@ impl LogStore {
         if empties_log {
             positions.last = positions.purged;
             // The snapshot may come from the leader, and be built from other entries than those
-            // that this log had. The summary of the old log must then no longer be used.
+            // that this log had. `history` must then forget the old entries.
             self.history.reset_to_snapshot(end);
         }
 
@@ -426,6 +452,15 @@ impl LogStore {
         self.positions = positions;
         Ok(())
     }
+}
+
+/// Writes encoded entries, each with its index, to the log table in one atomic batch.
+fn write_rows(tables: &Tables, rows: Vec<(u64, Vec<u8>)>) -> Result<(), DbError> {
+    let mut batch = Batch::default();
+    for (index, entry) in rows {
+        batch.put(&tables.log, &index.to_be_bytes(), &entry)?;
+    }
+    tables.log.apply(batch)
 }
 
 /// Deletes the purged entries from `oldest` to `end` in small batches, so that other writes aren't
@@ -622,8 +657,8 @@ fn requirement_of(entry: &Entry) -> Option<MinimumRelease> {
     }
 }
 
-/// Returns the oldest root key epoch among the encrypted records in `entry`, or `None` if it has
-/// none.
+/// Returns the epoch (sequence number) of the oldest root key that encrypts a record in `entry`, or
+/// `None` if it has no encrypted records.
 pub(crate) fn oldest_epoch(entry: &Entry) -> Option<Epoch> {
     match &entry.payload {
         EntryPayload::Normal(command) => command.oldest_epoch(),

@@ -69,12 +69,12 @@ pub(crate) fn load(
     history: &LogHistory,
 ) -> Result<LogPositions, DbError> {
     let vote = get(&tables.meta, VOTE, "the vote")?;
-    let newest = newest_entry(&tables.log)?;
+    let highest_stored = newest_entry(&tables.log)?;
     let mut purged: Option<LogId> = get(&tables.meta, PURGED, "the purged position")?;
     witness.check(&WitnessRecord {
         vote,
         // An entry that is no longer in the log is not lost if the stored state includes it.
-        last: newest.max(purged).max(applied),
+        last: highest_stored.max(purged).max(applied),
     })?;
 
     if next_index(purged) > next_index(applied) {
@@ -86,7 +86,7 @@ pub(crate) fn load(
 
     // The state is ahead of the whole log if the node crashed after installing a Raft snapshot, but
     // before purging the log that it replaces. Treat the log as purged. `finish_purge` stores that.
-    if next_index(applied) > next_index(newest).max(next_index(purged)) {
+    if next_index(applied) > next_index(highest_stored).max(next_index(purged)) {
         purged = applied;
     }
 
@@ -95,18 +95,44 @@ pub(crate) fn load(
         history.set_purged_leaders(leaders.unwrap_or_default().up_to(purged));
     }
 
-    let last = load_entries(tables, purged, applied, history)?;
+    let last_scanned = load_entries(tables, purged, applied, history)?;
 
     // In a corrupted file, sled may find the last entry of a table although a scan doesn't reach
     // it.
-    if next_index(last) < next_index(newest) {
+    if next_index(last_scanned) < next_index(highest_stored) {
         return Err(DbError::Damaged(format!(
             "log entries up to {} are missing, after {}",
-            newest.unwrap_or_default(),
-            last.unwrap_or_default()
+            highest_stored.unwrap_or_default(),
+            last_scanned.unwrap_or_default()
         )));
     }
 
+    let committed = load_committed(tables, last_scanned, applied, witness, history)?;
+
+    if let Some(vote) = vote {
+        history.record_vote(vote);
+    }
+    // Applied entries are committed too. The history keeps the later of the two log IDs.
+    history.record_committed(committed);
+    history.record_committed(applied);
+
+    Ok(LogPositions {
+        vote,
+        committed,
+        purged,
+        last: last_scanned,
+    })
+}
+
+/// Returns the last entry that is known to be committed, from the database or the witness file.
+/// `last` is the last entry of the log, and `history` must already have the log's entries.
+fn load_committed(
+    tables: &Tables,
+    last: Option<LogId>,
+    applied: Option<LogId>,
+    witness: &WitnessFile,
+    history: &LogHistory,
+) -> Result<Option<LogId>, DbError> {
     let committed =
         get::<Option<LogId>>(&tables.meta, COMMITTED, "the committed position")?.flatten();
     if next_index(committed) > next_index(last).max(next_index(applied)) {
@@ -122,24 +148,9 @@ pub(crate) fn load(
         let end = next_index(Some(*log_id));
         let is_later = end > next_index(committed);
         let is_applied = end <= next_index(applied);
-        let is_in_log = || !history.fingerprints_up_to(*log_id).is_empty();
-        (is_applied || is_in_log()) && is_later
+        is_later && (is_applied || history.contains(*log_id))
     });
-    let committed = witnessed.or(committed);
-
-    if let Some(vote) = vote {
-        history.record_vote(vote);
-    }
-    // Applied entries are committed too. The history keeps the later of the two log IDs.
-    history.record_committed(committed);
-    history.record_committed(applied);
-
-    Ok(LogPositions {
-        vote,
-        committed,
-        purged,
-        last,
-    })
+    Ok(witnessed.or(committed))
 }
 
 /// Adds the entries after `purged` to `history`, and checks that they have no gap and agree with
@@ -213,10 +224,11 @@ pub(crate) fn finish_purge(
         return Ok(());
     };
 
-    // The stored position differs if `load` has found the state ahead of the whole log. The last
-    // log ID is then that of the state, and can be lower than the one in the witness file, because
-    // log IDs compare by leader first.
+    // The stored position differs if `load` has found the state ahead of the whole log.
     if get(&tables.meta, PURGED, "the purged position")? != Some(purged) {
+        // Rewind the witness file, so that it doesn't demand an entry that is about to be dropped.
+        // Log IDs compare by leader first, so an uncommitted entry of a later leader compares
+        // higher than the state's last log ID.
         witness.rewind(&positions.witness_record())?;
         put(
             &tables.meta,

@@ -46,7 +46,7 @@ pub enum OldRecordLocation {
     Nowhere,
     /// Old records may remain in these files and directories, which are kept because the operator
     /// may need them.
-    Left(Vec<PathBuf>),
+    InOtherFiles(Vec<PathBuf>),
     /// Old records may remain in the database, the Raft log or Raft snapshots.
     InDatabase,
 }
@@ -101,7 +101,7 @@ impl DiskCleanupTracker {
             OldRecordLocation::Nowhere
         } else {
             let paths = mark.left.iter().map(|name| self.directory.join(name));
-            OldRecordLocation::Left(paths.collect())
+            OldRecordLocation::InOtherFiles(paths.collect())
         }
     }
 

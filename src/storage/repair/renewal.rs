@@ -17,7 +17,8 @@
 //! *Old* or *obsolete records* are permanently deleted keys, and records encrypted with a root key
 //! that a rotation has replaced. The *cleanup mark* (`storage::repair::clean_mark`) records that a
 //! renewal has erased them. The state is in a numbered table, and the number is its *generation*.
-//! Only the *state thread* writes that table. Calls of `reached(Step::…)` do nothing in a server.
+//! Only the *state thread* writes that table. The *log mirror* is a second copy of the log, in
+//! plain files in the database's directory. Calls of `reached(Step::…)` do nothing in a server.
 //! They let tests stop between two steps.
 
 use std::io;
@@ -112,6 +113,14 @@ struct RemainingData {
     applied: AppliedState,
     /// The new cleanup mark, or `None` to keep the one in `meta`.
     mark: Option<LastCleanupRecord>,
+}
+
+/// Result of [`Renewal::prepare_swap`].
+enum Preparation {
+    /// The swap can be tried.
+    Ready(Renewal),
+    /// The newest Raft snapshot is older than the renewal, so it may have obsolete records.
+    SnapshotTooOld(Renewal),
 }
 
 /// Result of an attempt to swap the databases.
@@ -221,12 +230,12 @@ impl Renewal {
         let storage = self.storage.clone();
         let jobs = storage.blocking().clone();
 
-        let (renewal, is_ready) = jobs
-            .run(action, move || Ok(self.copy_recorded_changes()))
-            .await??;
-        if !is_ready {
-            return Ok(Some(renewal));
-        }
+        // The outer error is that of the job, and the inner one that of the preparation.
+        let preparation = jobs.run(action, move || Ok(self.prepare_swap())).await??;
+        let renewal = match preparation {
+            Preparation::Ready(renewal) => renewal,
+            Preparation::SnapshotTooOld(renewal) => return Ok(Some(renewal)),
+        };
 
         // Swap on the state thread. Otherwise the swap could wait for a long state write, such as
         // installing a Raft snapshot, and block the log and the vote in the meantime.
@@ -260,26 +269,25 @@ impl Renewal {
         Ok(None)
     }
 
-    /// Removes the older Raft snapshots, which may have obsolete records. Then copies the pending
-    /// changes to the new database, so that the final swap blocks writes for less time.
-    ///
-    /// Returns `false` and does neither if the newest Raft snapshot is older than the start of the
-    /// renewal, because that snapshot may have obsolete records too.
-    fn copy_recorded_changes(mut self) -> Result<(Self, bool), RenewalError> {
-        if !self
-            .storage
-            .snapshot_store
-            .remove_replaced(self.applied_at_start)?
-        {
-            return Ok((self, false));
+    /// Does the work that needs no exclusive access, so that the swap blocks writes for less time.
+    fn prepare_swap(mut self) -> Result<Preparation, RenewalError> {
+        // Remove the older Raft snapshots, which may have obsolete records. This does nothing
+        // unless the newest snapshot includes `applied_at_start`.
+        let snapshots = &self.storage.snapshot_store;
+        let is_snapshot_new_enough = snapshots.remove_replaced(self.applied_at_start)?;
+        if !is_snapshot_new_enough {
+            return Ok(Preparation::SnapshotTooOld(self));
         }
+
+        // Copy the state changes that were recorded so far.
         self.copy = self.copy.write(self.changes.take())?;
-        Ok((self, true))
+        Ok(Preparation::Ready(self))
     }
 
     /// Completes the new database and swaps it with `db`. Returns the database to use from now on.
     ///
-    /// An error is fatal: it means that neither database is usable.
+    /// A failure that leaves the old database in use is returned as [`SwapOutcome::Failed`]. An
+    /// `Err` is fatal: it means that neither database is usable.
     fn swap_in(self, db: DurableDb) -> Result<(DurableDb, SwapOutcome), DbError> {
         let remaining = match self.collect_remaining_data(&db) {
             Ok(Some(remaining)) => remaining,
@@ -301,23 +309,15 @@ impl Renewal {
         };
         storage.disk.reached(Step::RenewalCopyClosed);
 
-        // The outer error means that no database is open. With an error in `swap_result`, `db` is
-        // the old database again.
         let (db, swap_result) = db.swap_with(&path, || {
             storage.disk.reached(Step::RenewalExchanged);
         })?;
         if let Err(error) = swap_result {
+            // The directories were not swapped, and `db` is the old database again.
             return Ok((db, SwapOutcome::Failed(error.into())));
         }
 
-        // sled can silently lose its latest writes on open, so check the last applied log ID, which
-        // was written last. If the check fails, the old database still exists.
-        let applied = position(&db.tables().state(generation)?)?.last_applied;
-        let last_key = db.tables().log.last_key()?;
-        if applied != expected_applied || last_key != expected_last_key {
-            return Err(incomplete_copy_error());
-        }
-
+        verify_reopened(db.tables(), generation, expected_applied, expected_last_key)?;
         if let Some(mark) = mark {
             storage.cleanup_tracker.set(mark);
         }
@@ -350,7 +350,9 @@ impl Renewal {
         // The entries that were applied before the renewal began may have obsolete records, so they
         // must be purged first. The last of them may remain: the node tries to keep one entry, with
         // which it can detect a leader whose log diverges.
-        if next_index(purged) + 1 < next_index(self.applied_at_start) {
+        let unpurged_old_entries =
+            next_index(self.applied_at_start).saturating_sub(next_index(purged));
+        if unpurged_old_entries > 1 {
             return Ok(None);
         }
 
@@ -505,6 +507,23 @@ impl StateCopy {
             Err(incomplete_copy_error())
         }
     }
+}
+
+/// Checks the last applied log ID and the last log key of the new database after the swap, because
+/// sled can silently lose its latest writes on open. If the check fails, the old database still
+/// exists on the disk.
+fn verify_reopened(
+    tables: &Tables,
+    generation: u64,
+    expected_applied: Option<LogId>,
+    expected_last_key: Option<Vec<u8>>,
+) -> Result<(), DbError> {
+    let applied = position(&tables.state(generation)?)?.last_applied;
+    let last_key = tables.log.last_key()?;
+    if applied != expected_applied || last_key != expected_last_key {
+        return Err(incomplete_copy_error());
+    }
+    Ok(())
 }
 
 fn incomplete_copy_error() -> DbError {

@@ -4,6 +4,9 @@
 //! against two files outside the database: the witness file, which has the vote and the last log
 //! ID, and the log mirror, a second copy of the log. A corrupted database is rebuilt and verified
 //! again. Only then is the database itself opened.
+//!
+//! A *renewal* replaces the database of a running node with a rewritten one. If a crash interrupts
+//! it, a second database remains on the disk: the *renewal database*.
 
 use std::sync::Arc;
 
@@ -65,8 +68,8 @@ pub(crate) fn open(
 ) -> Result<OpenedDb, OpenError> {
     let path = dir.path().to_owned();
     let has_renewal_database = working_copy::has_renewal_database(&path);
-    // A renewal rewrites the database into a second one. If it was interrupted, that one may be the
-    // only intact database, so it is kept until this one has been verified.
+    // The renewal database may be the only intact one, so keep it until the current database has
+    // been verified.
     if has_renewal_database {
         tracing::warn!(
             other = %path.join(working_copy::COPY_DIR).display(),
@@ -111,8 +114,7 @@ pub(crate) fn open(
     .map_err(|error| OpenError::from_read_error(&path, &error))?;
 
     if has_renewal_database {
-        // An interrupted database rewrite may have left a copy behind. It is safe to remove now
-        // that the current database is verified and durable.
+        // The current database is verified and durable, so the renewal database can be removed.
         working_copy::remove_leftover(db.dir())?;
     }
 
@@ -168,8 +170,9 @@ fn verify(
 /// happened.
 ///
 /// Corrupted bytes can look like the data of a newer release, so such an error also leads to a
-/// rebuild, but only if the rebuild loses nothing. Data that really is newer is safe from that:
-/// this release can't read it in the log mirror or the Raft snapshot either, so it counts as lost.
+/// rebuild, but only if the rebuild loses nothing. Data that really is newer is never overwritten:
+/// this release can't read it in the log mirror or the Raft snapshot either, so the rebuild would
+/// lose it, and is refused.
 fn rebuild(
     mut error: OpenError,
     engine: &Arc<dyn Engine>,
@@ -194,8 +197,8 @@ fn rebuild(
         data.add_from_database(&**engine, dir);
     }
 
-    // Rebuild if nothing is missing. Otherwise rebuild only in a recovery, and only if the data is
-    // not from a newer release and some of it is usable.
+    // Rebuild if nothing is missing. Otherwise rebuild only with `OnDataLoss::Continue`, and only
+    // if the data is not from a newer release and some of it is usable.
     let effect = match data.missing() {
         None => "nothing is lost".to_owned(),
         Some(_) if may_be_newer => return Err(error),

@@ -4,18 +4,22 @@
 //!
 //! ```text
 //! <dir>/recovery/           the copy, a data directory of its own
-//! <dir>/before-recovery/    the database that it, or `storage::repair::rebuild`, has replaced
+//! <dir>/before-recovery/    the former database, after a recovery or a rebuild has replaced it
 //! ```
 //!
-//! A *recovery* (`kes cluster recover`) makes such a copy while the node is stopped.
-//! `<dir>/recovery/` has two other uses.
+//! Three operations use `<dir>/recovery/`:
 //!
-//! A *renewal* (`storage::repair::renewal`) rewrites the database of a running node. It builds the
-//! new database in `<dir>/recovery/`, and then swaps it with the old one. If a crash has left one
-//! of these databases there, it is kept, and the working copy goes to `<dir>/recovery/copy/`.
+//! - A *recovery* (`kes cluster recover`) puts its working copy there while the node is stopped.
+//! - A *renewal* (`storage::repair::renewal`) builds a new database there while the node runs, and
+//!   then swaps it with the old one. A crash can leave either database in the directory. A recovery
+//!   keeps that database, and puts its working copy into `<dir>/recovery/copy/` instead.
+//! - A start of the node makes its temporary copies there.
 //!
-//! A start makes its temporary copies below `<dir>/recovery/` too. Every release, even an older
-//! one, removes that directory when it starts, so a crash leaves no copy behind for good.
+//! Every release, even an older one, removes `<dir>/recovery/` when the node starts, so a crash
+//! leaves no copy behind for good.
+//!
+//! The *witness file* records the vote and the last log ID that the database must at least have. A
+//! node doesn't start with a database that has less.
 
 use std::fs::File;
 use std::io;
@@ -176,8 +180,8 @@ impl DataDirCopy {
         // Replace `VERSION` first, because the new database may be too new for older programs.
         move_small_file(&self.path.join(VERSION), &directory.join(VERSION))?;
         let backup_path = replace_database(directory, &self.path.join(DATABASE))?;
-        // Replace the witness file last. This is safe because the new database also satisfies the
-        // old witness file.
+        // Replace the witness file last. A crash before this is safe, because the new database has
+        // at least the vote and the last log ID that the old witness file demands.
         move_small_file(&self.path.join(WITNESS), &directory.join(WITNESS))?;
 
         // Remove the files that say that the node has left its cluster, because it is a member of
@@ -471,19 +475,23 @@ mod tests {
         let directory = folder.path();
         drop(DataDir::open(directory).expect("new"));
         std::fs::write(directory.join(WITNESS), "1").expect("written");
-        for name in [DATABASE, COPY_DIR] {
+        // sled's data file has the same name as the database directory.
+        let data_file = DATABASE;
+        for (name, content) in [(DATABASE, "current"), (COPY_DIR, "renewal")] {
             std::fs::create_dir(directory.join(name)).expect("a directory");
-            std::fs::write(directory.join(name).join(DATABASE), name).expect("written");
+            std::fs::write(directory.join(name).join(data_file), content).expect("written");
         }
+
         let copy = DataDirCopy::create(directory).expect("a copy");
         assert_eq!(copy.renewal_database(), Some(directory.join(COPY_DIR)));
-        assert_eq!(read(&copy.path().join(DATABASE).join(DATABASE)), DATABASE);
+        assert_eq!(read(&copy.path().join(DATABASE).join(data_file)), "current");
         copy.discard().expect("removed");
+
         DataDirCopy::create(directory)
             .expect("a copy")
             .replace_original()
             .expect("replaced");
-        assert_eq!(read(&directory.join(COPY_DIR).join(DATABASE)), COPY_DIR);
+        assert_eq!(read(&directory.join(COPY_DIR).join(data_file)), "renewal");
         assert_eq!(
             std::fs::read_dir(directory.join(COPY_DIR))
                 .expect("a list")

@@ -3,6 +3,12 @@
 //! The state consists of *records*, each of which is one value in the database. Applying an entry
 //! also yields the records that it has changed, which are later written in one atomic *batch*. If
 //! they are too large for a batch, the whole state is written to a new table instead.
+//!
+//! Three size limits apply to a batch:
+//!
+//! - From `DB_BATCH_BYTES` on, it is full, and takes no further entries.
+//! - The changes of several entries are merged only up to twice that size.
+//! - The changes of a single entry can't be split, so they may reach the larger `atomic_bytes_max`.
 
 use std::collections::BTreeMap;
 
@@ -65,15 +71,9 @@ impl AppliedState {
         let mut changes = RecordChanges::default();
         let reply = self.apply_one(entry, &mut changes)?;
 
-        // So far, `changes.bytes` counts the new records. The database write also reads the old
-        // records, so add their size. The size of deleted records is the amount by which the state
-        // has shrunk. Records that move, as the versions of a key do when it is removed or
-        // restored, don't shrink the state, so their size was estimated from the entry. That
-        // estimate is limited to the actual changes, because a rejected proposal has moved nothing.
-        let freed_bytes = bytes_before.saturating_sub(self.state.stored_size().bytes);
-        let deleted_bytes = usize::try_from(freed_bytes).unwrap_or(DB_BATCH_BYTES);
-        let moved_bytes = estimated_moved_bytes.min(changes.bytes);
-        changes.bytes += deleted_bytes + moved_bytes;
+        // The database write also reads the old records, so add their size to that of the new ones.
+        let shrunk_by = bytes_before.saturating_sub(self.state.stored_size().bytes);
+        changes.add_old_record_bytes(shrunk_by, estimated_moved_bytes);
 
         if changes.bytes as u64 > atomic_bytes_max(&self.state) {
             changes = RecordChanges::whole_state();
@@ -133,6 +133,17 @@ impl RecordChanges {
         self.records.insert(id, value);
     }
 
+    /// Adds the size of the records that one entry has deleted or moved. The state has shrunk by
+    /// `shrunk_by` bytes, which is the size of the deleted records.
+    fn add_old_record_bytes(&mut self, shrunk_by: u64, estimated_moved_bytes: usize) {
+        // A size that overflows `usize` counts as a full batch.
+        let deleted_bytes = usize::try_from(shrunk_by).unwrap_or(DB_BATCH_BYTES);
+        // Moved records, such as the versions of a removed key, don't shrink the state, so their
+        // size is an estimate. Limit it to the new records: a rejected proposal has moved nothing.
+        let moved_bytes = estimated_moved_bytes.min(self.bytes);
+        self.bytes += deleted_bytes + moved_bytes;
+    }
+
     /// Merges in the changes of later entries.
     pub(crate) fn extend(&mut self, later: Self) {
         if self.is_whole_state || later.is_whole_state {
@@ -150,8 +161,6 @@ impl RecordChanges {
         if self.is_whole_state || later.is_whole_state {
             return false;
         }
-        // A batch counts as full from `DB_BATCH_BYTES` on, and the entry that fills it may take it
-        // up to twice that size.
         self.is_full_batch() || self.bytes + later.bytes > 2 * DB_BATCH_BYTES
     }
 

@@ -3,6 +3,9 @@
 //! In a data directory, `db/db` is sled's data file, and the mirror is a second copy of the log. A
 //! start rebuilds a corrupted database from the mirror and a Raft snapshot if nothing is lost, and
 //! keeps the corrupted one in `before-recovery`. A recovery also accepts a loss.
+//!
+//! The witness file records the vote and the last log ID outside the database, so that a start can
+//! tell what is lost.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -362,6 +365,8 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
     assert_complete(open(path), &before).await;
 }
 
+/// A renewal replaces the database of a running node with a rewritten one. The mirror is in the
+/// database's directory, so it must be written again.
 #[tokio::test]
 async fn the_mirror_shrinks_with_the_log_and_survives_a_renewal() {
     let folder = tempfile::tempdir().expect("folder");
@@ -376,9 +381,15 @@ async fn the_mirror_shrinks_with_the_log_and_survives_a_renewal() {
             .purge(log_id(2, start + 5))
             .await
             .expect("purge");
+        // The mirror keeps its newest purged file, the file with the remaining entries, and the new
+        // file that each purge begins.
         assert_eq!(mirror_files(path).len(), 3);
     }
-    assert!(renewal.finish().await.expect("renewed").is_none());
+
+    let unfinished = renewal.finish().await.expect("renewed");
+    assert!(unfinished.is_none(), "the renewal did not finish");
+
+    // The new mirror must be complete enough for a rebuild.
     commit(&mut storage, entries(2, 250..260)).await;
     let before = content(&mut storage).await;
     storage.handle.close().await.expect("close");

@@ -214,13 +214,13 @@ async fn replaced_and_quarantined_files_are_kept_and_reported() {
     std::fs::write(&damaged, "damaged").expect("written");
     renew(&mut storage).await;
     let left = vec![replaced.clone(), damaged.clone()];
-    assert_eq!(old_records(&storage), OldRecordLocation::Left(left));
+    assert_eq!(old_records(&storage), OldRecordLocation::InOtherFiles(left));
 
     // A restart notices that the operator has deleted a path.
     std::fs::remove_dir(&replaced).expect("removed");
     storage = reopen_and_compare(folder.path(), storage).await;
     let left = vec![damaged.clone()];
-    assert_eq!(old_records(&storage), OldRecordLocation::Left(left));
+    assert_eq!(old_records(&storage), OldRecordLocation::InOtherFiles(left));
 
     // So does a running storage.
     std::fs::remove_file(&damaged).expect("removed");
