@@ -43,16 +43,25 @@ const FIRST_LEVEL_WAIT: Duration = Duration::from_secs(5);
 /// The delay that a node reports if only an operator may raise the level.
 const NEVER: Duration = Duration::from_secs(u64::MAX);
 
+/// The age that a founder reports for its level. It outlasts every delay.
+const FOUNDER_AGE: Duration = Duration::MAX;
+
 /// The feature level that a node's release supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LevelSupport {
     /// Highest supported level.
     pub(crate) level: Level,
-    /// How long the node has supported this level. `Duration::MAX` if the node founded the
-    /// cluster with it, so that no delay applies.
+    /// How long the node has supported this level, or [`FOUNDER_AGE`].
     pub(crate) age: Duration,
     /// The node's `cluster.raise_level_after`, or [`NEVER`]. Zero if the node doesn't report it.
     pub(crate) delay: Duration,
+}
+
+impl LevelSupport {
+    /// Returns whether the node has founded the cluster with this level, now or before a restart.
+    fn is_founder(&self) -> bool {
+        self.age == FOUNDER_AGE
+    }
 }
 
 /// The current and the next feature level of a cluster.
@@ -73,7 +82,8 @@ pub enum LevelWaitReason {
     /// Remaining waiting time before the level is raised. All members must support the level
     /// throughout.
     Time(Duration),
-    /// The configuration disables automatic raising, so an operator must raise the level.
+    /// The level waits for an operator's order (command), because the configuration disables
+    /// automatic raising.
     Order,
 }
 
@@ -83,7 +93,7 @@ pub enum LevelWaitReason {
 pub(crate) struct FeatureLevelTracker {
     /// When this tracker was created.
     since: Instant,
-    /// How long this node had supported its level at `since`. `Duration::MAX` for a founder that
+    /// How long this node had supported its level at `since`. [`FOUNDER_AGE`] for a founder that
     /// has restarted.
     age_at_start: Duration,
     /// How long all members must support a feature level before it is raised automatically. `None`
@@ -91,7 +101,7 @@ pub(crate) struct FeatureLevelTracker {
     delay: Option<Duration>,
     /// Whether this process took part in founding the cluster. If so, there is no upgrade that
     /// could be rolled back. False after a restart.
-    is_new: AtomicBool,
+    founded_by_this_process: AtomicBool,
     /// End of the wait for the first feature level. Not set until this node knows its cluster.
     first_level_deadline: OnceLock<Instant>,
 }
@@ -104,15 +114,15 @@ impl FeatureLevelTracker {
             since: Instant::now(),
             age_at_start: age,
             delay,
-            is_new: AtomicBool::new(false),
+            founded_by_this_process: AtomicBool::new(false),
             first_level_deadline: OnceLock::new(),
         }
     }
 
     /// Returns this node's highest supported feature level, and how long the node has supported it.
     pub(crate) fn support(&self) -> LevelSupport {
-        let age = if self.is_new.load(Ordering::Relaxed) {
-            Duration::MAX
+        let age = if self.founded_by_this_process.load(Ordering::Relaxed) {
+            FOUNDER_AGE
         } else {
             self.age_at_start.saturating_add(self.since.elapsed())
         };
@@ -126,18 +136,15 @@ impl FeatureLevelTracker {
     /// Records that this process took part in founding the cluster, so the level can be raised
     /// without a delay.
     pub(crate) fn record_bootstrap(&self) {
-        self.is_new.store(true, Ordering::Relaxed);
+        self.founded_by_this_process.store(true, Ordering::Relaxed);
     }
 
     /// Records that this node knows its cluster. If the node is a founder, the wait for the first
     /// feature level begins.
     pub(crate) fn record_cluster_known(&self) {
         let own = self.support();
-        // Test the age instead of `is_new`, because the age also identifies a founder that has
-        // restarted.
-        let is_founder = own.age == Duration::MAX;
         let raises_automatically = own.level > 0 && self.delay.is_some();
-        let wait = if is_founder && raises_automatically {
+        let wait = if own.is_founder() && raises_automatically {
             FIRST_LEVEL_WAIT
         } else {
             Duration::ZERO
@@ -150,14 +157,20 @@ impl FeatureLevelTracker {
     /// Returns the longest delay that this node or one of the `others` demands, or `None` if one of
     /// them allows only an operator to raise the level. A new cluster has no delay.
     fn raise_delay(&self, others: &[(String, Option<LevelSupport>)]) -> Option<Duration> {
-        let delays = others
+        // Return `None` at once if this node allows only an operator to raise the level.
+        let own_delay = self.delay?;
+        let longest = others
             .iter()
             .filter_map(|(_, support)| *support)
-            .map(|support| support.delay);
-        match delays.fold(self.delay?, Duration::max) {
-            NEVER => None,
-            _ if self.is_new.load(Ordering::Relaxed) => Some(Duration::ZERO),
-            longest => Some(longest),
+            .map(|support| support.delay)
+            .fold(own_delay, Duration::max);
+
+        if longest == NEVER {
+            None
+        } else if self.founded_by_this_process.load(Ordering::Relaxed) {
+            Some(Duration::ZERO)
+        } else {
+            Some(longest)
         }
     }
 }
@@ -533,7 +546,7 @@ mod tests {
 
     #[test]
     fn a_restarted_founder_does_not_wait_for_a_founder_that_still_runs() {
-        let restarted = FeatureLevelTracker::new(Duration::MAX, Some(HOUR));
+        let restarted = FeatureLevelTracker::new(FOUNDER_AGE, Some(HOUR));
         let running = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
         running.record_bootstrap();
         let others = others(&[Some(running.support())]);

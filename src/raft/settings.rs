@@ -34,7 +34,8 @@ pub struct Settings {
     pub routes: Vec<(String, String)>,
     /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Minimum time without a leader before a node campaigns. The maximum is twice as long.
+    /// Base value of the election timing. A node campaigns after 1.5 to about 2 times this long
+    /// without a message from the leader, or sooner if it finds that the leader is down.
     pub election_timeout: Duration,
     /// How long a node keeps serving keys after it has lost contact with a quorum.
     pub stale_reads_max: Duration,
@@ -126,9 +127,11 @@ impl Settings {
 
     /// Returns the timeouts that decide when this node campaigns.
     ///
-    /// openraft fsyncs the log in the same loop that sends heartbeats. The timeouts therefore allow
-    /// for several slow fsyncs, so that a disk that sometimes takes 50 ms doesn't cause an
-    /// election.
+    /// A node waits for a silent leader for `Timing::election_timeout`, plus a jitter of up to
+    /// `Timing::lease`. Those are 1.5 and about 0.5 times the setting, which adds up to about
+    /// [`Self::election_timeout_max`].
+    ///
+    /// The wait allows for several slow fsyncs, during which openraft sends no heartbeats.
     pub(crate) fn election_timing(&self) -> Timing {
         Timing {
             // Add a margin, because openraft's lease starts slightly later than this node's own

@@ -77,7 +77,7 @@ pub(crate) async fn follow_metrics(
             if has_changed {
                 let former = stats.record_view_change(&mut last_leader, published, &view);
                 if let (Some(former), Some((_, leader))) = (former, &view.leader) {
-                    tracing::info!("leader changed from {1} to {0}", leader.name, former.name);
+                    tracing::info!("leader changed from {} to {}", former.name, leader.name);
                 }
                 *published = Arc::new(view);
             }
@@ -101,9 +101,9 @@ pub(crate) async fn follow_metrics(
 fn is_up_to_date_leader(metrics: &RaftMetrics<NodeId, Member>) -> bool {
     let has_applied_all = |applied: LogId| {
         let is_own_entry = applied.leader_id == metrics.vote.leader_id;
-        // A leader's first entry is blank, and can't be committed while the disks of the followers
-        // are full. So it is enough if only the last entry of the log is not applied: if the
-        // applied entry is an earlier leader's, that last entry is the blank one.
+        // A new leader appends one blank entry. If that is the only unapplied entry, all entries of
+        // earlier leaders are applied. Don't wait for the blank entry: it may stay uncommitted
+        // while the followers' disks are full.
         let is_only_last_entry_left = metrics.last_log_index == Some(applied.index + 1);
         is_own_entry || is_only_last_entry_left
     };

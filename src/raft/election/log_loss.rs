@@ -101,7 +101,8 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
                     transferee.member.name
                 );
                 transfer_leadership_to(&elections, &transferee).await;
-                // The transfer has disabled the heartbeats, which this node needs if it has failed.
+                // The transfer disables heartbeats. Enable them again, in case the transfer failed
+                // and this node is still the leader.
                 elections.local.raft.runtime_config().heartbeat(true);
                 // Pause, so that a disk that keeps losing entries doesn't cause constant elections.
                 tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;

@@ -1,4 +1,7 @@
 //! What this node knows about the other members, and how it asks them.
+//!
+//! A *site* is a group of members at one location. A *clock probe* is a periodic call that requests
+//! a member's time.
 
 mod disk_space;
 pub(crate) mod keystore_probe;
@@ -38,14 +41,20 @@ pub struct Members {
     pub(crate) snapshot_files: OnceLock<Box<dyn SnapshotFileSource>>,
     /// Bytes of memory that this node may use, or `None` if it knows of no limit.
     pub(crate) memory_limit: Published<Option<u64>>,
+    /// The settings and progress that each member reported in its last response.
     last_reports: LastReports,
+    /// Durations of the latest clock probes of each member.
     pub(crate) round_trips: Published<RoundTrips>,
+    /// How long each member's process was paused, for example in a suspended virtual machine.
     reported_pauses: Published<ReportedPauses>,
-    /// `None` until the probes begin.
+    /// The Unix time that a majority last confirmed, or else this node's time at its start. `None`
+    /// until the clock probes begin.
     known_time: Published<Option<KnownTime>>,
+    /// How far this node's state had progressed at earlier times, which tells the age of a change.
     checkpoints: Checkpoints,
+    /// For each site that lags behind this node, a log entry that it lacks, and since when.
     missing_entries: Published<MissingEntries>,
-    /// Handles probes with which other nodes check that this node uses the same external keystore.
+    /// Handles other nodes' checks that this node uses the same external keystore.
     keystore_probe: OnceLock<ProbeHandler>,
 }
 

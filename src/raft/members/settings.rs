@@ -1,9 +1,12 @@
 //! Polls the other members, and keeps the last report of each. Logs if their cluster-wide settings
 //! differ from this node's.
 //!
-//! The settings are `cluster.stale_reads`, the time for which a member serves keys without a
-//! quorum, `cluster.keep_deleted`, the time for which a deleted key can be restored, and
-//! `cluster.rotate_keys`, the rotation interval of new keys.
+//! The cluster-wide settings are:
+//!
+//! - `cluster.keep_deleted`: how long a deleted key can be restored.
+//! - `cluster.rotate_keys`: the rotation interval of new keys.
+//! - `cluster.stale_reads`: how long a member serves keys without a quorum. A difference is not
+//!   logged, because each member is judged by its own value.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,8 +45,11 @@ pub(crate) struct LastReport {
     pub(crate) settings: Option<MemberSettings>,
     /// Index of the last log entry that the member had applied.
     pub(crate) applied: Option<u64>,
-    /// Epoch (generation number) of the root key if the member's disk had no records of older root
-    /// keys, 0 if it had some, or `None` if the member doesn't report this.
+    /// Whether the member's disk was free of records of older root keys:
+    ///
+    /// - `Some(epoch)`: it was, and `epoch` is the sequence number of the current root key.
+    /// - `Some(0)`: it was not. Epochs start at 1.
+    /// - `None`: the member doesn't report this.
     pub(crate) clean_epoch: Option<Epoch>,
     /// Whether the member's disk was too full to accept changes.
     pub(crate) is_disk_full: bool,
@@ -212,16 +218,20 @@ fn describe_difference(
 /// begin to differ. Never returns.
 pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberRecorder>) {
     let mut logged_difference = None;
-    let mut former_since = BTreeMap::new();
+    // For each former member, the time at which this node first saw its removal.
+    let mut removal_seen_at = BTreeMap::new();
     loop {
-        // Note how far this node's state is, for `super::withdrawals`.
+        // Note how far this node's state has progressed by now, to tell the age of a change later.
         members.record_checkpoint();
+
         // Read the index before the query. A member would otherwise appear to lag because of
         // entries that this node has applied after the member's response.
         let applied = members.local.applied_index();
         let statuses = members.query_settings().await;
+        // Note which sites (groups of members at one location) lag behind this node.
         members.record_site_progress(applied);
-        records.update(&statuses, &mut former_since).await;
+        // On the leader, write the members' settings to the replicated state.
+        records.update(&statuses, &mut removal_seen_at).await;
 
         let difference = members.settings_difference();
         if difference != logged_difference

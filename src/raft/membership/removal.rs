@@ -37,20 +37,27 @@ impl Membership {
         }
 
         if !removal.force {
+            // A removal can't be undone. Stop if a member rejects this leader, or knows of a second
+            // cluster with the same ID.
             self.recovery.check_objections().await?;
         }
 
+        // Cancel a planned promotion or demotion of the member, so that the next leader doesn't
+        // keep the member if this removal is interrupted.
         self.announce_removal(member.id).await?;
+
         let ids = BTreeSet::from([member.id]);
         let mut voters = self.voters();
-        // Removing a learner doesn't affect the majority.
-        if !voters.remove(&member.id) {
+        let is_learner = !voters.contains(&member.id);
+        if is_learner {
+            // Removing a learner doesn't affect the majority.
             let change = ChangeMembers::RemoveNodes(ids);
             let log_id = self.change(guard, change, FormerVoters::Leave).await?;
             self.dismiss(&member).await;
             return Ok(log_id);
         }
 
+        voters.remove(&member.id);
         if voters.is_empty() {
             return Err(last_voter_error());
         }
@@ -59,7 +66,7 @@ impl Membership {
                 .await?;
         }
 
-        // The leader lets another voter remove it, see `super::leader_removal`.
+        // To remove itself, the leader transfers leadership and asks its successor.
         if member.id == self.local.storage.node_id() {
             match self.transfer_to_one_of(&voters).await? {
                 Some((id, leader)) => {
@@ -68,9 +75,11 @@ impl Membership {
                         ..removal.clone()
                     };
                     let leader = NodeRef::new(id, &leader);
+                    // `as_write` lets the client's request report that it may have taken effect.
                     return as_write(self.dialer.remove(leader, &removal, MEMBERSHIP_TIMEOUT))
                         .await;
                 }
+                // No other voter responds. With `force`, the leader removes itself below.
                 None if removal.force => {}
                 None => return Err(self.no_majority_error(ClusterError::NoQuorum).await),
             }

@@ -1,4 +1,7 @@
 //! Reports to the current request which steps of a membership change may have taken effect.
+//!
+//! A client's request tracks its writes, so that an error can say whether anything has changed. A
+//! write counts as "may have taken effect" until it is *settled* with a definite outcome.
 
 use keswick_base::effects::Write;
 
@@ -16,7 +19,7 @@ const UNFINISHED_CHANGE_TEXTS: [&str; 4] = [
 
 const ONLY_LEARNER_TEXT: &str = "the node has joined, but only as a learner";
 
-/// Adds to the `error` of a promotion that the first step of the join has taken effect.
+/// Prefixes the `error` of a promotion with a note that the node has already joined as a learner.
 pub(super) fn after_joining(mut error: MembershipError) -> MembershipError {
     if let MembershipError::Conflict(text) | MembershipError::Unreachable(text) = &mut error {
         *text = format!("{ONLY_LEARNER_TEXT}: {text}");
@@ -27,8 +30,8 @@ pub(super) fn after_joining(mut error: MembershipError) -> MembershipError {
 /// Runs a `step` that changes the membership here or at the leader, and records it as a write of
 /// the current request.
 ///
-/// Only a refused step is settled as having no effect. A successful step stays unsettled, so that
-/// the request counts as partly done if a later step is refused.
+/// A refused step is recorded as having no effect. Any other step, even a successful one, remains
+/// "may have taken effect", so that the request counts as partly done if a later step is refused.
 pub(super) async fn as_write<T>(
     step: impl Future<Output = Result<T, MembershipError>>,
 ) -> Result<T, MembershipError> {
@@ -45,7 +48,7 @@ pub(super) async fn as_write<T>(
         }
     });
     if is_refused {
-        write.settle(false);
+        write.settle(/* has_effect */ false);
     }
     result
 }

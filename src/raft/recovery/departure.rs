@@ -135,9 +135,18 @@ impl Recovery {
         }
     }
 
-    /// Records in the data directory whether `departure` applies to this node (`has_left`). Retries
-    /// until the write succeeds.
-    async fn store_departure(&self, departure: Departure, has_left: bool) {
+    /// Records in the data directory that `departure` applies to this node.
+    async fn store_departure(&self, departure: Departure) {
+        self.write_departure(departure, /* has_left */ true).await;
+    }
+
+    /// Records in the data directory that `departure` no longer applies to this node.
+    async fn clear_departure(&self, departure: Departure) {
+        self.write_departure(departure, /* has_left */ false).await;
+    }
+
+    /// Writes whether `departure` applies to this node. Retries until the write succeeds.
+    async fn write_departure(&self, departure: Departure, has_left: bool) {
         let storage = &self.local.storage;
         let failures = LogThrottle::default();
         loop {
@@ -199,14 +208,15 @@ pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
         while !recovery.is_removed() {
             let notification =
                 tokio::time::timeout(REMOVAL_CHECK_INTERVAL, recovery.removal_found.notified());
-            // The wait normally times out, and so is the pause between two checks. A notification
-            // ends it early, because the removal is already recorded.
-            if notification.await.is_err() && !has_contact_within(silence_max) {
+            // The timeout is the pause between two checks. A notification means that the removal is
+            // already recorded, so no check is needed.
+            let timed_out = notification.await.is_err();
+            if timed_out && !has_contact_within(silence_max) {
                 recovery.detect_removal().await;
             }
         }
 
-        recovery.store_departure(Departure::Removed, true).await;
+        recovery.store_departure(Departure::Removed).await;
 
         // Let the leader's last messages arrive, so that they don't count as new contact below.
         tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
@@ -218,7 +228,7 @@ pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
         }
 
         recovery.is_removed.store(false, Ordering::Relaxed);
-        recovery.store_departure(Departure::Removed, false).await;
+        recovery.clear_departure(Departure::Removed).await;
     }
 }
 
@@ -229,7 +239,7 @@ pub(crate) async fn watch_exclusion(recovery: Arc<Recovery>) {
         recovery.dialer.until_excluded().await;
         tokio::join!(
             recovery.leader_rejection.exclude(),
-            recovery.store_departure(Departure::Excluded, true)
+            recovery.store_departure(Departure::Excluded)
         );
     }
 }
@@ -243,9 +253,7 @@ pub(crate) async fn watch_leader_rejection(recovery: Arc<Recovery>) {
         if !recovery.has_rejected_leader() {
             recovery.leader_rejection.rejection_began.notified().await;
             recovery.has_rejected_leader.store(true, Ordering::Relaxed);
-            recovery
-                .store_departure(Departure::RejectedLeader, true)
-                .await;
+            recovery.store_departure(Departure::RejectedLeader).await;
         }
 
         // Wait until this node accepts a leader, and has contact with a quorum that is newer than
@@ -256,8 +264,6 @@ pub(crate) async fn watch_leader_rejection(recovery: Arc<Recovery>) {
         }
 
         recovery.has_rejected_leader.store(false, Ordering::Relaxed);
-        recovery
-            .store_departure(Departure::RejectedLeader, false)
-            .await;
+        recovery.clear_departure(Departure::RejectedLeader).await;
     }
 }

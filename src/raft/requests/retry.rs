@@ -59,7 +59,7 @@ impl LeaderRetryPolicy {
         deadline: Instant,
     ) -> Result<(), ClusterError> {
         if is_leader_unavailable(&error) {
-            if let Some(turnout) = self
+            if let Some(responding_voters) = self
                 .0
                 .elections
                 .quorum_lost_for(self.0.election_duration_max)
@@ -67,7 +67,7 @@ impl LeaderRetryPolicy {
                 // Reset the failures, so that requests wait for the election once the voters are
                 // back.
                 self.reset_failures();
-                return Err(ClusterError::LostQuorum(turnout));
+                return Err(ClusterError::LostQuorum(responding_voters));
             }
 
             // `NoQuorum` means that the leader was reached, so it doesn't count as an outage. The
@@ -213,6 +213,8 @@ fn is_leader_unavailable(error: &ClusterError) -> bool {
 mod tests {
     use super::*;
 
+    /// Retries stop after more than 10 s of failures (`PROPOSE_TIMEOUT`). A gap of more than 20 s
+    /// between two failures starts the count again.
     #[test]
     fn retries_stop_only_after_continuous_failures() {
         let start = Instant::now();
@@ -227,9 +229,11 @@ mod tests {
             assert_eq!(result, should_give_up, "{seconds}");
         }
 
-        // No request was made for a long time, so the leader may have been reachable in between.
+        // No request was made for 30 s, so the leader may have been reachable in between.
         assert!(!failures.record(1, Duration::ZERO, after(60)));
+        // The new series has lasted 15 s.
         assert!(failures.record(1, Duration::ZERO, after(75)));
+        // A new term starts the count again.
         assert!(
             !failures.record(2, Duration::ZERO, after(76)),
             "an election"
@@ -241,6 +245,7 @@ mod tests {
             let silence = Duration::from_secs(seconds);
             assert_eq!(failures.record(1, silence, after(seconds)), should_give_up);
         }
+        // The gap of 15 s alone would not end the series.
         let short_silence = Duration::from_millis(500);
         assert!(
             !failures.record(1, short_silence, after(26)),

@@ -70,33 +70,49 @@ impl ReadsWithoutQuorum {
 
     /// Returns the position of the log if this node may decrypt without a quorum, as far as it
     /// knows without reading the log.
-    ///
-    /// A node that hears from a leader must catch up instead, because it is known to miss changes.
     fn position_if_isolated(&self) -> Option<LogPosition> {
         let local = &self.local;
-        let recovery = &self.recovery;
-        // An outage that is no longer than an election may just be a change of the leader.
-        let outage_min = local.settings.election_duration_max();
-        let is_isolated = local.settings.decrypts_without_quorum
-            && self.reads.has_lost_contact()
-            && local.contact_age().is_none_or(|age| age > outage_min)
-            && self.campaigns.is_leaderless()
-            && !local.view().is_leader()
-            && local.view().is_member()
-            && !local.storage.is_outdated()
-            && !recovery.is_removed()
-            && !recovery.refuses_leader()
-            && !recovery.has_rejected_leader();
-
-        if !is_isolated {
+        let may_decrypt = local.settings.decrypts_without_quorum
+            && self.is_isolated()
+            && self.may_trust_own_state();
+        if !may_decrypt {
             return None;
         }
+
         local
             .storage
             .applied()
             .load()
             .last_applied
             .zip(local.last_log_id())
+    }
+
+    /// Returns whether this node has neither a quorum nor a leader. A node that hears from a leader
+    /// is not isolated: it is known to miss changes, and must catch up.
+    fn is_isolated(&self) -> bool {
+        let local = &self.local;
+        let election_duration = local.settings.election_duration_max();
+
+        // Normal reads have stopped, because `cluster.stale_reads` has passed.
+        self.reads.has_lost_contact()
+            // That setting may be so short that the outage is just a change of the leader.
+            && local.contact_age().is_none_or(|age| age > election_duration)
+            && self.campaigns.is_leaderless()
+            && !local.view().is_leader()
+    }
+
+    /// Returns whether this node knows of nothing, apart from the outage, that makes its state
+    /// unfit for use.
+    fn may_trust_own_state(&self) -> bool {
+        self.local.view().is_member()
+            // No committed entry needs a newer release.
+            && !self.local.storage.is_outdated()
+            && !self.recovery.is_removed()
+            // The leader's log doesn't contradict this node's, and no disaster recovery has
+            // excluded this node.
+            && !self.recovery.refuses_leader()
+            // No earlier contradiction, even from before a restart, is still unresolved.
+            && !self.recovery.has_rejected_leader()
     }
 
     /// Reads the log after the applied state. Returns `None` if the read fails, or the log has

@@ -199,8 +199,9 @@ struct CleanupProgress {
     deferrals_left: u32,
     /// The last warning that was logged, without its digits.
     last_warning: String,
-    /// Whether to log a success once the disk is clean.
-    has_removed: bool,
+    /// Set once this node has worked on old records, so that a disk that was always clean logs
+    /// nothing.
+    logs_success_when_clean: bool,
     pause_after_failure: Duration,
     shrinking: Shrinking,
 }
@@ -210,7 +211,7 @@ impl CleanupProgress {
         Self {
             deferrals_left: LEADER_DEFERRALS_MAX,
             last_warning: String::new(),
-            has_removed: false,
+            logs_success_when_clean: false,
             pause_after_failure: OLD_RECORDS_PAUSE,
             shrinking: Shrinking {
                 estimate_error: 0,
@@ -232,7 +233,7 @@ impl CleanupProgress {
         let started = Instant::now();
         let is_rewritten = rewrite_in_turn(old_records, purpose, &mut self.deferrals_left).await?;
         if is_rewritten {
-            self.has_removed |= purpose == Purpose::Erase;
+            self.logs_success_when_clean |= purpose == Purpose::Erase;
             self.shrinking = Shrinking::after_rewrite(&old_records.local.storage, started);
         }
         Ok(())
@@ -246,7 +247,7 @@ impl CleanupProgress {
     }
 
     /// Logs `error` unless it repeats the last one, and returns the pause before the next attempt.
-    fn record_failure(&mut self, purpose: Option<Purpose>, error: &CleanupError) -> Duration {
+    fn record_failure(&mut self, purpose: Purpose, error: &CleanupError) -> Duration {
         let warning = describe_failure(purpose, error);
         // Compare without digits, because a warning may state the free space, which keeps changing.
         let without_digits = warning.replace(|letter: char| letter.is_ascii_digit(), "");
@@ -274,8 +275,8 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
         let location = old_records
             .local
             .with_state(|state| storage.old_records(state));
-        if location == OldRecordLocation::Nowhere && progress.has_removed {
-            progress.has_removed = false;
+        if location == OldRecordLocation::Nowhere && progress.logs_success_when_clean {
+            progress.logs_success_when_clean = false;
             tracing::info!("old records have been removed from the disk of this node");
         }
 
@@ -289,9 +290,9 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
         };
         let outcome = if let Some(purpose) = purpose {
             progress.rewrite_if_possible(&old_records, purpose).await
-        } else if let OldRecordLocation::Left(paths) = location {
+        } else if let OldRecordLocation::InOtherFiles(paths) = location {
             // The database is clean, but other files still hold old records.
-            progress.has_removed = true;
+            progress.logs_success_when_clean = true;
             prune_leftovers(&old_records).await;
             Err(CleanupError::Leftovers(paths))
         } else {
@@ -306,7 +307,8 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
             ) => {
                 return;
             }
-            Err(error) => progress.record_failure(purpose, &error),
+            // Without a rewrite, the error is about old records in other files.
+            Err(error) => progress.record_failure(purpose.unwrap_or(Purpose::Erase), &error),
         };
 
         // Add jitter, so that two nodes that started at the same time don't collide again.
@@ -322,11 +324,11 @@ async fn prune_leftovers(old_records: &OldRecords) {
         let _ = storage.remove_unfinished_renewal();
         storage.prune_leftover_paths();
     };
-    clean_up(old_records, prune).await;
+    run_blocking(old_records, prune).await;
 }
 
-fn describe_failure(purpose: Option<Purpose>, error: &CleanupError) -> String {
-    if purpose == Some(Purpose::Shrink) {
+fn describe_failure(purpose: Purpose, error: &CleanupError) -> String {
+    if purpose == Purpose::Shrink {
         format!("failed to shrink the database of this node; will retry: {error}")
     } else {
         format!(
@@ -366,7 +368,7 @@ async fn rewrite_in_turn(
     if result.is_err() {
         let storage = old_records.local.storage.clone();
         // Ignore the error: the next start or the next attempt cleans up.
-        clean_up(old_records, move || {
+        run_blocking(old_records, move || {
             drop(storage.remove_unfinished_renewal());
         })
         .await;
@@ -375,7 +377,7 @@ async fn rewrite_in_turn(
 }
 
 /// Runs `work`, which removes leftovers of a database rewrite, on a thread that may block.
-async fn clean_up(old_records: &OldRecords, work: impl FnOnce() + Send + 'static) {
+async fn run_blocking(old_records: &OldRecords, work: impl FnOnce() + Send + 'static) {
     let jobs = old_records.local.storage.blocking();
     let job = jobs.run("remove a copy of the database", move || {
         work();
@@ -456,41 +458,56 @@ async fn rewrite_database(old_records: &OldRecords) -> Result<(), CleanupError> 
     let mut entries_to_keep = 1;
 
     loop {
-        if let Err(error) = prepare(old_records, entries_to_keep, deadline).await {
+        if let Err(error) = prepare_replacement(old_records, entries_to_keep, deadline).await {
             // Drop it on a blocking thread, because this closes a database.
-            clean_up(old_records, move || drop(renewal)).await;
+            run_blocking(old_records, move || drop(renewal)).await;
             return Err(error);
         }
 
-        match renewal.finish().await? {
-            None => return Ok(()),
-            // Even the last entry contains an old record, which can happen after a node was
-            // unreachable.
-            Some(unfinished) => renewal = unfinished,
-        }
+        // `finish` hands the renewal back only if it couldn't replace the database yet.
+        let Some(unfinished) = renewal.finish().await? else {
+            return Ok(());
+        };
+        renewal = unfinished;
 
+        // Even the last entry may contain an old record, if this node was unreachable for a while.
         entries_to_keep = 0;
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
 }
 
-/// Prepares the database rewrite by giving up leadership and compacting the log into a Raft
-/// snapshot. Keeps the last `entries_to_keep` applied entries.
-async fn prepare(
+/// Makes this node ready for the replacement of its database, which briefly blocks its writes.
+async fn prepare_replacement(
     old_records: &OldRecords,
     entries_to_keep: u64,
     deadline: Instant,
 ) -> Result<(), CleanupError> {
     // Check again, because members may have failed since this node's turn began.
+    wait_until_pause_is_safe(old_records, deadline).await?;
+    yield_leadership(old_records).await;
+    compact_log(old_records, entries_to_keep, deadline).await
+}
+
+/// Waits until enough other voters respond for this node to pause.
+async fn wait_until_pause_is_safe(
+    old_records: &OldRecords,
+    deadline: Instant,
+) -> Result<(), CleanupError> {
     while !can_pause_safely(&query_peers(old_records).await) {
         if Instant::now() >= deadline {
             return Err(CleanupError::NoMajority);
         }
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
+    Ok(())
+}
 
-    yield_leadership(old_records).await;
-
+/// Builds a Raft snapshot, and purges the applied log entries except the last `entries_to_keep`.
+async fn compact_log(
+    old_records: &OldRecords,
+    entries_to_keep: u64,
+    deadline: Instant,
+) -> Result<(), CleanupError> {
     let raft = &old_records.local.raft;
     let mut metrics = raft.metrics();
     let applied = metrics.borrow().last_applied;

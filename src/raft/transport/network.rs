@@ -65,7 +65,7 @@ use silence::SilenceTracker;
 /// it, has just started. A voter *objects* if it knows that the candidate has lost data, for
 /// example because the candidate's disk is an older copy. A running voter responds within this
 /// time.
-const FIRST_VOTE_TIMEOUT: Duration = Duration::from_millis(150);
+const OBJECTION_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Lowest speed at which a Raft snapshot is sent within its timeout, in bytes per second.
 const SNAPSHOT_SPEED_MIN: u64 = 256 << 10;
@@ -78,8 +78,8 @@ pub(crate) struct Network {
     traced: TracedProposals,
     /// Facts about this node's log, with which a member checks that its own log doesn't diverge.
     history: LogHistory,
-    /// Collects the objections to this node's current election. See [`FIRST_VOTE_TIMEOUT`].
-    first_vote: VoteResponseTracker,
+    /// Collects the objections to this node's current election. See [`OBJECTION_TIMEOUT`].
+    objections: VoteResponseTracker,
     applied: Published<AppliedState>,
     /// State for each other node. It outlives the clients, which openraft recreates on every
     /// membership change.
@@ -87,8 +87,8 @@ pub(crate) struct Network {
     contact: Arc<QuorumContactTracker>,
     /// Records the members that have lost log entries after acknowledging them.
     log_loss: Arc<LogLossTracker>,
-    /// Duration of recent disk writes, by which timeouts are extended. It includes the calls that
-    /// make another node write.
+    /// Duration of recent disk writes, by which timeouts are extended. A call that makes another
+    /// node write is recorded as a write too.
     write_delay: WriteDelay,
 }
 
@@ -104,7 +104,7 @@ impl Network {
         Self {
             log_loss,
             dialer,
-            first_vote: VoteResponseTracker::new(Arc::clone(&contact)),
+            objections: VoteResponseTracker::new(Arc::clone(&contact)),
             contact,
             applied: storage.applied().clone(),
             blocking: storage.blocking().clone(),
@@ -128,7 +128,7 @@ pub(crate) struct NodeClient {
     blocking: BlockingJobs,
     traced: TracedProposals,
     history: LogHistory,
-    first_vote: VoteResponseTracker,
+    objections: VoteResponseTracker,
     contact: Arc<QuorumContactTracker>,
     log_loss: Arc<LogLossTracker>,
     applied: Published<AppliedState>,
@@ -189,7 +189,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         }
 
         NodeClient {
-            first_vote: self.first_vote.clone(),
+            objections: self.objections.clone(),
             contact: Arc::clone(&self.contact),
             log_loss: Arc::clone(&self.log_loss),
             applied: self.applied.clone(),
@@ -222,16 +222,20 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             .count_barrier_call(&request)
             .map_err(RPCError::Unreachable)?;
 
-        // A new leader assumes that the member has all committed entries, and avoids sending them
-        // again. It stops doing so once the member turns out to lag behind.
+        // A new leader assumes that the member has all committed entries, and takes two shortcuts
+        // to avoid sending them again. It stops doing so once the member turns out to lag behind.
         let is_lagging = self.peer_state().lagging_under == Some(request.vote);
         let acknowledged = self.peer_state().last_acknowledged(&request.vote);
+
+        // openraft bisects the log to find where the member's log ends. If this request only
+        // resends more committed entries, fail it, so that openraft tries later entries.
         if !is_lagging && let Err(error) = self.search.check(&request, acknowledged) {
             // Unlike `Unreachable`, this error makes openraft choose the next entries without a
             // backoff.
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
 
+        // Try the request without the committed entries at its beginning.
         if !is_lagging && let Some(shorter) = without_committed_entries(&request) {
             match self.send_entries(&shorter, &option).await? {
                 // The member lacks the omitted entries, so send the whole request below.
@@ -259,7 +263,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
     ) -> Result<VoteResponse<NodeId>, Failure> {
         let started = Instant::now();
         // Stop waiting for objections before the candidate starts its next election.
-        let deadline = started + FIRST_VOTE_TIMEOUT.min(option.hard_ttl() / 2);
+        let deadline = started + OBJECTION_TIMEOUT.min(option.hard_ttl() / 2);
 
         let message = self.request(convert::vote_request_to(&request), call_timeout(&option));
         let call = self.call(RPCTypes::Vote, &option, |mut client| async move {
@@ -269,7 +273,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let response = match call.await {
             Ok(response) => response,
             Err(error) => {
-                self.first_vote.record_no_objection(own_vote);
+                self.objections.record_no_objection(own_vote);
                 return Err(error);
             }
         };
@@ -283,46 +287,10 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             // The voter has written its vote to disk, so the duration of the call includes one
             // write.
             self.write_delay.record(started.elapsed());
-            self.first_vote.record_no_objection(own_vote);
-
-            let applied = self.applied.load_full();
-            let voters = applied.membership.membership().voter_ids().count();
-            let other_voters = voters.saturating_sub(1);
-            let may_count = self
-                .first_vote
-                .may_count_vote(own_vote, other_voters, is_voter_newly_started, deadline)
-                .await;
-            if !may_count {
-                return Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError)));
-            }
-            return Ok(response);
-        }
-
-        // The vote was refused. The voter also objects to the whole election if its response shows
-        // that this node has lost data: an earlier leadership in this term, or committed entries.
-        // openraft marks a vote as `committed` once its candidate has won the election.
-        let was_leader_in_term =
-            response.vote.committed && response.vote.leader_id == own_vote.leader_id;
-        let has_newer_commits = voter_committed > request.last_log_id;
-        if was_leader_in_term || has_newer_commits {
-            self.first_vote.record_objection(own_vote);
+            self.on_vote_granted(own_vote, is_voter_newly_started, deadline)
+                .await?;
         } else {
-            self.first_vote.record_no_objection(own_vote);
-        }
-        if has_newer_commits {
-            tracing::info!(
-                "member {} has committed entries that are missing on this node",
-                self.name
-            );
-        }
-
-        if was_leader_in_term {
-            // This node was already leader in this term, but its disk has lost the record of that.
-            // Leading again in the same term would reuse log IDs. Pretend that the voter campaigns
-            // in the next term, so that openraft gives up this one.
-            response.vote = Vote::new(own_vote.leader_id.term + 1, self.links.node);
-        } else if response.vote > own_vote {
-            response.vote = self.replace_own_vote(response.vote);
+            self.on_vote_refused(&request, &mut response, voter_committed);
         }
         Ok(response)
     }
@@ -375,6 +343,68 @@ impl NodeClient {
     fn peer_state(&self) -> MutexGuard<'_, PeerReplicationStatus> {
         // Ignore poisoning: no operation leaves the value half-updated.
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a granted vote, and fails if another voter objects to this node's election. If this
+    /// node or the voter has just started, waits for objections until `deadline`.
+    async fn on_vote_granted(
+        &self,
+        own_vote: Vote,
+        is_voter_newly_started: bool,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        self.objections.record_no_objection(own_vote);
+
+        let applied = self.applied.load_full();
+        let voters = applied.membership.membership().voter_ids().count();
+        let other_voters = voters.saturating_sub(1);
+        let may_count = self
+            .objections
+            .may_count_vote(own_vote, other_voters, is_voter_newly_started, deadline)
+            .await;
+        if may_count {
+            Ok(())
+        } else {
+            Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError)))
+        }
+    }
+
+    /// Records a refused vote, and makes `response` safe for openraft. `voter_committed` is the
+    /// last entry that the voter has committed.
+    ///
+    /// The refusal is an objection to the whole election if it shows that this node has lost data:
+    /// an earlier leadership in this term, or committed entries.
+    fn on_vote_refused(
+        &self,
+        request: &VoteRequest<NodeId>,
+        response: &mut VoteResponse<NodeId>,
+        voter_committed: Option<LogId>,
+    ) {
+        let own_vote = request.vote;
+        // openraft marks a vote as `committed` once its candidate has won the election.
+        let was_leader_in_term =
+            response.vote.committed && response.vote.leader_id == own_vote.leader_id;
+        let has_newer_commits = voter_committed > request.last_log_id;
+        if was_leader_in_term || has_newer_commits {
+            self.objections.record_objection(own_vote);
+        } else {
+            self.objections.record_no_objection(own_vote);
+        }
+        if has_newer_commits {
+            tracing::info!(
+                "member {} has committed entries that are missing on this node",
+                self.name
+            );
+        }
+
+        if was_leader_in_term {
+            // This node was already leader in this term, but its disk has lost the record of that.
+            // Leading again in the same term would reuse log IDs. Pretend that the voter campaigns
+            // in the next term, so that openraft gives up this one.
+            response.vote = Vote::new(own_vote.leader_id.term + 1, self.links.node);
+        } else if response.vote > own_vote {
+            response.vote = self.replace_own_vote(response.vote);
+        }
     }
 
     /// Wraps `message` in a request. Its header states how many nodes this node knows to be

@@ -46,7 +46,7 @@ use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::election::campaign::CampaignController;
 use crate::error::{ClusterError, ProposeError, SnapshotReadError};
-use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL_PAUSE};
+use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, RESEND_PAUSE};
 use crate::local_node::Raft;
 use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 use crate::membership::changes::{MembershipError, RemovalRequest};
@@ -55,10 +55,6 @@ use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::requests::messages::CommittedBatch;
 use crate::root_keys::request::RootKeyRequest;
 use crate::view::QuorumContactTracker;
-
-/// Argument of [`NodeServer::ensure_may_change_policies`] for a call that has no feature level of
-/// its own. Only the cluster's level then decides whether the caller must prove a root key.
-const NO_FEATURE_LEVEL: Level = 0;
 
 /// Future returned by an RPC handler.
 pub(crate) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -198,12 +194,12 @@ impl NodeServer {
     /// Returns the caller of a Raft call like [`Self::peer`].
     ///
     /// The members that a disaster recovery has excluded may live on as a cluster, and add new
-    /// nodes, whose IDs are not excluded. Fails for such a node too. It is recognized by knowing of
-    /// fewer excluded nodes than this node.
+    /// nodes, whose IDs are not excluded. Fails for such a node too. Its request header reports a
+    /// lower count of excluded nodes than this node has.
     fn raft_peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
         let peer = self.peer(request)?;
-        let excluded = self.storage.applied().load().state.excluded_count();
-        if excluded == 0 {
+        let own_count = self.storage.applied().load().state.excluded_count();
+        if own_count == 0 {
             return Ok(peer);
         }
         let Err(not_member) = self.ensure_member(peer.node) else {
@@ -212,13 +208,14 @@ impl NodeServer {
 
         // An unknown caller may also be a legitimate leader that joined while this node was
         // unreachable. Its header states how many exclusions it has seen.
+        let has_recent_quorum = || self.contact.is_continuous();
         match recovery_header::read(request) {
-            Some(excluded_by_caller) if excluded_by_caller < excluded => {
+            Some(caller_count) if caller_count < own_count => {
                 Err(error_status(ClusterError::Excluded))
             }
             // Older releases don't send the header, so the caller may be either. Reject it if this
             // node is in contact with a quorum, and therefore needs no other leader.
-            None if self.contact.is_continuous() => Err(not_member),
+            None if has_recent_quorum() => Err(not_member),
             _ => Ok(peer),
         }
     }
@@ -227,11 +224,16 @@ impl NodeServer {
     /// [`ROOT_KEY_PROOFS_LEVEL`] on, its certificate must prove that it has a root key: the join
     /// secret, which admits a node to the cluster, is not enough.
     ///
-    /// `needed` is the feature level of the change. It counts too, because an empty node doesn't
-    /// know the level of its cluster yet.
-    fn ensure_may_change_policies(&self, peer: &Peer, needed: Level) -> Result<(), Status> {
-        let level = self.storage.applied().load().state.level();
-        let needs_proof = level.max(needed) >= ROOT_KEY_PROOFS_LEVEL;
+    /// `change_level` is the feature level that the change needs, if it is known. It counts too,
+    /// because an empty node doesn't know the level of its cluster yet.
+    fn ensure_may_change_policies(
+        &self,
+        peer: &Peer,
+        change_level: Option<Level>,
+    ) -> Result<(), Status> {
+        let cluster_level = self.storage.applied().load().state.level();
+        let needs_proof = cluster_level >= ROOT_KEY_PROOFS_LEVEL
+            || change_level.is_some_and(|level| level >= ROOT_KEY_PROOFS_LEVEL);
         if needs_proof && !self.tls.has_root_key(peer) {
             return Err(no_common_root_key());
         }
@@ -278,7 +280,7 @@ impl NodeServer {
             }
             AppendEntriesResponse::Success => {
                 // Delay the response, because the leader resends the entries immediately.
-                tokio::time::sleep(DISK_FULL_PAUSE).await;
+                tokio::time::sleep(RESEND_PAUSE).await;
                 Ok(AppendEntriesResponse::PartialSuccess(last_stored))
             }
             other => Ok(other),
@@ -311,15 +313,19 @@ impl NodeServer {
         let entries = &request.entries;
         let first_command = entries.iter().position(is_new_command)?;
 
-        // `urgent` is empty if the urgent entries end before the first new command.
-        let urgent_end = end_of_former_leaders(request).max(end_of_revocations(request));
-        let urgent = entries.get(first_command..urgent_end).unwrap_or_default();
-        if urgent.is_empty() || !self.storage.has_reserve_for(urgent).await {
+        // The urgent entries are the first `urgent_count` of the request.
+        let urgent_count =
+            count_former_leader_entries(request).max(count_through_last_revocation(request));
+        if urgent_count <= first_command {
+            return Some(first_command);
+        }
+        let urgent = &entries[first_command..urgent_count];
+        if !self.storage.has_reserve_for(urgent).await {
             return Some(first_command);
         }
 
         // The urgent entries fit, so only a command after them is dropped.
-        (urgent_end..entries.len()).find(|position| is_new_command(&entries[*position]))
+        (urgent_count..entries.len()).find(|position| is_new_command(&entries[*position]))
     }
 
     /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft
@@ -396,7 +402,7 @@ fn last_log_id_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
 
 /// Returns the number of entries at the start of `request` that are urgent because former leaders
 /// wrote them. Reads on a new leader wait until those entries are committed.
-fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
+fn count_former_leader_entries(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let is_of_leader = |log_id: LogId| log_id.leader_id == request.vote.leader_id;
     let entries = &request.entries;
     match entries.iter().position(|entry| is_of_leader(entry.log_id)) {
@@ -411,7 +417,7 @@ fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
 ///
 /// Returns 0 if the request ends before the leader's last committed entry. This node is then still
 /// catching up, and must not spend its reserved disk space on old entries.
-fn end_of_revocations(request: &AppendEntriesRequest<TypeConfig>) -> usize {
+fn count_through_last_revocation(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let entries = &request.entries;
     let reaches_commit = request
         .leader_commit

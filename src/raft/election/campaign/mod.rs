@@ -90,7 +90,7 @@ struct Inner {
     /// Time before which this node doesn't campaign, or `None` if it has never paused.
     paused_until: Mutex<Option<Instant>>,
     /// The vote that this node had when it last delayed its campaign for another candidate.
-    gave_way_at: Mutex<Option<Vote>>,
+    vote_at_last_delay: Mutex<Option<Vote>>,
     /// Locked while this node checks whether a candidate is one of the `copies`.
     copy_check: Arc<tokio::sync::Mutex<()>>,
     /// Set while fewer than a majority of the voters respond to this node.
@@ -138,7 +138,7 @@ impl CampaignController {
             leader_exit: Mutex::new(None),
             exit_noticed: Notify::new(),
             paused_until: Mutex::new(None),
-            gave_way_at: Mutex::new(None),
+            vote_at_last_delay: Mutex::new(None),
             copy_check: Arc::default(),
             failed_pre_votes: Mutex::new(None),
             is_campaign_banned: AtomicBool::new(false),

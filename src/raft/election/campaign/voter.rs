@@ -81,7 +81,8 @@ impl CampaignController {
         if !self.may_vote() || last_log_id < own_last_log_id {
             // Refuse without waiting for a call to the candidate, so `can_reach` is false. Still
             // check in the background whether it is a copy. That check needs a response from the
-            // original member, which may be down when the next election is due.
+            // original member. Check now, while that member still responds: it may be down when the
+            // next election is due.
             self.look_for_copy(candidate, process);
             return PreVoteReply {
                 is_granted: false,
@@ -117,18 +118,18 @@ impl CampaignController {
         }
     }
 
-    /// Delays this node's own campaign until a candidate can have stored its vote and requested
-    /// this node's. With slow disks, all nodes would otherwise campaign in that time, and each
-    /// would have to store a vote for every candidate.
+    /// Delays this node's own campaign long enough for the candidate to persist its new term and
+    /// send its vote request. With slow disks, all nodes would otherwise campaign in that time, and
+    /// each would need a disk write for every candidate.
     ///
-    /// Delays only once for each vote of this node, so that a candidate that can't win doesn't
-    /// prevent an election.
+    /// Delays again only after this node's term or chosen leader (openraft's `Vote`) has changed,
+    /// so that a candidate that can't win doesn't prevent an election.
     fn give_way_to_candidate(&self) {
         let vote = self.0.raft.metrics().borrow().vote;
         // Ignore poisoning: the value is always replaced as a whole.
         let previous_vote = self
             .0
-            .gave_way_at
+            .vote_at_last_delay
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .replace(vote);

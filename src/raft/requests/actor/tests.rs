@@ -30,6 +30,19 @@ fn proposals(number: u32) -> Vec<Proposal> {
     }]
 }
 
+/// Queues proposal `number`, and returns the receiver of its result. The actor forwards it to
+/// `forward_to`, or writes it to its own log if that is `None`.
+fn queue(
+    proposer: &Proposer,
+    number: u32,
+    forward_to: Option<(NodeId, Member)>,
+) -> tokio::sync::oneshot::Receiver<Result<CommittedBatch, ProposeError>> {
+    let moved_bytes = 0;
+    proposer
+        .propose(proposals(number), moved_bytes, forward_to, PROPOSE_TIMEOUT)
+        .expect("the proposal is queued")
+}
+
 /// Starts the actor for `raft`. Forwarded commands never get a response.
 fn start(raft: Raft, exit_guard: ActorExitGuard) -> Proposer {
     let forward: ForwardFn = Arc::new(|_, _, _| Box::pin(std::future::pending()));
@@ -73,16 +86,18 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     }
     let [id, other_id] = [&ours, &theirs].map(|storage| storage.handle.node_id());
     let members = BTreeMap::from([id, other_id].map(|id| (id, Member::default())));
-    let (takes_entries, silent) = FakeVoter::new(false);
-    let (_accepts_entries, present) = FakeVoter::new(true);
-    let raft = start_leader(ours, members.clone(), silent).await;
-    let other = start_leader(theirs, members, present).await;
+
+    // Run two unconnected Rafts, each with a fake peer in place of the other. The peer of `raft`
+    // accepts no entries yet, so `raft` commits nothing.
+    let (our_peer_accepts, our_peer) = FakeVoter::new(/* accepts_entries */ false);
+    let (_their_peer_accepts, their_peer) = FakeVoter::new(/* accepts_entries */ true);
+    let raft = start_leader(ours, members.clone(), our_peer).await;
+    let other = start_leader(theirs, members, their_peer).await;
 
     let exit_guard = ActorExitGuard::new("cluster store", |_| {});
     let proposer = start(raft.clone(), exit_guard);
-    let lost = proposer
-        .propose(proposals(0), 0, None, PROPOSE_TIMEOUT)
-        .expect("the proposal is queued");
+    let lost = queue(&proposer, 0, /* forward_to */ None);
+    // The proposal gets index 2, after the membership and the leader's blank entry.
     until(&raft, |metrics| metrics.last_log_index >= Some(2)).await;
 
     // The other leader commits more entries, and sends them as a snapshot.
@@ -109,12 +124,10 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     assert!(is_expected, "{reply:?}");
 
     // Once this node leads again, a new proposal is written.
-    takes_entries.send_replace(true);
+    our_peer_accepts.send_replace(true);
     raft.trigger().elect().await.expect("consensus");
     until(&raft, |metrics| metrics.current_leader == Some(id)).await;
-    let written = proposer
-        .propose(proposals(10), 0, None, PROPOSE_TIMEOUT)
-        .expect("the proposal is queued");
+    let written = queue(&proposer, 10, /* forward_to */ None);
     let written = within_test_timeout(written)
         .await
         .expect("a reply")
@@ -144,7 +157,7 @@ async fn clients_that_propose_again_immediately_share_an_entry() {
     let folder = tempfile::tempdir().expect("a directory");
     let storage = open(folder.path(), Arc::new(SlowDisk)).await;
     let members = BTreeMap::from([(storage.handle.node_id(), Member::default())]);
-    let (_accepts_entries, voter) = FakeVoter::new(true);
+    let (_peer_accepts, voter) = FakeVoter::new(/* accepts_entries */ true);
     let raft = start_leader(storage, members, voter).await;
     let exit_guard = ActorExitGuard::new("cluster store", |_| {});
     let proposer = start(raft.clone(), exit_guard);
@@ -156,9 +169,7 @@ async fn clients_that_propose_again_immediately_share_an_entry() {
         async move {
             let mut number = client;
             while !all_share() {
-                let written = proposer
-                    .propose(proposals(number), 0, None, PROPOSE_TIMEOUT)
-                    .expect("the proposal is queued")
+                let written = queue(proposer, number, /* forward_to */ None)
                     .await
                     .expect("a reply")
                     .expect("written");
@@ -183,7 +194,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     let storage = open(folder.path(), Arc::new(NoopDiskHooks)).await;
     let own = storage.handle.node_id();
     let members = BTreeMap::from([(own, Member::default())]);
-    let (_accepts_entries, voter) = FakeVoter::new(true);
+    let (_peer_accepts, voter) = FakeVoter::new(/* accepts_entries */ true);
     let raft = start_leader(storage, members, voter).await;
 
     let (call_sender, mut calls) = tokio::sync::mpsc::unbounded_channel();
@@ -204,9 +215,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     );
     let propose = |number, leader| {
         let leader = Some((leader, Member::default()));
-        proposer
-            .propose(proposals(number), 0, leader, PROPOSE_TIMEOUT)
-            .expect("the proposal is queued")
+        queue(&proposer, number, leader)
     };
 
     // The actor forwards to any leader that it is given, so this node stands in for a remote one.

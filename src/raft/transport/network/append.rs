@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::APPEND_BYTES_MAX;
-use keswick_storage::{NodeId, TypeConfig, Vote};
+use keswick_storage::{LogId, NodeId, TypeConfig, Vote};
 use openraft::error::{RPCError, Unreachable};
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -47,6 +47,27 @@ impl NodeClient {
         self.record_call(request.vote);
         let acknowledged = self.peer_state().last_acknowledged(&request.vote);
 
+        let response = self.send_one_message(request, option).await?;
+        let response = self.replace_own_vote_in_response(response);
+        let response = self
+            .handle_lost_entries(request, response, acknowledged)
+            .map_err(RPCError::Unreachable)?;
+
+        // A higher vote ends openraft's replication task for the member, and openraft fails fatally
+        // if it hands a Raft snapshot to a task that has ended. Hide the vote while a snapshot may
+        // be due. The member repeats the vote when it gets the snapshot or entries.
+        if is_higher_vote_too_early(request, &response) {
+            return Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)));
+        }
+        Ok(response)
+    }
+
+    /// Encodes and sends the entries that fit into one message, and validates the response.
+    async fn send_one_message(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        option: &RPCOption,
+    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
         let prev_log_id = request.prev_log_id;
         // The fingerprints let the member detect different entries at the same log position.
         let fingerprints = prev_log_id.map_or_else(Vec::new, |prev_log_id| {
@@ -81,30 +102,32 @@ impl NodeClient {
             }
         }
 
-        let response = validate_append_response(request, sent_count, result?)
-            .map_err(invalid_response_error)?;
-        let response = self.replace_own_vote_in_response(response);
-        let response = match self.record_acknowledgement(request, &response, acknowledged) {
-            Ok(()) => response,
-            Err(_) if self.needs_members_with_log_loss() => {
-                // The member has lost entries that it had acknowledged, and this leader has no
-                // majority without it. openraft never sends acknowledged entries again. Fake a
-                // higher vote to force a new term, whose leader has no record of the member's log
-                // and brings it up to date.
-                let next_term = request.vote.leader_id.term + 1;
-                AppendEntriesResponse::HigherVote(Vote::new(next_term, self.links.node))
-            }
-            // The member has lost entries, but the other members form a majority.
-            Err(error) => return Err(RPCError::Unreachable(Unreachable::new(&error))),
-        };
+        validate_append_response(request, sent_count, result?).map_err(invalid_response_error)
+    }
 
-        // A higher vote ends openraft's replication task for the member. If openraft is about to
-        // give that task a Raft snapshot, it then stops this node. Hide the vote for now: the
-        // member repeats it when it gets the snapshot or entries.
-        if is_higher_vote_too_early(request, &response) {
-            return Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)));
+    /// Records what `response` acknowledges, and normally returns it unchanged. If the member has
+    /// lost entries that it had `acknowledged` before, returns an error or a fake response instead.
+    fn handle_lost_entries(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        response: AppendEntriesResponse<NodeId>,
+        acknowledged: Option<LogId>,
+    ) -> Result<AppendEntriesResponse<NodeId>, Unreachable> {
+        let Err(lost_entries) = self.record_acknowledgement(request, &response, acknowledged)
+        else {
+            return Ok(response);
+        };
+        if !self.needs_members_with_log_loss() {
+            // The other members form a majority.
+            return Err(Unreachable::new(&lost_entries));
         }
-        Ok(response)
+
+        // This leader has no majority without the member, but openraft never sends acknowledged
+        // entries again. Fake a higher vote to force a new term, whose leader has no record of the
+        // member's log and brings it up to date.
+        let next_term = request.vote.leader_id.term + 1;
+        let fake_vote = Vote::new(next_term, self.links.node);
+        Ok(AppendEntriesResponse::HigherVote(fake_vote))
     }
 
     /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is
@@ -153,6 +176,8 @@ impl NodeClient {
         }
     }
 
+    /// If `response` is a higher vote that names this node as leader, names the member instead.
+    /// This node has lost the record of that election, and must not resume leading in its term.
     fn replace_own_vote_in_response(
         &self,
         response: AppendEntriesResponse<NodeId>,

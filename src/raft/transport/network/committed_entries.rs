@@ -4,12 +4,16 @@
 //! search, in which it sends the second half of the log again. Nothing is committed during the
 //! search, so on a slow link each failover would take longer.
 //!
+//! Each *step* of the search covers hundreds of entries, which openraft passes in a *request*. A
+//! *call* is one RPC, and has a size limit. If only a part of a request fits into it, openraft
+//! continues the step with another request for the rest.
+//!
 //! Two measures shorten the search:
 //!
 //! - [`without_committed_entries`] sends only the end of a large request. If the member accepts
 //!   that end, Raft guarantees that it also has all earlier entries.
-//! - One step of the search covers hundreds of entries, which may need many calls.
-//!   [`SearchInterrupter`] fails the second call of a step, so that openraft begins the next step.
+//! - [`SearchInterrupter`] fails the second call of a step. After that error, openraft doesn't
+//!   repeat the call, but chooses the next step from what the member has acknowledged.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_storage::{LogId, TypeConfig};
@@ -141,10 +145,13 @@ mod tests {
     #[test]
     fn small_requests_own_entries_and_uncommitted_entries_are_sent_whole() {
         let large = APPEND_BYTES_MAX / 4;
+        let fits_into_one_call = request(4, 100, 17);
+        let from_author_of_entries = request(3, large, 17);
+        let nothing_committed = request(4, large, 10);
         for request in [
-            request(4, 100, 17),
-            request(3, large, 17),
-            request(4, large, 10),
+            fits_into_one_call,
+            from_author_of_entries,
+            nothing_committed,
         ] {
             assert!(without_committed_entries(&request).is_none());
         }

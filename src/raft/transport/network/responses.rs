@@ -6,12 +6,13 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use crate::transport::convert::{self, ConvertError};
 use crate::transport::proto;
 
-/// Returns whether `response` is a higher vote in response to a heartbeat for a member that lacks
-/// committed entries.
+/// Returns whether `response` is a higher vote (a report of a later election) that the caller must
+/// hide from openraft, because a Raft snapshot for the member may be due. That is the case if the
+/// member lacks committed entries, but `request` is only a heartbeat.
 ///
-/// A higher vote ends openraft's replication task for that member. openraft may be about to give
-/// the task a Raft snapshot, and stops the node if the task has ended. The member repeats its vote
-/// when it gets the snapshot or entries.
+/// A higher vote ends openraft's replication task for the member, and openraft fails fatally if it
+/// hands a snapshot to a task that has ended. Hiding the vote loses nothing, because the member
+/// repeats it when it gets the snapshot or entries.
 pub(super) fn is_higher_vote_too_early(
     request: &AppendEntriesRequest<TypeConfig>,
     response: &AppendEntriesResponse<NodeId>,

@@ -66,6 +66,9 @@ fn a_match_outside_the_sent_entries_is_rejected() {
     assert_eq!(converted_response(&request, 2, &without_log_id), None);
 }
 
+/// If a member lacks committed entries but only gets a heartbeat, openraft may be about to send it
+/// a snapshot. A higher vote in the response would then stop the leader, so it is withheld from
+/// openraft.
 #[test]
 fn a_higher_vote_is_withheld_only_while_a_snapshot_may_be_due() {
     let higher = AppendEntriesResponse::HigherVote(Vote::new(4, 2));
@@ -146,7 +149,7 @@ fn client(status: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
         status: Arc::clone(status),
         history: LogHistory::default(),
         blocking: BlockingJobs::default(),
-        first_vote: VoteResponseTracker::new(Arc::new(QuorumContactTracker::new())),
+        objections: VoteResponseTracker::new(Arc::new(QuorumContactTracker::new())),
         contact: Arc::new(QuorumContactTracker::new()),
         log_loss: Arc::default(),
         applied: Published::new(AppliedState::default()),
@@ -185,52 +188,78 @@ async fn a_response_never_returns_a_vote_for_this_node() {
     assert_eq!(client.replace_own_vote(other), other);
 }
 
-/// A candidate that has been neither follower nor leader since it started waits for voters with a
-/// more recent log.
+/// Returns the tracker of objections for a candidate that has just started. A voter *objects* if it
+/// has committed entries that the candidate lacks.
+fn new_candidate() -> VoteResponseTracker {
+    VoteResponseTracker::new(Arc::new(QuorumContactTracker::new()))
+}
+
+/// Returns whether a granted vote counts in a cluster with two other voters. The granting voter has
+/// been running for a while.
+async fn may_count(tracker: &VoteResponseTracker, vote: Vote) -> bool {
+    let deadline = Instant::now() + Duration::from_secs(1);
+    let (other_voters, is_voter_newly_started) = (2, false);
+    tracker
+        .may_count_vote(vote, other_voters, is_voter_newly_started, deadline)
+        .await
+}
+
+/// Records an objection after the caller has begun to wait. Uses a clone, as another client does.
+async fn object_later(tracker: &VoteResponseTracker, vote: Vote) {
+    let shared_tracker = tracker.clone();
+    tokio::task::yield_now().await;
+    shared_tracker.record_objection(vote);
+}
+
+/// A candidate that has just started waits for objections.
 #[tokio::test(start_paused = true)]
 async fn the_first_election_can_be_overruled() {
-    let contact = Arc::new(QuorumContactTracker::new());
-    let tracker = VoteResponseTracker::new(Arc::clone(&contact));
+    let tracker = new_candidate();
+
+    // One voter grants its vote, and the other never responds.
     let vote = Vote::new(3, 1);
-    let soon = || Instant::now() + Duration::from_secs(1);
-    // Both closures check a granted vote in a cluster with two other voters. For the second one,
-    // the granting voter has just started.
-    let may_count = |vote| tracker.may_count_vote(vote, 2, false, soon());
-    let may_count_of_new_voter = |vote| tracker.may_count_vote(vote, 2, true, soon());
-
-    // No other voter responds.
     tracker.record_no_objection(vote);
-    assert!(may_count(vote).await);
+    assert!(may_count(&tracker, vote).await);
 
-    // Another voter objects a little later.
+    // In the next election, one voter grants its vote, and the other objects a little later.
     let vote = Vote::new(4, 1);
     tracker.record_no_objection(vote);
-    let shared_tracker = tracker.clone();
-    let (counts, ()) = tokio::join!(may_count(vote), async {
-        tokio::task::yield_now().await;
-        shared_tracker.record_objection(vote);
-    });
+    let (counts, ()) = tokio::join!(may_count(&tracker, vote), object_later(&tracker, vote));
     assert!(!counts);
+}
 
-    // An objection to an earlier election is ignored.
-    let vote = Vote::new(5, 1);
-    tracker.record_no_objection(vote);
-    tracker.record_objection(Vote::new(4, 1));
-    tracker.record_no_objection(vote);
-    assert!(may_count(vote).await);
+#[tokio::test(start_paused = true)]
+async fn an_objection_to_an_earlier_election_is_ignored() {
+    let tracker = new_candidate();
+    let (earlier, vote) = (Vote::new(4, 1), Vote::new(5, 1));
+    tracker.record_objection(earlier);
 
-    // The candidate has been a follower, but the voter has just started and may have lost entries
-    // that a third node has.
+    // Both voters grant their votes. A late objection arrives between their responses.
+    tracker.record_no_objection(vote);
+    tracker.record_objection(earlier);
+    tracker.record_no_objection(vote);
+    assert!(may_count(&tracker, vote).await);
+}
+
+/// A voter that has just started may have lost entries that a third node has.
+#[tokio::test(start_paused = true)]
+async fn the_vote_of_a_newly_started_voter_can_be_overruled() {
+    // The candidate has been a follower, so it has no reason of its own to wait.
+    let contact = Arc::new(QuorumContactTracker::new());
     contact.record_confirmed(Duration::ZERO);
+    let tracker = VoteResponseTracker::new(contact);
     let vote = Vote::new(6, 1);
     tracker.record_no_objection(vote);
-    assert!(may_count(vote).await);
-    let (counts, ()) = tokio::join!(may_count_of_new_voter(vote), async {
-        tokio::task::yield_now().await;
-        shared_tracker.record_objection(vote);
-    });
+    assert!(may_count(&tracker, vote).await);
+
+    let deadline = Instant::now() + Duration::from_secs(1);
+    let (other_voters, is_voter_newly_started) = (2, true);
+    let check = tracker.may_count_vote(vote, other_voters, is_voter_newly_started, deadline);
+    let (counts, ()) = tokio::join!(check, object_later(&tracker, vote));
     assert!(!counts);
-    assert!(!may_count(vote).await);
+
+    // Now that the objection is known, no vote of this election counts.
+    assert!(!may_count(&tracker, vote).await);
 }
 
 fn authority() -> Authority {

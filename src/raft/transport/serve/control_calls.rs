@@ -15,7 +15,7 @@ use keswick_wire::diagnosis::ReportScope;
 use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 
-use super::{NO_FEATURE_LEVEL, NodeServer, with_time_limit};
+use super::{NodeServer, with_time_limit};
 use crate::error::{ClusterError, SnapshotReadError};
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::membership::changes::RemovalRequest;
@@ -118,7 +118,7 @@ impl ControlService for NodeServer {
             // A support bundle contains this node's settings and log. A node that was admitted with
             // only a join secret must not read them, so require the same proof of a root key as for
             // a policy change.
-            self.ensure_may_change_policies(&peer, NO_FEATURE_LEVEL)?;
+            self.ensure_may_change_policies(&peer, /* change_level */ None)?;
         }
 
         // The facts are computed from the whole state. Do that in a blocking job, so that it
@@ -193,7 +193,7 @@ impl ControlService for NodeServer {
         };
 
         if command.changes_policies() {
-            self.ensure_may_change_policies(&peer, command.level())?;
+            self.ensure_may_change_policies(&peer, Some(command.level()))?;
         }
 
         let timeout = Duration::from_millis(request.timeout_ms.into()).min(PROPOSE_TIMEOUT);

@@ -12,15 +12,15 @@ use keswick_base::version::VERSION;
 use keswick_state_machine::LoggedCommand;
 use keswick_state_machine::codec::CodecError;
 use keswick_state_machine::level::{Level, NAMED_ADMINS_LEVEL};
-use keswick_storage::{Entry, LogId, NodeId, TypeConfig};
+use keswick_storage::{Entry, LogId, NodeId, TypeConfig, Vote};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{NO_FEATURE_LEVEL, NodeServer, last_log_id_of, with_time_limit};
+use super::{NodeServer, last_log_id_of, with_time_limit};
 use crate::error::ClusterError;
-use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
+use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, RESEND_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::proto::raft_service_server::RaftService;
 use crate::transport::refusal::{error_status, unavailable_status};
 use crate::transport::traced::received_proposal_spans;
@@ -31,12 +31,25 @@ pub(super) struct RaftApi {
     node: NodeServer,
     /// Limits the number of Raft snapshots received concurrently.
     snapshot_slots: Arc<Semaphore>,
-    /// Limits the messages that this node's release is too old for the cluster.
-    outdated_errors: LogThrottle,
+    /// Throttles the log message saying that this node's release is too old for the cluster.
+    outdated_log_throttle: LogThrottle,
 }
 
 /// How often a node logs that its release is too old for the cluster.
 const OUTDATED_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What an append request shows about the leader's log.
+#[derive(Clone, Copy)]
+struct LeaderLog {
+    /// The term and the node ID of the leader.
+    vote: Vote,
+    /// The last entry in the request, or the entry before the request if it has none.
+    last_sent: Option<LogId>,
+    /// The last entry that the leader has committed.
+    last_committed: Option<LogId>,
+    /// Whether the leader is known to have all entries that this node has committed.
+    includes_our_commits: bool,
+}
 
 impl RaftApi {
     pub(super) fn new(node: NodeServer) -> Self {
@@ -44,7 +57,7 @@ impl RaftApi {
         Self {
             node,
             snapshot_slots,
-            outdated_errors: LogThrottle::default(),
+            outdated_log_throttle: LogThrottle::default(),
         }
     }
 
@@ -66,18 +79,53 @@ impl RaftApi {
             }
             AppendEntriesResponse::Success => {
                 // Delay the response, because the leader resends the remaining entries immediately.
-                tokio::time::sleep(DISK_FULL_PAUSE).await;
+                tokio::time::sleep(RESEND_PAUSE).await;
                 Ok(AppendEntriesResponse::PartialSuccess(last))
             }
             other => Ok(other),
         }
     }
 
+    /// Returns whether this node, having handled an append request with `response`, has everything
+    /// that the leader has committed. Otherwise it might serve deleted keys. May wait shortly after
+    /// the start, see [`Self::catch_up_after_start`].
+    async fn confirm_up_to_date(
+        &self,
+        leader: LeaderLog,
+        response: &AppendEntriesResponse<NodeId>,
+    ) -> bool {
+        let has_committed_entries = match response {
+            AppendEntriesResponse::Success => leader.last_committed <= leader.last_sent,
+            // A part of the request is enough if the remaining entries are not committed yet.
+            AppendEntriesResponse::PartialSuccess(stored) => leader.last_committed <= *stored,
+            _ => false,
+        };
+        // The storage stops applying entries once one of them needs a newer release.
+        let can_apply = !self.node.storage.is_outdated();
+        // A new leader doesn't know which entries are committed until it has committed one of its
+        // own.
+        let vote = leader.vote;
+        let reliable_commit = leader
+            .last_committed
+            .filter(|committed| committed.leader_id == vote.leader_id);
+        let Some(committed) = reliable_commit else {
+            return false;
+        };
+
+        if has_committed_entries && leader.includes_our_commits && can_apply {
+            self.catch_up_after_start(committed).await
+        } else {
+            false
+        }
+    }
+
     /// Waits until a node that has just started has applied the entry `committed`. Returns false if
-    /// it never will. After a power cut, the node's state can be older than the state from which it
-    /// has already responded to clients.
-    async fn has_caught_up_since_start(&self, committed: LogId) -> bool {
-        // Only the first match with a leader's log after the start needs to wait.
+    /// it never will.
+    ///
+    /// A power cut can undo changes to the stored state that clients have already seen. The node
+    /// must apply them again before it serves clients.
+    async fn catch_up_after_start(&self, committed: LogId) -> bool {
+        // Once this node has been found up to date since its start, there is nothing to wait for.
         if self.node.contact.has_matched_leader() {
             return true;
         }
@@ -99,7 +147,7 @@ impl RaftApi {
     }
 
     fn log_outdated_release(&self, decode_error: &CodecError) {
-        if self.outdated_errors.allow(OUTDATED_LOG_INTERVAL) {
+        if self.outdated_log_throttle.allow(OUTDATED_LOG_INTERVAL) {
             tracing::error!(
                 "the cluster has changes that version {VERSION} of this program cannot read \
                  ({decode_error}); update this node. Until then this node accepts no changes. Its \
@@ -145,7 +193,8 @@ impl RaftService for RaftApi {
 
             // A candidate gives up its election if a voter reports later committed entries, so that
             // the voter can become leader. Report none if this node rejects its leader because
-            // their logs diverge. This node then doesn't campaign, so no node would be elected.
+            // their logs diverge. Such a node doesn't campaign, so if the candidate gave up too, no
+            // node would be elected.
             let committed = if self.node.leader_rejection.rejects_leader() {
                 None
             } else {
@@ -179,12 +228,17 @@ impl RaftService for RaftApi {
         NodeServer::ensure_sender(&request.vote, peer.node)?;
         let policy_changes = request.entries.iter().filter_map(level_of_policy_change);
         if let Some(level) = policy_changes.max() {
-            self.node.ensure_may_change_policies(&peer, level)?;
+            self.node.ensure_may_change_policies(&peer, Some(level))?;
         }
 
         // Record that the leader is alive before appending, because the disk may be slow.
         self.node.record_leader_contact(&request.vote);
-        let is_leader_verified = self.node.check_log_divergence(&request, &fingerprints)?;
+        let leader_log = LeaderLog {
+            vote: request.vote,
+            last_sent: last_log_id_of(&request),
+            last_committed: request.leader_commit,
+            includes_our_commits: self.node.check_log_divergence(&request, &fingerprints)?,
+        };
 
         // Register the trace contexts, so that the storage can continue the traces of the
         // proposals.
@@ -199,41 +253,17 @@ impl RaftService for RaftApi {
             // The leader sends nothing while it waits for this call. The guard keeps this node from
             // taking that silence as a reason for an election.
             let _in_progress = self.node.elections.begin_call().await;
-            let vote = request.vote;
-            let last = last_log_id_of(&request);
-            let leader_commit = request.leader_commit;
-            // The leader's commit position is only reliable once it points at an entry of that
-            // leader. Until then, a new leader doesn't know which entries are committed.
-            let reliable_commit =
-                leader_commit.filter(|committed| committed.leader_id == vote.leader_id);
-
             let response = match decode_error {
                 None => self.node.append(request).await?,
                 Some(error) => self.append_decodable(request, &error).await?,
             };
             // Restart the election timeout, because the leader was waiting for this response and
             // could send nothing in the meantime.
-            self.node.record_leader_contact(&vote);
+            self.node.record_leader_contact(&leader_log.vote);
 
-            // Decide whether this call shows that this node is up to date. A node that lacks
-            // committed entries is not, because it may serve deleted keys. A node that has stored
-            // only a part of the request is, if the other entries are not committed yet.
-            let has_committed_entries = match &response {
-                AppendEntriesResponse::Success => leader_commit <= last,
-                AppendEntriesResponse::PartialSuccess(stored) => leader_commit <= *stored,
-                _ => false,
-            };
-            // The storage is outdated if an entry needs a newer release, and then applies no more.
-            let can_apply = !self.node.storage.is_outdated();
-            if has_committed_entries
-                && is_leader_verified
-                && can_apply
-                && let Some(committed) = reliable_commit
-                && self.has_caught_up_since_start(committed).await
-            {
-                // This node has everything that the leader had committed. Record how old that
-                // knowledge is: the leader's own time without a quorum, plus the duration of this
-                // call.
+            if self.confirm_up_to_date(leader_log, &response).await {
+                // Record how old this confirmation is: the leader's own time without a quorum, plus
+                // the duration of this call.
                 let waited = self.node.contact.now().saturating_sub(received_at);
                 self.node.contact.record_message(quorum_age + waited);
             }
@@ -254,7 +284,7 @@ impl RaftService for RaftApi {
         let peer = self.node.raft_peer(&request)?;
         // A snapshot replaces the whole state, including the policies.
         self.node
-            .ensure_may_change_policies(&peer, NO_FEATURE_LEVEL)?;
+            .ensure_may_change_policies(&peer, /* change_level */ None)?;
 
         let _slot = self
             .snapshot_slots
@@ -284,15 +314,16 @@ impl RaftService for RaftApi {
             has_admins,
             leaders,
         } = transfer.await?;
-        // Named admins, the identities with admin rights that the state stores, exist only at a
-        // feature level at which the sender must prove a root key. An empty node doesn't know the
-        // cluster's level, so the first check may have skipped that proof.
+        // An empty node doesn't know the cluster's level, so the first check may have required no
+        // proof of a root key. Stored admin identities show that the level is high enough for one.
         if has_admins {
             self.node
-                .ensure_may_change_policies(&peer, NAMED_ADMINS_LEVEL)?;
+                .ensure_may_change_policies(&peer, Some(NAMED_ADMINS_LEVEL))?;
         }
 
         // Refuse the snapshot if installing it would discard entries that this node has committed.
+        // There are two clues: whether the snapshot's state can have evolved from this node's
+        // (`is_possible_successor`), and which `leaders` wrote its entries.
         self.node
             .leader_rejection
             .check_leader(&vote)

@@ -13,6 +13,12 @@ use super::harness::{Node, config, form_cluster, within_test_timeout};
 use crate::limits::PROPOSE_TIMEOUT;
 use crate::settings::Settings;
 
+/// Position of the first leader among the nodes.
+const LEADER: usize = 0;
+
+/// Position of one of the followers among the nodes.
+const FOLLOWER: usize = 2;
+
 /// A disk that can be slow, or full.
 #[derive(Default)]
 struct Disk {
@@ -138,10 +144,13 @@ async fn nothing_is_committed_while_a_majority_has_full_disks() {
         .expect("applied");
 }
 
+/// The last free space of a disk is reserved for *revocations*, which take access away, such as the
+/// deletion of a policy. The log can't have gaps, so earlier entries are stored along with them.
 #[tokio::test(flavor = "multi_thread")]
 async fn nearly_full_followers_store_a_revocation_and_the_entry_in_front_of_it() {
     let (nodes, disks) = start_three_voters(&config()).await;
     for (node, disk) in nodes.iter().zip(&disks).skip(1) {
+        // 20 MiB are enough for a revocation, but an ordinary change must leave at least 64 MiB.
         disk.reserve.store(20 << 20, Ordering::SeqCst);
         disk.set_full(node, true);
     }
@@ -149,7 +158,10 @@ async fn nearly_full_followers_store_a_revocation_and_the_entry_in_front_of_it()
     let change = nodes[0].write(1);
     tokio::pin!(change);
     let early = tokio::time::timeout(Duration::from_millis(300), &mut change).await;
-    assert!(early.is_err(), "a change has used the reserve");
+    assert!(
+        early.is_err(),
+        "an ordinary change must not use the reserve"
+    );
 
     let proposals = vec![Proposal {
         request_id: 2,
@@ -267,38 +279,34 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
     SlowWriteResult { terms, late_writes }
 }
 
-/// Checks that no write on slow disks times out and, with `keeps_leader`, that the leader stays the
-/// same.
-async fn write_in_time(slow: &[usize], fsync_ms: u64, keeps_leader: bool) {
-    let result = write_on_slow_disks(slow, fsync_ms).await;
-    assert!(
-        result.late_writes == 0 && (result.terms == 0 || !keeps_leader),
-        "{result:?}"
-    );
-}
-
 /// openraft fsyncs in its main loop, so a leader sends no heartbeats during an fsync.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_leader_fsyncs_of_500_ms_cause_no_leader_change() {
-    write_in_time(&[0], 500, true).await;
+    let result = write_on_slow_disks(&[LEADER], 500).await;
+    assert_eq!(result.late_writes, 0, "{result:?}");
+    assert_eq!(result.terms, 0, "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_follower_fsyncs_of_one_second_cause_no_leader_change() {
-    write_in_time(&[2], 1000, true).await;
+    let result = write_on_slow_disks(&[FOLLOWER], 1000).await;
+    assert_eq!(result.late_writes, 0, "{result:?}");
+    assert_eq!(result.terms, 0, "{result:?}");
 }
 
 /// A leader that is silent for a second may be replaced, but no write is lost or times out.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_leader_fsyncs_of_one_second_lose_no_writes() {
-    write_in_time(&[0], 1000, false).await;
+    let result = write_on_slow_disks(&[LEADER], 1000).await;
+    assert_eq!(result.late_writes, 0, "{result:?}");
 }
 
-/// The first slow fsync can cause an election, because no timeout is extended yet. As
-/// `deploy/cluster.md` says, changes can then fail for about 30 s. Afterwards, all are in time.
+/// Nodes lengthen their election timeout only after they have seen a slow fsync, so the first one
+/// can cause an election. As `deploy/cluster.md` says, changes can then fail for about 30 s. All
+/// later writes are in time.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_fsyncs_of_one_second_on_all_nodes_lose_no_writes() {

@@ -8,6 +8,9 @@ use keswick_storage::{NodeId, NoopDiskHooks};
 use super::harness::{Node, TEST_TIMEOUT, config, form_cluster, within_test_timeout};
 use crate::peers::PeerClient as _;
 
+/// Number of failed rounds of pre-votes that a test waits for, to see that no election follows.
+const PRE_VOTE_ROUNDS: usize = 3;
+
 pub(super) async fn start_three_voters() -> Vec<Node> {
     let mut nodes = Vec::new();
     for name in ["one", "two", "three"] {
@@ -44,7 +47,7 @@ pub(super) async fn would_vote(voter: &Node, candidate: &Node) -> bool {
         loop {
             let reply = voter
                 .elections
-                .pre_vote(candidate.id, None, last_log_id)
+                .pre_vote(candidate.id, /* process */ None, last_log_id)
                 .await;
             if reply.can_reach || !reply.is_granted {
                 return reply.is_granted;
@@ -94,9 +97,9 @@ async fn a_leader_without_a_majority_steps_down_and_starts_no_new_terms() {
     }
     one.start_election_timer();
     until(|| leader(one) != Some(one.id)).await;
-    let (before, dial_count) = (term(one), one.map.dial_count());
-    // The node keeps sending pre-votes to the others.
-    until(|| one.map.dial_count() >= dial_count + 6).await;
+    let (before, dial_count) = (term(one), one.connector.dial_count());
+    // In each round of pre-votes, the node dials the two other voters.
+    until(|| one.connector.dial_count() >= dial_count + 2 * PRE_VOTE_ROUNDS).await;
     assert_eq!(term(one), before);
 }
 
@@ -154,11 +157,16 @@ async fn a_candidate_with_a_shorter_log_gets_no_vote() {
         }
     };
     within_test_timeout(wait_for_grant).await;
-    let reply = two.elections.pre_vote(three.id, None, None).await;
+
+    let (unknown_process, empty_log) = (None, None);
+    let reply = two
+        .elections
+        .pre_vote(three.id, unknown_process, empty_log)
+        .await;
     assert!(!reply.is_granted, "{reply:?}");
 }
 
-/// A leader of an older release may transfer leadership to a node that must not lead.
+/// A retired node must not lead, but a leader of an older release may transfer leadership to it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retired_node_that_is_elected_steps_down() {
     let nodes = start_three_voters().await;
@@ -168,6 +176,8 @@ async fn a_retired_node_that_is_elected_steps_down() {
     two.elections.retire().await;
     nodes.iter().for_each(Node::start_election_timer);
     let before = term(one);
+
+    // Make all nodes forget the leader, so that they vote at once. A heartbeat would undo that.
     one.raft.runtime_config().heartbeat(false);
     for node in &nodes {
         node.elections
@@ -176,6 +186,8 @@ async fn a_retired_node_that_is_elected_steps_down() {
             .expect("the node forgets its leader");
     }
     one.raft.runtime_config().heartbeat(true);
+
+    // The next term elects `two`. It steps down, and a later term elects another node.
     two.raft.trigger().elect().await.expect("Raft is running");
     until(|| term(one) > before + 1).await;
     until(|| leader(one).is_some_and(|id| id != two.id)).await;
@@ -240,6 +252,9 @@ async fn one_voter_that_finds_the_leader_exited_starts_no_election() {
         panic!("three nodes")
     };
     let before = term(two);
+
+    // Only `two` watches the leader and notices its exit. `three` keeps waiting for the lease to
+    // end, and so refuses to vote.
     two.watch_leader();
     exit(one).await;
     let wait_for_grant = async {
@@ -248,9 +263,10 @@ async fn one_voter_that_finds_the_leader_exited_starts_no_election() {
         }
     };
     within_test_timeout(wait_for_grant).await;
-    // The node dials the leader again for its pre-votes.
-    let dial_count = two.map.dial_count();
-    until(|| two.map.dial_count() >= dial_count + 3).await;
+
+    // In each round of pre-votes, `two` dials the leader again.
+    let dial_count = two.connector.dial_count();
+    until(|| two.connector.dial_count() >= dial_count + PRE_VOTE_ROUNDS).await;
     assert!(!would_vote(three, two).await);
     assert_eq!((term(two), term(three)), (before, before));
 

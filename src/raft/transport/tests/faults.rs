@@ -63,7 +63,7 @@ async fn nodes_with_a_proxy(epoch: u32) -> (Node, Node, watch::Sender<u32>) {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let (epoch_sender, state) = watch::channel(epoch);
     let address = two.member.cluster_address.clone();
-    one.map
+    one.connector
         .redirect(&address, proxy(address.clone(), state).await);
     (one, two, epoch_sender)
 }
@@ -92,7 +92,7 @@ async fn a_connection_attempt_outlives_calls_that_time_out() {
         AppendEntriesResponse::Success
     );
     // The single connection attempt outlived the calls that timed out.
-    assert_eq!(one.map.dial_count(), 1);
+    assert_eq!(one.connector.dial_count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,7 +116,7 @@ async fn a_stalled_connection_is_replaced() {
         {}
     };
     within_test_timeout(retries).await;
-    assert_eq!(one.map.dial_count(), 2);
+    assert_eq!(one.connector.dial_count(), 2);
 }
 
 /// openraft doesn't cancel the calls to the other members when a majority has responded to a read
@@ -206,6 +206,6 @@ async fn all_waiting_calls_fail_if_the_node_is_unreachable() {
         assert!(matches!(failed, Err(ClusterError::LeaderUnreachable(_))));
     }
     // The calls shared their connection attempts.
-    assert!(one.map.dial_count() <= 2);
+    assert!(one.connector.dial_count() <= 2);
     drop(epoch_sender);
 }

@@ -69,6 +69,10 @@ impl TestAddressMapper {
         redirects.insert(address.to_owned(), target);
     }
 
+    pub(super) fn remove_redirect(&self, address: &str) {
+        self.redirects.lock().expect("a lock").remove(address);
+    }
+
     pub(super) fn dial_count(&self) -> usize {
         self.dialed.load(Ordering::SeqCst)
     }
@@ -240,7 +244,7 @@ pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) member: Member,
     pub(super) tls: ClusterTls,
-    pub(super) map: Arc<TestAddressMapper>,
+    pub(super) connector: Arc<TestAddressMapper>,
     pub(super) dialer: Dialer,
     pub(super) raft: Raft,
     pub(super) storage: StorageHandle,
@@ -281,9 +285,13 @@ impl Node {
             api_address: String::new(),
         };
         let tls = ClusterTls::new(id, authorities(&[7])).expect("settings");
-        let map = Arc::new(TestAddressMapper::default());
-        let dialer = Dialer::new(tls.clone(), Handle::current(), Arc::clone(&map) as Arc<_>)
-            .with_connector(Arc::clone(&map) as Arc<_>);
+        let connector = Arc::new(TestAddressMapper::default());
+        let dialer = Dialer::new(
+            tls.clone(),
+            Handle::current(),
+            Arc::clone(&connector) as Arc<_>,
+        )
+        .with_connector(Arc::clone(&connector) as Arc<_>);
         let contact = Arc::new(QuorumContactTracker::new());
         let network = wrap(Network::new(
             dialer.clone(),
@@ -324,7 +332,7 @@ impl Node {
             id,
             member,
             tls,
-            map,
+            connector,
             dialer,
             raft,
             storage: handle,

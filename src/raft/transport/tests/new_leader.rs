@@ -90,6 +90,10 @@ async fn a_member_that_lacks_committed_entries_receives_them_in_order() {
     assert_eq!(acknowledged_after_election(0).await, 1);
 }
 
+/// openraft finds the end of a member's log by a binary search, in which each step sends many
+/// entries. The first call of a step already shows that the member has them, so the client fails
+/// the second call to make openraft begin the next step. The error is `Network`, which causes no
+/// backoff, unlike `Unreachable`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_second_call_of_a_search_step_fails_once_without_a_backoff() {
     let (leader, _member, mut client) = start_pair(LAST_INDEX).await;
@@ -103,6 +107,7 @@ async fn the_second_call_of_a_search_step_fails_once_without_a_backoff() {
         matches!(continued, Err(RPCError::Network(_))),
         "{continued:?}"
     );
-    // Near the end of the log, openraft's next step begins with the same entry.
+
+    // Near the end of the log, the next step begins with the same entry, so a repeat must pass.
     assert!(send(3, 4).await.expect("a response").is_success());
 }

@@ -28,7 +28,7 @@ use crate::peers::PeerClient as _;
 use crate::transport::dial::{DialAddressOverrides, Dialer};
 use crate::transport::tls::{ClusterTls, placeholder_server_name};
 
-const SHORT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn heartbeat(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
@@ -106,12 +106,12 @@ async fn leadership_checks_and_votes_share_a_connection() {
     within_test_timeout(one.raft.change_membership(voters, false))
         .await
         .expect("voters");
-    let dial_count = one.map.dial_count();
+    let dial_count = one.connector.dial_count();
     for _ in 0..20 {
         // Retry, because on a busy machine a response may arrive too late.
         within_test_timeout(async { while one.raft.get_read_log_id().await.is_err() {} }).await;
     }
-    assert_eq!(one.map.dial_count(), dial_count);
+    assert_eq!(one.connector.dial_count(), dial_count);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -145,7 +145,7 @@ async fn any_node_can_be_described_but_only_the_intended_one_is_called() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let description = one
         .dialer
-        .describe(&two.member.cluster_address, SHORT)
+        .describe(&two.member.cluster_address, CALL_TIMEOUT)
         .await
         .expect("a description");
     assert_eq!(
@@ -153,7 +153,10 @@ async fn any_node_can_be_described_but_only_the_intended_one_is_called() {
         (two.id, two.member.clone())
     );
     assert!(description.is_fresh);
-    let wrong = one.dialer.read_index(two.id ^ 1, &two.member, SHORT).await;
+    let wrong = one
+        .dialer
+        .read_index(two.id ^ 1, &two.member, CALL_TIMEOUT)
+        .await;
     let Err(ClusterError::LeaderUnreachable(reason)) = wrong else {
         panic!("{wrong:?}");
     };
@@ -169,21 +172,28 @@ async fn a_node_with_a_different_root_key_is_rejected() {
         Handle::current(),
         Arc::new(DialAddressOverrides::new(&[], &[])),
     );
-    let result = outsider.describe(&one.member.cluster_address, SHORT).await;
+    let result = outsider
+        .describe(&one.member.cluster_address, CALL_TIMEOUT)
+        .await;
     assert!(matches!(result, Err(ClusterError::LeaderUnreachable(_))));
 }
 
+/// The stub fails each kind of call with a different error, which must reach the caller.
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_keep_their_error_kind() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let leader = NodeRef::new(two.id, &two.member);
 
-    let result = one.dialer.read_index(two.id, &two.member, SHORT).await;
-    assert!(matches!(result, Err(ClusterError::NotLeader)));
-
     let result = one
         .dialer
-        .trigger_election(two.id, &two.member, SHORT)
+        .read_index(two.id, &two.member, CALL_TIMEOUT)
+        .await;
+    assert!(matches!(result, Err(ClusterError::NotLeader)));
+
+    // The stub claims to be shutting down, which the caller sees as an unreachable node.
+    let result = one
+        .dialer
+        .trigger_election(two.id, &two.member, CALL_TIMEOUT)
         .await;
     let Err(ClusterError::LeaderUnreachable(reason)) = result else {
         panic!("{result:?}");
@@ -192,11 +202,20 @@ async fn refusals_keep_their_error_kind() {
 
     let result = one
         .dialer
-        .admit(leader, "three", "three:1", true, SHORT)
+        .admit(
+            leader,
+            "three",
+            "three:1",
+            /* as_voter */ true,
+            CALL_TIMEOUT,
+        )
         .await;
     assert!(matches!(result, Err(MembershipError::Conflict(text)) if text == "not now"));
 
-    let result = one.dialer.promote(leader, "three", false, SHORT).await;
+    let result = one
+        .dialer
+        .promote(leader, "three", /* force */ false, CALL_TIMEOUT)
+        .await;
     assert!(matches!(result, Err(MembershipError::NoSuchMember(text)) if text == "three"));
 
     let removal = RemovalRequest {
@@ -204,12 +223,13 @@ async fn refusals_keep_their_error_kind() {
         id: None,
         force: false,
     };
-    let result = one.dialer.remove(leader, &removal, SHORT).await;
+    let result = one.dialer.remove(leader, &removal, CALL_TIMEOUT).await;
     assert!(matches!(
         result,
         Err(MembershipError::Cluster(ClusterError::Overloaded))
     ));
 
+    // The stub never responds to a proposal.
     let command = Command::default();
     let short_timeout = Duration::from_millis(50);
     let result = one
@@ -221,7 +241,7 @@ async fn refusals_keep_their_error_kind() {
         Err(ProposeError::Cluster(ClusterError::TimedOut))
     ));
 
-    assert_eq!(one.map.dial_count(), 1);
+    assert_eq!(one.connector.dial_count(), 1);
 }
 
 /// A removed node still has the root key, and so can still connect.
@@ -231,16 +251,19 @@ async fn a_non_member_cannot_make_changes() {
     two.bootstrap_cluster().await;
 
     let address = &two.member.cluster_address;
-    let description = one.dialer.describe(address, SHORT).await;
+    let description = one.dialer.describe(address, CALL_TIMEOUT).await;
     assert_eq!(description.expect("a description").id, two.id);
 
-    let result = one.dialer.read_index(two.id, &two.member, SHORT).await;
+    let result = one
+        .dialer
+        .read_index(two.id, &two.member, CALL_TIMEOUT)
+        .await;
     assert!(matches!(result, Err(ClusterError::NotMember)), "{result:?}");
 
     let command = Command::default();
     let result = one
         .dialer
-        .propose(two.id, &two.member, &command, SHORT)
+        .propose(two.id, &two.member, &command, CALL_TIMEOUT)
         .await;
     assert!(
         matches!(result, Err(ProposeError::Cluster(ClusterError::NotMember))),
@@ -248,7 +271,16 @@ async fn a_non_member_cannot_make_changes() {
     );
 
     let leader = NodeRef::new(two.id, &two.member);
-    let result = one.dialer.admit(leader, "one", "one:1", true, SHORT).await;
+    let result = one
+        .dialer
+        .admit(
+            leader,
+            "one",
+            "one:1",
+            /* as_voter */ true,
+            CALL_TIMEOUT,
+        )
+        .await;
     assert!(
         matches!(
             result,
@@ -265,7 +297,7 @@ async fn a_non_member_cannot_make_changes() {
             id,
             force: false,
         };
-        let result = one.dialer.remove(leader, &removal, SHORT).await;
+        let result = one.dialer.remove(leader, &removal, CALL_TIMEOUT).await;
         // The stub responds with `Overloaded` to every removal that reaches it.
         let is_handled = matches!(
             result,
@@ -278,7 +310,7 @@ async fn a_non_member_cannot_make_changes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_connection_is_rejected_once_its_root_key_is_untrusted() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    let read_index = || one.dialer.read_index(two.id, &two.member, SHORT);
+    let read_index = || one.dialer.read_index(two.id, &two.member, CALL_TIMEOUT);
     assert!(matches!(read_index().await, Err(ClusterError::NotLeader)));
     // Only the second node switches to a new root key.
     two.tls
@@ -293,7 +325,7 @@ async fn an_open_connection_is_rejected_once_its_root_key_is_untrusted() {
         .replace_authorities(authorities(&[8, 7]))
         .expect("replaced");
     assert!(matches!(read_index().await, Err(ClusterError::NotLeader)));
-    assert_eq!(one.map.dial_count(), 2);
+    assert_eq!(one.connector.dial_count(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -326,24 +358,25 @@ async fn a_connection_is_used_until_its_successor_is_open() {
     const NOWHERE: &str = "127.0.0.1:0";
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let address = &two.member.cluster_address;
-    let read_index = || one.dialer.read_index(two.id, &two.member, SHORT);
-    let renew = |seeds| {
+    let read_index = || one.dialer.read_index(two.id, &two.member, CALL_TIMEOUT);
+    let renew = |root_keys| {
         one.tls
-            .replace_authorities(authorities(seeds))
+            .replace_authorities(authorities(root_keys))
             .expect("replaced");
     };
     assert!(matches!(read_index().await, Err(ClusterError::NotLeader)));
 
     // No new connection can be opened, so the old one stays in use while root key 7 is trusted.
-    one.map.redirect(address, NOWHERE.to_owned());
-    for seeds in [&[7][..], &[7], &[8, 7], &[7, 8]] {
-        renew(seeds);
+    // Each round issues a new certificate: twice for the same root key, then for changed ones.
+    one.connector.redirect(address, NOWHERE.to_owned());
+    for root_keys in [&[7][..], &[7], &[8, 7], &[7, 8]] {
+        renew(root_keys);
         let result = read_index().await;
         assert!(matches!(result, Err(ClusterError::NotLeader)), "{result:?}");
     }
 
     // The open connection uses the old key, which the other node no longer trusts.
-    one.map.redirect(address, address.clone());
+    one.connector.remove_redirect(address);
     renew(&[8, 7]);
     two.tls
         .replace_authorities(authorities(&[8]))
@@ -352,7 +385,7 @@ async fn a_connection_is_used_until_its_successor_is_open() {
     within_test_timeout(retries).await;
 
     // The caller itself stops trusting root key 8, so it must not fall back to the open connection.
-    one.map.redirect(address, NOWHERE.to_owned());
+    one.connector.redirect(address, NOWHERE.to_owned());
     renew(&[9]);
     let result = read_index().await;
     assert!(
@@ -388,12 +421,15 @@ async fn a_connection_outlives_the_thread_that_needed_it_first() {
             .enable_all()
             .build()
             .expect("a runtime");
-        runtime.block_on(async move { dialer.read_index(id, &member, SHORT).await })
+        runtime.block_on(async move { dialer.read_index(id, &member, CALL_TIMEOUT).await })
     });
     let result = task::spawn_blocking(|| thread.join()).await;
     let result = result.expect("a task").expect("a thread");
     assert!(matches!(result, Err(ClusterError::NotLeader)));
-    let result = one.dialer.read_index(two.id, &two.member, SHORT).await;
+    let result = one
+        .dialer
+        .read_index(two.id, &two.member, CALL_TIMEOUT)
+        .await;
     assert!(matches!(result, Err(ClusterError::NotLeader)));
-    assert_eq!(one.map.dial_count(), 1);
+    assert_eq!(one.connector.dial_count(), 1);
 }
