@@ -3,6 +3,10 @@
 //!
 //! The free space that a use must leave is its *reserve*. A *rewrite* copies the current state into
 //! a new database, to free space or to erase deleted data.
+//!
+//! The database stores the state in a *table*. A *large change*, such as the removal of a key with
+//! many versions, doesn't fit into one atomic write. It is stored by writing the whole state to a
+//! new table. The database's files don't shrink when the former table is dropped.
 
 use std::path::Path;
 
@@ -49,8 +53,8 @@ pub enum DiskUse {
     Revocation,
     /// A Raft snapshot or a new copy of the database, which replaces older data.
     Compaction,
-    /// A write that reads depend on: a record of a required audit log, or a log entry that precedes
-    /// a new leader's first entry.
+    /// A write that reads depend on: a record of a required audit log, or a log entry of a former
+    /// leader. A new leader serves no read until it has committed those entries.
     Reads,
 }
 
@@ -79,9 +83,10 @@ impl DiskBudget {
 
     /// Returns this budget, given that a rewritten database would have about `new_bytes`.
     ///
-    /// If the database is more than a third larger than that, the excess counts as copies that
-    /// large changes have left behind, and is added to `copy_bytes`. Otherwise the excess would
-    /// count twice: it has already taken free space, and would also raise the reserve for changes.
+    /// If the database is more than a third larger than that, the excess counts as former tables
+    /// that large changes have left behind, and is added to `copy_bytes`. Without this correction,
+    /// the excess would count twice: it has already taken free space, and would also raise the
+    /// reserve for changes.
     #[must_use]
     pub fn with_new_database(self, new_bytes: u64) -> Self {
         let excess = self
@@ -95,13 +100,14 @@ impl DiskBudget {
 
     /// Returns the free space that `purpose` must leave.
     pub fn reserve_for(&self, purpose: DiskUse) -> u64 {
-        // A large change, a received Raft snapshot and a rewrite each copy the database. A rewrite
-        // in progress already has a part of that space, and must not stop changes by using it.
-        let second_copy = self.database_bytes.saturating_sub(self.copy_bytes);
-        let change_reserve = CHANGES_BYTES.saturating_add(second_copy);
+        // Changes must leave space for a second copy of the database, which a large change, a
+        // received Raft snapshot and a rewrite each need. Subtract what is already copied, or a
+        // rewrite would stop changes by using the very space that was kept for it.
+        let remaining_copy_bytes = self.database_bytes.saturating_sub(self.copy_bytes);
+        let change_reserve = CHANGES_BYTES.saturating_add(remaining_copy_bytes);
 
         match purpose {
-            // A purge is followed by a rewrite, which needs a new Raft snapshot too.
+            // Scheduled snapshots must leave space for a rewrite and for its new Raft snapshot.
             DiskUse::ScheduledSnapshot => change_reserve
                 .saturating_add(self.raft_snapshot_bytes)
                 .saturating_add(SNAPSHOT_MARGIN_BYTES),
@@ -117,14 +123,15 @@ impl DiskBudget {
         free_bytes >= self.reserve_for(purpose).saturating_add(bytes)
     }
 
-    /// Returns the additional free space to make by deleting older scheduled snapshots, if one
-    /// change can add a table of `table_bytes` to the database.
+    /// Returns the free space that a scheduled snapshot should leave in addition to its reserve,
+    /// so that a large change can write a new table of `table_bytes`. That is twice the amount by
+    /// which the database would grow.
     ///
-    /// A database that is larger than the table reuses the space of a former table, so it grows by
-    /// less. Once it is twice as large as the table, it doesn't grow at all.
+    /// The database grows until it can hold two tables, and then reuses the space of the former
+    /// one. A single change adds at most one table.
     pub fn headroom_for_table(&self, table_bytes: u64) -> u64 {
-        let size_without_growth = 2 * table_bytes;
-        let growth = size_without_growth
+        let two_tables = 2 * table_bytes;
+        let growth = two_tables
             .saturating_sub(self.database_bytes)
             .min(table_bytes);
 
@@ -158,12 +165,15 @@ pub fn new_database_bytes(records: u64, bytes: u64) -> u64 {
 /// The table's size depends on the number of records, which is not known before. Only a nearly full
 /// disk must have space for the worst case.
 pub fn installation_bytes(bytes: u64, is_nearly_full: bool) -> u64 {
+    // Small records usually take two to three times their size, so this includes a margin.
+    let largest_table = bytes * 7 / 2;
+    // The table is smallest if the number of records is negligible.
+    let smallest_table = new_database_bytes(/* records */ 0, bytes);
+
     let table_bytes = if is_nearly_full {
-        // The worst case is that all records are small.
-        bytes * 7 / 2
+        largest_table
     } else {
-        // Assume the best case, in which the number of records is negligible.
-        new_database_bytes(0, bytes)
+        smallest_table
     };
     bytes + table_bytes
 }
@@ -233,8 +243,10 @@ mod tests {
             ..DiskBudget::default()
         };
 
-        // The manual plans 320 MiB plus three times the database. Two copies have been written.
-        let free = 320 * MIB + state;
+        // The manual plans this much free space for a database that has only the state. Large
+        // changes have since added two copies of the state to the database.
+        let planned_free = 320 * MIB + 3 * state;
+        let free = planned_free - 2 * state;
         assert!(!budget.allows(DiskUse::Change, 0, free));
         assert!(
             budget

@@ -19,12 +19,12 @@ const NODE_BYTES: u64 = 20 * MIB;
 /// Memory for the caches of the database, for log entries in flight, and for freed memory that the
 /// allocator keeps. It is modelled as two parts that grow with the state.
 const CACHES: [CacheGrowth; 2] = [
-    // This part is full even with a small state.
+    // The steep initial growth, which reaches its maximum at about 5 MiB of state.
     CacheGrowth {
         bytes_per_state_byte: 7,
         bytes_max: 36 * MIB,
     },
-    // A rewrite of the database opens a second cache.
+    // The cache of a second database, which is open while the state is copied into it.
     CacheGrowth {
         bytes_per_state_byte: 1,
         bytes_max: 48 * MIB,
@@ -43,6 +43,10 @@ const SERVING_BYTES: u64 = 64 * MIB;
 
 /// Smallest sum of the budgets. It applies even if the predicted peak exceeds the limit.
 const SPARE_BYTES_MIN: u64 = 32 * MIB;
+
+/// Bytes that an overlapping budget loses for each byte of state. The overlap thus ends before the
+/// state takes a quarter of the limit. See [`MemoryBudgets::within`].
+const OVERLAP_LOSS_PER_STATE_BYTE: u64 = 4;
 
 /// Memory that is assumed for each open connection.
 const BYTES_PER_CONNECTION: u64 = 48 << 10;
@@ -101,18 +105,19 @@ pub struct MemoryBudgets {
 impl MemoryBudgets {
     /// Divides the memory that `limit` leaves beside the predicted peak.
     ///
-    /// With a small state, each budget may take all of that memory, so that no request is refused
-    /// that would fit. As the state grows, the budgets shrink to shares that fit together.
+    /// With a small state, the budgets overlap on purpose, so that no request is refused that would
+    /// fit: each one except `small_requests` may take nearly the whole limit. As the state grows,
+    /// the budgets shrink to shares that fit together.
     pub fn within(limit: Option<u64>, state_bytes: u64) -> Self {
         let limit = limit.unwrap_or(u64::MAX);
         let spare = limit
             .saturating_sub(predicted_peak(state_bytes))
             .max(SPARE_BYTES_MIN);
-        // This minimum is nearly the whole limit for a small state, and falls to 0 as it grows.
-        let minimum_budget = limit.saturating_sub(IDLE_BYTES + 4 * state_bytes);
+        let overlapping_budget =
+            limit.saturating_sub(IDLE_BYTES + OVERLAP_LOSS_PER_STATE_BYTE * state_bytes);
 
         // The shares add up to 16 sixteenths, because `small_requests` is available twice.
-        let share = |sixteenths: u64| (spare / 16 * sixteenths).max(minimum_budget);
+        let share = |sixteenths: u64| (spare / 16 * sixteenths).max(overlapping_budget);
         let to_size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
             large_requests: to_size(share(4)),
