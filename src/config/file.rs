@@ -52,6 +52,7 @@ pub(crate) struct File {
     pub(crate) listing: String,
     /// The settings that are not empty, for the warnings about ineffective ones.
     pub(crate) given: GivenSettings,
+    /// The name of each setting with a certificate file, such as `tls.cert`, and that file's path.
     pub(crate) certificate_files: Vec<(String, std::path::PathBuf)>,
 }
 
@@ -109,7 +110,7 @@ impl File {
         }
 
         let mut file = Self::default();
-        let section = reader.section(&root, "", "configuration");
+        let section = reader.section(&root, /* path */ "", /* kind */ "configuration");
         if let Some(mut root) = section {
             check_version(&mut root)?;
             file = Self::read(&mut reader, &mut root);
@@ -121,10 +122,9 @@ impl File {
         file.certificate_files = std::mem::take(&mut reader.certificate_files);
         file.given = std::mem::take(&mut reader.given);
         file.listing = std::mem::take(&mut reader.listing).into_text();
-        ReaderWarnings {
-            warnings: file.warnings,
-            hints: file.hints,
-        } = reader.finish()?;
+        let ReaderWarnings { warnings, hints } = reader.finish()?;
+        file.warnings = warnings;
+        file.hints = hints;
         Ok(file)
     }
 
@@ -241,7 +241,7 @@ fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyCo
             identities: Vec::new(),
         };
 
-        if let Some(mut policy) = reader.section(&node, &path, &path) {
+        if let Some(mut policy) = reader.section_at(&node, &path) {
             raw.allow = read_patterns(reader, &mut policy, "allow");
             raw.deny = read_patterns(reader, &mut policy, "deny");
             raw.identities = reader.strings(&mut policy, "identities");
@@ -293,7 +293,7 @@ fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawRouteConfig>
     let mut routes = Vec::new();
     for (path, node) in apis.into_entries() {
         let key_path = format!("api.{path}");
-        let Some(mut api) = reader.section(&node, &key_path, &key_path) else {
+        let Some(mut api) = reader.section_at(&node, &key_path) else {
             continue;
         };
 
@@ -344,8 +344,8 @@ fn read_keys(reader: &mut Reader<'_>, root: &mut Section) -> Vec<String> {
         return names;
     }
 
-    for item in reader.list(root, "keys", "[]keys") {
-        if let Some(mut key) = reader.section(&item, "keys", "keys") {
+    for item in reader.list(root, "keys", /* kind */ "[]keys") {
+        if let Some(mut key) = reader.section_at(&item, "keys") {
             names.push(reader.string(&mut key, "name"));
             reader.close(&key);
         }

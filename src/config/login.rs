@@ -105,7 +105,7 @@ fn read_entries<T>(
     for (name, node) in mapping.into_entries() {
         let path = format!("{}.{name}", parent.path_of(key));
         let mut section = reader
-            .section(&node, &path, &path)
+            .section_at(&node, &path)
             .unwrap_or_else(|| Section::new(&path));
 
         // With too many segments, the last part contains a slash and is therefore invalid.

@@ -148,7 +148,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a mapping. Returns `None` for null. For any other type, records an error and returns
-    /// `None`.
+    /// `None`. `path` is the setting's path, and `kind` names the expected type in that error.
     pub(crate) fn section(&mut self, node: &Rc<Node>, path: &str, kind: &str) -> Option<Section> {
         if !self.visit(node) || node.is_null() {
             return None;
@@ -166,6 +166,11 @@ impl<'a> Reader<'a> {
         Some(section)
     }
 
+    /// Reads a mapping like [`Self::section`], and names it by its `path` in a type error.
+    pub(crate) fn section_at(&mut self, node: &Rc<Node>, path: &str) -> Option<Section> {
+        self.section(node, path, path)
+    }
+
     /// Reads the mapping under `key` of `parent`.
     pub(crate) fn subsection(
         &mut self,
@@ -174,7 +179,7 @@ impl<'a> Reader<'a> {
     ) -> Option<Section> {
         let node = parent.take(key)?;
         let path = parent.path_of(key);
-        self.section(&node, &path, &path)
+        self.section_at(&node, &path)
     }
 
     fn check_unique_keys(&mut self, entries: &[(Rc<Node>, Rc<Node>)]) -> bool {

@@ -123,7 +123,7 @@ fn read_unseal(
     let mut services = Vec::new();
     for (name, node) in section.into_entries() {
         let path = format!("{path}.{name}");
-        if let Some(mut section) = reader.section(&node, &path, &path) {
+        if let Some(mut section) = reader.section_at(&node, &path) {
             let service = RawWrappingKeyConfig::read(reader, &mut section);
             reader.close(&section);
             services.push((name, service));

@@ -353,6 +353,7 @@ fn look_alike_characters_are_reported() {
         ),
         ("\u{200b} ", "U+200B is invisible; remove it"),
     ] {
+        // The advice is shown together with an error, so remove the certificate to cause one.
         let yaml = valid_file_with("")
             .replace("key: ", &format!("key:{char}"))
             .replace("cert: c", "");
@@ -504,14 +505,27 @@ fn yaml_in_all_its_forms_is_accepted() {
         .flat_map(u16::to_le_bytes)
         .collect();
     assert!(parse(&utf16, &environment).is_ok());
+
+    // A second document is ignored, even if it is invalid.
     parsed(&valid_file_with("---\n\t]broken: [\n"));
 
-    let config = parsed(&valid_file_with(
-        "x-name: &id amy\nx-rules: &rules\n  allow: &list [/v1/ready]\n  deny: [/v1/a]\npolicy:\n  \
-         p:\n    \
-         <<: *rules\n    deny: [/v1/b]\n  q:\n    allow: *list\n  r:\n    \
-         <<: [{deny: [/v1/c]}, *rules]\nkeys:\n  - name: *id\n",
-    ));
+    let anchors_and_merges = "\
+x-name: &id amy
+x-rules: &rules
+  allow: &list [/v1/ready]
+  deny: [/v1/a]
+policy:
+  p:
+    <<: *rules
+    deny: [/v1/b]
+  q:
+    allow: *list
+  r:
+    <<: [{deny: [/v1/c]}, *rules]
+keys:
+  - name: *id
+";
+    let config = parsed(&valid_file_with(anchors_and_merges));
     assert_eq!(config.policies[0].allow, ["/v1/ready"]);
     assert_eq!(config.policies[0].deny, ["/v1/b"]);
     assert_eq!(config.policies[1].allow, ["/v1/ready"]);
@@ -542,6 +556,8 @@ fn booleans_and_durations_have_many_spellings() {
         )));
         assert_eq!(config.api[0].skip_auth, expected, "{text}");
     }
+
+    // For `any`, zero selects the default of five minutes.
     let config = parsed(&valid_file_with(
         "cache: {expiry: {any: \"0\", unused: 1m30s, offline: +.5s}}\n",
     ));
@@ -779,8 +795,8 @@ fn proxies_without_a_certificate_header_cause_a_warning() {
     );
 }
 
-/// An uppercase identity must not conflict with the same identity in lowercase elsewhere in the
-/// file. The lowercase entry wins.
+/// An uppercase identity is normally converted to lowercase. If the file also has its lowercase
+/// form, it stays uppercase instead of causing a conflict, and so matches no client.
 #[test]
 fn a_lowercase_identity_wins_over_its_uppercase_form() {
     let upper = IDENTITY.to_uppercase();
