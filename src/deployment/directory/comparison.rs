@@ -14,11 +14,12 @@ use keswick_client::Client;
 use keswick_crypto::tls::authority::has_keswick_issuer;
 use keswick_diagnosis::{Finding, Severity};
 use keswick_node::KeptConfig;
+use keswick_wire::cluster::ClusterStatus;
 use keswick_wire::diagnosis::NodeReport;
 
 use super::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, is_superseded, names_of, presented_chains,
-    read_authority, read_certificates, subject, verifies,
+    read_authority, read_certificates, subject as certificate_subject, verifies,
 };
 use super::key_pairs::is_from_dropped_authority;
 use super::node_config::NodeConfig;
@@ -28,7 +29,7 @@ use crate::DeploymentError;
 use crate::api_key_file::read_api_key;
 use crate::environment_file::SERVER_CERTIFICATES;
 
-/// What differs between a directory and its cluster.
+/// The kind of a difference between a directory and its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// The directory lacks a member.
@@ -134,7 +135,7 @@ impl Comparison {
             let file_differences = match &cluster {
                 Ok(cluster) => compare_files(node, cluster),
                 Err(UnknownCluster::Denied(_)) => {
-                    Vec::from_iter(check_rejected_admin(directory, node))
+                    check_rejected_admin(directory, node).into_iter().collect()
                 }
                 Err(_) => Vec::new(),
             };
@@ -182,7 +183,10 @@ impl Comparison {
                     .is_ok_and(|chain| is_superseded(authority, chain, &trusted))
             });
             if is_unused {
-                let text = format!("still trusts {}, which no node uses", subject(authority));
+                let text = format!(
+                    "still trusts {}, which no node uses",
+                    certificate_subject(authority)
+                );
                 // This difference affects no particular node, so only `findings` reports it.
                 differences.insert((Subject::UnusedAuthority, text), BTreeSet::new());
             }
@@ -334,20 +338,32 @@ fn compare_chain(directory: &Path, node: &NodeConfig, chain: &[Certificate]) -> 
     let signer = read_authority(&directory.join(AUTHORITY_FILE))
         .ok()
         .flatten();
-    if !verifies(&trusted, chain, None)
-        || signer.is_some_and(|signer| is_superseded(signer.certificate(), chain, &trusted))
-    {
+    let is_trusted = verifies(&trusted, chain, /* host */ None);
+    let signs_with_former_authority =
+        signer.is_some_and(|signer| is_superseded(signer.certificate(), chain, &trusted));
+    if !is_trusted || signs_with_former_authority {
         let text = format!(
             "is outdated, or of another cluster: the node presents another certificate, from the \
              authority {}",
-            subject(chain.last()?)
+            certificate_subject(chain.last()?)
         );
         return Some((Subject::Authority, text));
     }
 
+    compare_names(node, &chain[0])
+}
+
+/// Returns a difference if the certificate that `node` has `presented` has names that its
+/// certificate in the directory lacks.
+fn compare_names(node: &NodeConfig, presented: &Certificate) -> Option<Difference> {
     let stored_chain = read_certificates(&node.directory.join(CERTIFICATE_FILE)).ok()?;
-    let stored_names = names_of(stored_chain.first().filter(|der| has_keswick_issuer(der))?);
-    let mut missing = names_of(&chain[0]);
+    let stored = stored_chain.first()?;
+    if !has_keswick_issuer(stored) {
+        return None;
+    }
+
+    let stored_names = names_of(stored);
+    let mut missing = names_of(presented);
     missing.retain(|name| !stored_names.contains(name));
     let text = format!(
         "lacks names that the node's certificate has: {}",
@@ -373,73 +389,97 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
         ));
     }
 
-    // A report without `secrets` means that the node's files were not read, so its missing
-    // `cluster_id` proves nothing.
-    let host_lacks_id = own_report.is_some_and(|report| {
-        report.config.secrets.is_some() && report.config.cluster_id.is_none()
-    });
-    let remote_host_lacks_id = host_lacks_id && !node.is_local();
-    if is_member && (!node.has("cluster.id") || remote_host_lacks_id) {
-        // The text starts with "or" because it follows the path of the directory.
-        let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would \
-                    form an empty cluster";
-        differences.push((Subject::MissingId, text.to_owned()));
+    if is_member {
+        differences.extend(check_id_is_saved(node, own_report));
+        // A local member runs from these very files, so its settings need no comparison.
+        if node.is_local() {
+            return differences;
+        }
     }
 
-    // A local member runs from these very files, so its settings need no comparison.
-    if is_member && node.is_local() {
-        return differences;
-    }
+    differences.extend(compare_cluster_id(node, status));
+    differences.extend(compare_key_location(node, status));
 
-    if let Some(id) = node
-        .get("cluster.id")
-        .filter(|id| !id.eq_ignore_ascii_case(&status.cluster_id))
-    {
-        differences.push((
-            Subject::Setting,
-            format!(
-                "has `cluster.id` {id}, but the cluster has {}",
-                status.cluster_id
-            ),
-        ));
-    }
-    // A node with `cluster.migrate` can reach both the cluster's keys and an external keystore, so
-    // it fits either location.
-    if node.has("keystore") != status.keys_elsewhere && !node.has("cluster.migrate") {
-        let text = "disagrees with the cluster on whether the keys are in a `keystore`";
-        differences.push((Subject::Setting, text.to_owned()));
-    }
-
-    // If the configuration can't be evaluated, compare only the admin.
-    let config =
-        KeptConfig::evaluate(node.text.expose(), &node.directory).unwrap_or_else(|| KeptConfig {
-            settings: node
-                .get("admin.identity")
-                .map(|admin| ("admin.identity", admin))
-                .into_iter()
-                .collect(),
-            ..KeptConfig::default()
-        });
-    let active_key_id = &status.root_key.key_id;
-    let lacks_root_key = config.root_keys.as_ref().is_some_and(|keys| {
-        keys.iter()
-            .all(|key| key.id().to_string() != *active_key_id)
-    });
-    if lacks_root_key {
-        differences.push((
-            Subject::Secret,
-            format!("lacks root key {active_key_id}, which new snapshots and nodes need"),
-        ));
-    }
+    let config = evaluate_config(node);
+    let missing_root_key = check_has_active_root_key(&config, status);
+    let has_root_key = missing_root_key.is_none();
+    differences.extend(missing_root_key);
 
     // If the node has not reported, compare its files with the member that was queried.
     if let Some(report) = own_report.or(cluster.reports.get(&status.node)) {
         differences.extend(compare_settings(&config, report));
-        if !lacks_root_key && let Some(text) = compare_secrets(&config, report) {
+        if has_root_key && let Some(text) = compare_secrets(&config, report) {
             differences.push((Subject::Secret, text));
         }
     }
     differences
+}
+
+/// Returns a difference if `cluster.id` is missing from the configuration of `node`: in the
+/// directory, or according to the node's `report`, on its host.
+fn check_id_is_saved(node: &NodeConfig, report: Option<&NodeReport>) -> Option<Difference> {
+    let reports_no_id = report.is_some_and(|report| {
+        let has_read_its_files = report.config.secrets.is_some();
+        has_read_its_files && report.config.cluster_id.is_none()
+    });
+    // A local node has no files other than those in the directory.
+    let host_lacks_id = reports_no_id && !node.is_local();
+    let directory_lacks_id = !node.has("cluster.id");
+
+    // The whole message reads "'DIRECTORY' or the node's host lacks …".
+    let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would \
+                form an empty cluster";
+    (directory_lacks_id || host_lacks_id).then(|| (Subject::MissingId, text.to_owned()))
+}
+
+/// Returns a difference if `node` is configured with the ID of another cluster.
+fn compare_cluster_id(node: &NodeConfig, status: &ClusterStatus) -> Option<Difference> {
+    let id = node.get("cluster.id")?;
+    if id.eq_ignore_ascii_case(&status.cluster_id) {
+        return None;
+    }
+    let text = format!(
+        "has `cluster.id` {id}, but the cluster has {}",
+        status.cluster_id
+    );
+    Some((Subject::Setting, text))
+}
+
+/// Returns a difference if only one of `node` and the cluster uses an external keystore.
+fn compare_key_location(node: &NodeConfig, status: &ClusterStatus) -> Option<Difference> {
+    // A node with `cluster.migrate` can reach both the cluster's keys and an external keystore, so
+    // it fits either location.
+    if node.has("keystore") == status.keys_elsewhere || node.has("cluster.migrate") {
+        return None;
+    }
+    let text = "disagrees with the cluster on whether the keys are in a `keystore`";
+    Some((Subject::Setting, text.to_owned()))
+}
+
+/// Evaluates the configuration of `node`. If that fails, the result has only the admin.
+fn evaluate_config(node: &NodeConfig) -> KeptConfig {
+    KeptConfig::evaluate(node.text.expose(), &node.directory).unwrap_or_else(|| KeptConfig {
+        settings: node
+            .get("admin.identity")
+            .map(|admin| ("admin.identity", admin))
+            .into_iter()
+            .collect(),
+        ..KeptConfig::default()
+    })
+}
+
+/// Returns a difference if `config` is known to lack the cluster's active root key.
+fn check_has_active_root_key(config: &KeptConfig, status: &ClusterStatus) -> Option<Difference> {
+    let active_key_id = &status.root_key.key_id;
+    let keys = config.root_keys.as_ref()?;
+    if keys
+        .iter()
+        .any(|key| key.id().to_string() == *active_key_id)
+    {
+        return None;
+    }
+    let text = format!("lacks root key {active_key_id}, which new snapshots and nodes need");
+    Some((Subject::Secret, text))
 }
 
 /// Returns a difference for each setting that has another value in `config` than in the `report` of

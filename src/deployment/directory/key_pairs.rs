@@ -1,4 +1,4 @@
-//! Replaces the TLS key pairs of the nodes in a directory, and keeps the former ones.
+//! Replaces the TLS key pairs of the nodes in a directory of `kes init`, and keeps the former ones.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -103,57 +103,61 @@ pub fn is_from_dropped_authority(
     let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
     // The old authority counts as dropped only if the directory has a trusted one that replaces it.
     let has_successor = trusted_authority(directory).is_ok_and(|authority| authority.is_some());
-    if !has_successor || !has_keswick_issuer(&chain[0]) || verifies(&trusted, chain, None) {
+    if !has_successor
+        || !has_keswick_issuer(&chain[0])
+        || verifies(&trusted, chain, /* host */ None)
+    {
         return false;
     }
 
     // Look for the authority, which ends a chain, in the current and former chains of the node.
-    let former_pairs = node.node().and_then(|node| former(directory, &node.name));
+    // Skip the files that can't be read.
+    let former_pairs = node
+        .node()
+        .and_then(|location| former(directory, &location.name))
+        .unwrap_or_default();
     former_pairs
         .into_iter()
-        .flatten()
         .map(|(_, path)| path)
         .chain([node.directory.join(CERTIFICATE_FILE)])
-        .flat_map(|path| read_certificates(&path))
+        .filter_map(|path| read_certificates(&path).ok())
         .any(|stored_chain| stored_chain.last() == chain.last())
 }
 
-/// Renews the key pair of a `node` that is added again, if clients would reject it under one of
-/// the `names`. Returns a message for the user, or `None` if the pair stays.
+/// Renews the key pair of a `node` that is about to be added, if clients would reject it. The node
+/// is either a former member, whose certificate must also have all the `names`, or a new node whose
+/// folder exists already. Returns a message for the user, or `None` if the pair stays.
 pub fn renew_if_rejected(
     directory: &Path,
     node: &NodeConfig,
     names: &[String],
     warnings: &mut Vec<String>,
 ) -> Result<Option<String>, DeploymentError> {
-    // A node with a `home` runs on this machine. If it is configured with other TLS files, it would
-    // not use a renewed pair.
-    let is_local = node.node()?.home.is_some();
-    if is_local && !node.reads_own_key_pair() {
+    // A node that is configured with other TLS files would not use a renewed pair.
+    if node.runs_on_this_machine()? && !node.reads_own_key_pair() {
         return Ok(None);
     }
 
     let file = node.directory.join(CERTIFICATE_FILE);
     let chain = read_certificates(&file)?;
     let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES))?;
-    let is_trusted = verifies(&trusted, &chain, None);
+    let is_trusted = verifies(&trusted, &chain, /* host */ None);
     let has_expired = not_after(&chain[0]).is_ok_and(|end| end < Timestamp::now().seconds);
     let current_names = names_of(&chain[0]);
-    // Compare the names only for a former member that is added again.
-    let lacks_name =
-        node.is_marked_as_removed() && names.iter().any(|name| !current_names.contains(name));
-    let keeps_key_pair = if has_keswick_issuer(&chain[0]) {
-        is_trusted && !has_expired && !lacks_name
-    } else {
-        // The certificate is not from this program. The operator may have put it into the folder of
-        // a new node on purpose, so replace it only for a former member, and only if clients don't
-        // trust it.
-        is_trusted || !node.is_marked_as_removed()
-    };
+    let lacks_name = names.iter().any(|name| !current_names.contains(name));
+    let is_former_member = node.is_marked_as_removed();
 
-    if keeps_key_pair {
+    let must_renew = if has_keswick_issuer(&chain[0]) {
+        !is_trusted || has_expired || (is_former_member && lacks_name)
+    } else {
+        // The certificate is not from this program. A new node keeps it, because the operator may
+        // have put it there on purpose.
+        is_former_member && !is_trusted
+    };
+    if !must_renew {
         return Ok(None);
     }
+
     let authority = trusted_authority(directory)?.ok_or_else(|| {
         refused(&format!(
             "clients would reject '{}'. Put the current {AUTHORITY_FILE} back, or give the node a \

@@ -1,5 +1,9 @@
-//! Keeps a directory's lists of members current: `cluster.members`, `admin.env` and the inventory.
-//! The files of a removed member stay, because a local node has its data and audit log there.
+//! Keeps the lists of members current in a directory of `kes init`, which has one folder for each
+//! node. The lists are each node's setting `cluster.members`, `KES_SERVER` in `admin.env`, and the
+//! Ansible inventory.
+//!
+//! The folder of a removed member is only marked, and stays: a node that runs on this machine has
+//! its data and audit log there.
 
 use std::path::Path;
 
@@ -39,7 +43,7 @@ pub fn list_without_host(
     edit_others(directory, node, |other| other.set(&setting, &address))?;
 
     files::remove(&node.directory.join(REMOVED_MARKER))?;
-    edit_servers(directory, node, true, warnings)?;
+    edit_servers(directory, node, /* is_listed */ true, warnings)?;
 
     let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE));
     if chain.is_ok_and(|chain| is_from_dropped_authority(directory, node, &chain)) {
@@ -54,17 +58,25 @@ pub fn list_without_host(
 /// Returns the nodes that `directory` marks as removed, but that are members of the running
 /// cluster. Returns `None` or an empty list if no such node is known.
 pub async fn find_returned(directory: &Path, user: UserCredentials) -> Option<Vec<NodeConfig>> {
-    let mut removed_nodes = NodeConfig::read_removed(directory);
+    let removed_nodes = NodeConfig::read_removed(directory);
     if removed_nodes.is_empty() {
         return None;
     }
 
-    let mut nodes = NodeConfig::read_all(directory).ok()?;
-    let cluster = RunningCluster::of_directory(directory, &nodes, user, Verification::Required)
-        .await
-        .ok()?;
-    removed_nodes.retain(|node| cluster.status.has_quorum() && cluster.has_member(node));
-    if removed_nodes.is_empty() {
+    let listed_nodes = NodeConfig::read_all(directory).ok()?;
+    let cluster =
+        RunningCluster::of_directory(directory, &listed_nodes, user, Verification::Required)
+            .await
+            .ok()?;
+    if !cluster.status.has_quorum() {
+        return None;
+    }
+
+    let mut returned = removed_nodes
+        .into_iter()
+        .filter(|node| cluster.has_member(node))
+        .collect::<Vec<_>>();
+    if returned.is_empty() {
         return None;
     }
 
@@ -72,17 +84,21 @@ pub async fn find_returned(directory: &Path, user: UserCredentials) -> Option<Ve
     // query the leader too. The leader may itself be a returned member with a certificate that
     // clients no longer trust, so skip the verification. That is safe, because this response can
     // only shorten the list.
-    nodes.extend(removed_nodes.clone());
-    nodes.retain(|node| node.name() == cluster.status.leader);
-    let leader = RunningCluster::of_directory(directory, &nodes, user, Verification::Skipped)
-        .await
-        .ok()?;
-    removed_nodes.retain(|node| leader.has_member(node));
-    Some(removed_nodes)
+    let leader_config = listed_nodes
+        .into_iter()
+        .chain(returned.iter().cloned())
+        .filter(|node| node.name() == cluster.status.leader)
+        .collect::<Vec<_>>();
+    let leader =
+        RunningCluster::of_directory(directory, &leader_config, user, Verification::Skipped)
+            .await
+            .ok()?;
+    returned.retain(|node| leader.has_member(node));
+    Some(returned)
 }
 
 /// Removes `node` from the lists of `directory`, and marks it as removed. `remaining` are the
-/// members of the cluster. Those that a `cluster.members` lacks are added to it.
+/// members of the cluster. If a node's `cluster.members` setting lacks one of them, it is added.
 pub fn unlist(
     directory: &Path,
     node: &NodeConfig,
@@ -95,8 +111,8 @@ pub fn unlist(
         other.retain_members(|member| member != name)
     })?;
 
-    edit_servers(directory, node, false, warnings)?;
-    warnings.extend(inventory::update(directory, Some(&name)));
+    edit_servers(directory, node, /* is_listed */ false, warnings)?;
+    warnings.extend(inventory::update(directory, /* removed */ Some(&name)));
     Deployed::edit(directory, |deployed| deployed.record_removal(&name))?;
 
     let note = "This member was removed. 'kes cluster add' or 'join' uses its files again.\n";

@@ -1,5 +1,8 @@
 //! Reads and edits the configuration of a node in a directory of `kes init`. The environment
 //! variables and the files that the configuration refers to need not exist on this machine.
+//!
+//! A node runs either as a service on its own host, or on this machine. In the latter case, the
+//! folder from which it runs is its *home*.
 
 use std::path::{Path, PathBuf};
 
@@ -29,6 +32,13 @@ fn split_setting(setting: &str) -> (Vec<&str>, &str) {
     let mut section = setting.split('.').collect::<Vec<_>>();
     let key = section.pop().unwrap_or_default();
     (section, key)
+}
+
+/// Splits `HOST:PORT`, and removes the brackets of an IPv6 host. Returns `None` without a port.
+fn split_host_port(address: &str) -> Option<(String, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let port = port.parse().ok()?;
+    Some((host.trim_matches(['[', ']']).to_owned(), port))
 }
 
 impl NodeConfig {
@@ -101,13 +111,23 @@ impl NodeConfig {
             .or_else(|| self.get("cluster.address"))
     }
 
-    /// Returns whether the node runs from this very directory, whose files are therefore current.
+    /// Returns whether the node has a home, and so is not a service on its own host.
+    pub(super) fn runs_on_this_machine(&self) -> Result<bool, DeploymentError> {
+        Ok(self.node()?.home.is_some())
+    }
+
+    /// Returns whether the node's home is this very directory, and not another copy of it. The
+    /// files here are then the ones that the node uses.
     pub fn is_local(&self) -> bool {
-        let home = self
-            .node()
-            .ok()
-            .and_then(|node| Path::new(&node.home?).canonicalize().ok());
-        home.is_some() && home == self.directory.canonicalize().ok()
+        let Some(home) = self.node().ok().and_then(|node| node.home) else {
+            return false;
+        };
+        let Ok(home) = Path::new(&home).canonicalize() else {
+            return false;
+        };
+        self.directory
+            .canonicalize()
+            .is_ok_and(|directory| directory == home)
     }
 
     /// Returns whether `tls.key` and `tls.cert` name the usual files in the node's directory.
@@ -210,7 +230,7 @@ impl NodeConfig {
     /// Sets the name and the addresses of `node`. The port for other nodes is the one after the
     /// port for clients.
     pub fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), DeploymentError> {
-        // A local node listens only at its host address, and a service on all interfaces.
+        // A node on this machine listens only at its host address, and a service on all interfaces.
         let interface = if node.home.is_some() {
             node.host.as_str()
         } else {
@@ -226,37 +246,40 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// Returns where the node runs. Its `home` is the folder of a node on this machine, and `None`
-    /// for a service on its own host. The path is spelled as in the configuration, even if the
-    /// directory has moved since.
+    /// Returns where the node runs: its host, its port for clients, and its home, if it has one.
     pub fn node(&self) -> Result<PlannedNode, DeploymentError> {
-        let host_and_port = |setting, address: Option<String>| {
-            let address = address.unwrap_or_default();
+        let host_and_port = |setting: &str, address: Option<String>| {
             address
-                .rsplit_once(':')
-                .and_then(|(host, port)| {
-                    Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
-                })
+                .as_deref()
+                .and_then(split_host_port)
                 .ok_or_else(|| self.refused(&format!("'{setting}' has no usable port")))
         };
-
-        // A local node keeps its data or its certificate in a folder that has the node's name.
-        let name = self.directory.file_name().unwrap_or_default();
-        let folders = ["cluster.path", "tls.cert"]
-            .map(|setting| Some(Path::new(&self.get(setting)?).parent()?.to_owned()));
-        let home = folders
-            .into_iter()
-            .flatten()
-            .find(|folder| folder.ends_with(name));
-
         let (host, _) = host_and_port("cluster.advertise", self.cluster_address())?;
         let (_, port) = host_and_port("address", self.get("address"))?;
+
+        let name = self.directory.file_name().unwrap_or_default();
         Ok(PlannedNode {
             name: name.to_string_lossy().into_owned(),
             host,
             port,
-            home: home.map(|home| home.to_string_lossy().into_owned()),
+            home: self.home(),
         })
+    }
+
+    /// Returns the node's home, or `None` for a service on its own host. The path is spelled as in
+    /// the configuration, even if the directory has moved since.
+    fn home(&self) -> Option<String> {
+        // A home has the node's name, and contains the node's data or its certificate.
+        let name = self.directory.file_name().unwrap_or_default();
+        ["cluster.path", "tls.cert"]
+            .into_iter()
+            .find_map(|setting| {
+                let path = self.get(setting)?;
+                let folder = Path::new(&path).parent()?;
+                folder
+                    .ends_with(name)
+                    .then(|| folder.to_string_lossy().into_owned())
+            })
     }
 
     /// Returns an error that names the file.

@@ -1,4 +1,6 @@
 //! Checks that the nodes can still reach each other, and clients the nodes, with the new files.
+//!
+//! Nodes authenticate each other with *join secrets*, which are compared here by their IDs.
 
 use std::path::Path;
 use std::slice;
@@ -19,32 +21,19 @@ pub(super) fn check_join_secrets(
     hosts: &[Host<'_>],
     cluster: &RunningCluster,
 ) -> Result<(), DeploymentError> {
-    let loaded_secrets = |host: &Host<'_>| {
-        let facts = cluster.reports.get(&host.name)?.cluster.as_ref()?;
-        Some(facts.secrets.as_ref()?.join_secrets.loaded.clone())
-    };
-    let new_secrets = |host: &Host<'_>| {
-        if host.changes().is_empty() {
-            return None;
-        }
-        KeptConfig::evaluate(host.config.text.expose(), &host.config.directory)?.join_secrets
-    };
-    // A node presents its first join secret, and accepts all of its own.
-    let accepts = |own_ids: &[String], peer_ids: &[String]| {
-        peer_ids.first().is_none_or(|id| own_ids.contains(id))
-    };
-
     for host in hosts {
-        let Some(new) = new_secrets(host) else {
+        let Some(new) = new_secret_ids(host) else {
             continue;
         };
-        if loaded_secrets(host).as_ref() == Some(&new) {
+        if loaded_secret_ids(host, cluster).as_ref() == Some(&new) {
             continue;
         }
 
+        let is_cut_off_from = |other_ids: Vec<String>| !accept_each_other(&new, &other_ids);
         for other in hosts.iter().filter(|other| other.name != host.name) {
-            let mut lists = loaded_secrets(other).into_iter().chain(new_secrets(other));
-            if !lists.all(|list| accepts(&new, &list) && accepts(&list, &new)) {
+            let before = loaded_secret_ids(other, cluster);
+            let after = new_secret_ids(other);
+            if before.is_some_and(is_cut_off_from) || after.is_some_and(is_cut_off_from) {
                 return Err(refused(&format!(
                     "its new join secrets would cut {} off from {}; give all nodes the same file, \
                      and follow 'Join secrets' in operate/root-key.md",
@@ -56,8 +45,30 @@ pub(super) fn check_join_secrets(
     Ok(())
 }
 
-/// Checks that the clients' file in `directory` trusts each new certificate. Returns a note if one
-/// has another issuer than before.
+/// Returns the join secrets that the node of `host` uses now, or `None` if it has not reported any.
+fn loaded_secret_ids(host: &Host<'_>, cluster: &RunningCluster) -> Option<Vec<String>> {
+    let facts = cluster.reports.get(&host.name)?.cluster.as_ref()?;
+    Some(facts.secrets.as_ref()?.join_secrets.loaded.clone())
+}
+
+/// Returns the join secrets in the new files of `host`. Returns `None` if there is nothing to
+/// check: no file changes, or the secrets can't be read on this machine.
+fn new_secret_ids(host: &Host<'_>) -> Option<Vec<String>> {
+    if host.changes().is_empty() {
+        return None;
+    }
+    KeptConfig::evaluate(host.config.text.expose(), &host.config.directory)?.join_secrets
+}
+
+/// Returns whether two nodes with these join secrets can connect. A node presents its first join
+/// secret, and accepts all of its own.
+fn accept_each_other(ids: &[String], other_ids: &[String]) -> bool {
+    ids.first().is_none_or(|id| other_ids.contains(id))
+        && other_ids.first().is_none_or(|id| ids.contains(id))
+}
+
+/// Checks each new certificate against `servers.crt` in `directory`, which has the certificates
+/// that clients trust. Returns a note if a new certificate has another issuer than the old one.
 pub(super) fn check_certificates(
     directory: &Path,
     hosts: &[Host<'_>],
@@ -74,7 +85,7 @@ pub(super) fn check_certificates(
         }
 
         let mut issuers = read_certificates(&directory.join(SERVER_CERTIFICATES))?;
-        issuers.retain(|issuer| verifies(slice::from_ref(issuer), &new, None));
+        issuers.retain(|issuer| verifies(slice::from_ref(issuer), &new, /* host */ None));
         if issuers.is_empty() {
             return Err(refused(&format!(
                 "{SERVER_CERTIFICATES} does not trust the new certificate of {}; add its issuer, \
@@ -82,7 +93,7 @@ pub(super) fn check_certificates(
                 host.name
             )));
         }
-        has_new_issuer |= !verifies(&issuers, &old, None);
+        has_new_issuer |= !verifies(&issuers, &old, /* host */ None);
     }
 
     Ok(has_new_issuer.then(|| {

@@ -4,7 +4,10 @@
 //! The playbook sends what it has found on the hosts. [`run`] adds the state of the cluster, and
 //! [`decide`] runs the checks and builds the [`Plan`].
 //!
-//! A *conflict* is a file on a host that would be overwritten, although this directory has not
+//! The *directory* is the operator's deployment directory from `kes init --hosts`. It has the files
+//! for each host, and records which of them it has deployed.
+//!
+//! A *conflict* is a file on a host that would be overwritten, although the directory has not
 //! deployed it. The operator resolves conflicts with the Ansible variable `kes_keep`: `hosts`
 //! copies the hosts' files into the directory, and `directory` overwrites them.
 //!
@@ -122,36 +125,17 @@ fn decide(
     mut hosts: Vec<Host<'_>>,
     cluster: Result<RunningCluster, UnknownCluster>,
 ) -> Result<Plan, DeploymentError> {
-    let directory = nodes.directory;
     let former_keys = cluster
         .as_ref()
         .map(RunningCluster::former_root_keys)
         .unwrap_or_default();
+    let replaced = resolve_and_check_files(nodes, request, &mut hosts, cluster.as_ref().ok())?;
 
-    // Check the hosts of new nodes before the conflicts. A host that is already in use would also
-    // show up as a conflict, whose advice to overwrite its files would not help.
-    let keeps_host_files = request.keep == "hosts";
-    if !keeps_host_files && let Ok(running) = &cluster {
-        check_new_hosts(&hosts, &running.status)?;
-    }
-
-    let replaced = resolve_conflicts(&mut hosts, &request.keep)?;
-    // An upgrade deploys no files, and `kes_keep=hosts` takes them from the hosts, so neither needs
-    // a complete directory.
-    if !keeps_host_files && request.job != Job::Upgrade {
-        hosts.iter().try_for_each(Host::check_complete)?;
-    }
-    check_dead_hosts(nodes, &hosts, request.job)?;
-    if let (Ok(running), Job::Deploy) = (&cluster, request.job) {
-        connections::check_join_secrets(&hosts, running)?;
-    }
-
-    let cluster = cluster.map(|cluster| cluster.status);
-    let status = cluster.as_ref().ok();
-    check_members(nodes, &mut hosts, &cluster)?;
+    let status_or_reason = cluster.map(|cluster| cluster.status);
+    check_members(nodes, &mut hosts, &status_or_reason)?;
     check_package(&hosts, request)?;
     if let Job::Rotation(stage) = request.job {
-        let status = check_all_healthy(&hosts, &cluster)?;
+        let status = check_all_healthy(&hosts, &status_or_reason)?;
         root_keys::advance(
             &mut hosts,
             stage,
@@ -160,13 +144,60 @@ fn decide(
             &former_keys,
         )?;
     }
-    root_keys::check_changes(&hosts, status)?;
 
-    let mut notes = root_keys::notes(directory, &hosts);
-    if request.job == Job::Deploy {
-        notes.extend(connections::check_certificates(directory, &hosts)?);
-        notes.extend(root_keys::rotation_note(&hosts, status.is_some()));
-        notes.extend(root_keys::shares_note(&hosts));
+    let status = status_or_reason.as_ref().ok();
+    root_keys::check_changes(&hosts, status)?;
+    let notes = collect_notes(nodes, request.job, &hosts, status, &replaced)?;
+
+    if !request.is_check && request.job != Job::Upgrade {
+        write_directory(nodes.directory, &mut hosts, &replaced)?;
+    }
+    sort_in_order_of_change(&mut hosts, status);
+    Ok(Plan::new(&hosts, request.job, status, notes))
+}
+
+/// Resolves the conflicts, and checks that the resulting files can be deployed. Returns the files
+/// that have lost a conflict. `cluster` is `None` if its state is unknown.
+fn resolve_and_check_files(
+    nodes: &Nodes<'_>,
+    request: &Request,
+    hosts: &mut [Host<'_>],
+    cluster: Option<&RunningCluster>,
+) -> Result<BTreeMap<String, SecretBytes>, DeploymentError> {
+    // Check the hosts of new nodes before the conflicts. A host that is already in use would also
+    // show up as a conflict, whose advice to overwrite its files would not help.
+    let keeps_host_files = request.keep == "hosts";
+    if !keeps_host_files && let Some(cluster) = cluster {
+        check_new_hosts(hosts, &cluster.status)?;
+    }
+
+    let replaced = resolve_conflicts(hosts, &request.keep)?;
+    // An upgrade deploys no files, and `kes_keep=hosts` takes them from the hosts, so neither needs
+    // a complete directory.
+    if !keeps_host_files && request.job != Job::Upgrade {
+        hosts.iter().try_for_each(Host::check_complete)?;
+    }
+    check_dead_hosts(nodes, hosts, request.job)?;
+    if let (Some(cluster), Job::Deploy) = (cluster, request.job) {
+        connections::check_join_secrets(hosts, cluster)?;
+    }
+    Ok(replaced)
+}
+
+/// Returns the notes and warnings for the operator. Fails if clients would not trust a new
+/// certificate.
+fn collect_notes(
+    nodes: &Nodes<'_>,
+    job: Job,
+    hosts: &[Host<'_>],
+    status: Option<&ClusterStatus>,
+    replaced: &BTreeMap<String, SecretBytes>,
+) -> Result<Vec<String>, DeploymentError> {
+    let mut notes = root_keys::notes(nodes.directory, hosts);
+    if job == Job::Deploy {
+        notes.extend(connections::check_certificates(nodes.directory, hosts)?);
+        notes.extend(root_keys::rotation_note(hosts, status.is_some()));
+        notes.extend(root_keys::shares_note(hosts));
     }
     notes.extend(nodes.dead.iter().map(|name| {
         format!(
@@ -179,24 +210,7 @@ fn decide(
             .keys()
             .map(|file| format!("the replaced {file} is kept in '{REPLACED_FOLDER}'")),
     );
-    if !request.is_check && request.job != Job::Upgrade {
-        write_directory(directory, &mut hosts, &replaced)?;
-    }
-
-    sort_in_order_of_change(&mut hosts, status);
-
-    // The cluster's feature level determines which releases can open its data.
-    let level = status.and_then(|status| status.level?.try_into().ok());
-    let required = level.and_then(MinimumRelease::of);
-    Ok(Plan {
-        oldest_release: required.map_or_else(|| "0".to_owned(), |required| required.release),
-        order: hosts.iter().map(|host| host.name.clone()).collect(),
-        hosts: hosts
-            .iter()
-            .map(|host| (host.name.clone(), HostPlan::new(host, request.job)))
-            .collect(),
-        notes,
-    })
+    Ok(notes)
 }
 
 /// Sorts failed members first, because they must work again before another node may restart. Then
@@ -228,7 +242,7 @@ fn read_hosts<'a>(
             "the group 'kes' of the inventory has {}, but the directory has {}; change the members \
              with 'kes cluster add --files-only NAME' and 'kes cluster remove'",
             request.hosts.keys().cloned().collect::<Vec<_>>().join(", "),
-            Vec::from_iter(names).join(", ")
+            names.into_iter().collect::<Vec<_>>().join(", ")
         )));
     }
 
@@ -274,17 +288,15 @@ fn check_dead_hosts(
 /// Checks that the request names a package if one is needed, and that an upgrade has nothing else
 /// to do.
 fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), DeploymentError> {
-    let package = &request.package;
-    if request.job == Job::Upgrade
-        && hosts
-            .iter()
-            .any(|host| host.is_blank() || !request.keep.is_empty())
-    {
+    let has_host_without_files = hosts.iter().any(Host::is_blank);
+    let resolves_conflicts = !hosts.is_empty() && !request.keep.is_empty();
+    if request.job == Job::Upgrade && (has_host_without_files || resolves_conflicts) {
         return Err(refused(
             "run deploy.yml first, which installs new hosts and applies 'kes_keep'",
         ));
     }
 
+    let package = &request.package;
     let is_needed = request.job == Job::Upgrade || hosts.iter().any(|host| !host.has_package);
     let is_package = package.is_file()
         && package
@@ -308,7 +320,7 @@ fn check_all_healthy<'a>(
     let status = cluster
         .as_ref()
         .map_err(|reason| refused(&reason.to_string()))?;
-    if let Some(problem) = unhealthy_members(status, &[]) {
+    if let Some(problem) = unhealthy_members(status, /* except */ &[]) {
         return Err(refused(&problem));
     }
 
@@ -353,11 +365,34 @@ fn write_directory(
         for (file, content) in &host.wanted {
             let path = host.config.directory.join(file);
             if !files::read(&path).is_ok_and(|old| old.expose() == content.expose()) {
-                files::write_private(&path, content.expose(), true)?;
+                files::write_private(&path, content.expose(), /* replace */ true)?;
             }
         }
     }
     Ok(())
+}
+
+impl Plan {
+    /// Returns the plan that changes the `hosts` in the given order.
+    fn new(
+        hosts: &[Host<'_>],
+        job: Job,
+        status: Option<&ClusterStatus>,
+        notes: Vec<String>,
+    ) -> Self {
+        // The cluster's feature level determines which releases can open its data.
+        let level = status.and_then(|status| status.level?.try_into().ok());
+        let required = level.and_then(MinimumRelease::of);
+        Self {
+            oldest_release: required.map_or_else(|| "0".to_owned(), |required| required.release),
+            order: hosts.iter().map(|host| host.name.clone()).collect(),
+            hosts: hosts
+                .iter()
+                .map(|host| (host.name.clone(), HostPlan::new(host, job)))
+                .collect(),
+            notes,
+        }
+    }
 }
 
 impl HostPlan {

@@ -22,13 +22,14 @@ const PHASES_WITHOUT_SERVICE: [Phase; 7] = [
     Phase::Unrecorded,
 ];
 
-/// Kind of restart, which decides what the node must do afterwards in order to keep its new files.
+/// Kind of restart. A node is restarted to load the files that a playbook has just deployed, and
+/// the kind decides when the playbook rolls those files back.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Restart {
-    /// The other members are healthy, so the node must serve again.
+    /// The other members are healthy, so the files are rolled back unless the node serves again.
     Rolling,
-    /// The node or the cluster is not working, so the node must only respond. It may need other
-    /// repaired nodes in order to serve.
+    /// The node or the cluster is not working, so the files stay if the node at least responds. It
+    /// may need other repaired nodes in order to serve.
     Repair,
 }
 
@@ -221,7 +222,12 @@ mod tests {
 
     #[test]
     fn a_node_that_decrypts_or_holds_key_shares_counts_as_serving() {
-        for (phase, details, split_keys, expected) in [
+        // `is_idle` is the expected result of `serves_nothing`. A node omits a key that has enough
+        // shares from its report. So it counts as holding shares unless it reports zero shares for
+        // each of its `split_keys`.
+        //
+        // Older releases report the shares only in the text `details`.
+        for (phase, details, split_keys, is_idle) in [
             (Phase::Starting, "", 0, true),
             (Phase::Starting, "", 1, false),
             (Phase::NoQuorum, "", 0, false),
@@ -238,18 +244,19 @@ mod tests {
             };
             assert_eq!(
                 serves_nothing(&report, split_keys),
-                expected,
+                is_idle,
                 "{phase:?} {details}"
             );
         }
 
-        for (entered_shares, split_keys, expected) in [(0, 1, true), (0, 2, false), (1, 1, false)] {
+        // Newer releases report a count for each key. Each of these reports lists one key.
+        for (entered_shares, split_keys, is_idle) in [(0, 1, true), (0, 2, false), (1, 1, false)] {
             let report = NodeReport {
                 not_ready: [(Phase::Sealed.as_str().to_owned(), String::new())].into(),
                 entered_key_shares: Some(vec![entered_shares]),
                 ..NodeReport::default()
             };
-            assert_eq!(serves_nothing(&report, split_keys), expected);
+            assert_eq!(serves_nothing(&report, split_keys), is_idle);
         }
     }
 }

@@ -3,6 +3,10 @@
 //! A root key file has one key per line, either plain or *protected* by an unseal service or by key
 //! shares. The *active* key is the one that encrypts the cluster's data. A rotation adds the new
 //! key, moves it to the first line, and then drops the former key: see [`RotationStage`].
+//!
+//! The *directory* is the operator's copy of the hosts' files. A [`Host`] has three sets of files:
+//! `installed` are on the host now, `wanted` are those that it should get, and `record` lists those
+//! that the directory has deployed earlier.
 
 use std::path::Path;
 
@@ -64,6 +68,14 @@ fn is_plain(key: &KeyProtection) -> bool {
     key.wrapped().is_none()
 }
 
+fn has_plain_key(keys: &[KeyProtection]) -> bool {
+    keys.iter().any(is_plain)
+}
+
+fn has_key(keys: &[KeyProtection], id: RootKeyId) -> bool {
+    keys.iter().any(|key| key.id() == id)
+}
+
 /// Returns the number of root keys of `node` that have key shares, or `None` if the directory
 /// doesn't have its root key file.
 pub(super) fn count_split_keys(node: &NodeConfig) -> Option<usize> {
@@ -102,8 +114,8 @@ fn problem_of_new_file(
     installed: &[Vec<KeyProtection>],
     status: Option<&ClusterStatus>,
 ) -> Option<String> {
-    let some_host_protects_all = installed.iter().any(|keys| !keys.iter().any(is_plain));
-    if some_host_protects_all && keys.iter().any(is_plain) {
+    let some_host_protects_all = installed.iter().any(|host_keys| !has_plain_key(host_keys));
+    if some_host_protects_all && has_plain_key(keys) {
         return Some("a plain root key, but the hosts have protected ones".to_owned());
     }
 
@@ -117,9 +129,7 @@ fn problem_of_new_file(
     }
 
     let first = keys[0].id();
-    let some_host_lacks_first = installed
-        .iter()
-        .any(|keys| keys.iter().all(|key| key.id() != first));
+    let some_host_lacks_first = installed.iter().any(|host_keys| !has_key(host_keys, first));
     some_host_lacks_first.then(|| {
         format!(
             "root key {first} as its first one, before all hosts have that key; deploy it as the \
@@ -194,7 +204,7 @@ pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<Str
         let wanted = parse(host, &host.wanted).ok()??.protections();
         let current_id = installed_keys(host).first()?.id();
 
-        if !has_cluster && wanted.iter().all(|key| key.id() != current_id) {
+        if !has_cluster && !has_key(&wanted, current_id) {
             return Some(format!(
                 "the hosts change from root key {current_id} to {}. If that is a former key, \
                  rotate again after the restore. Newer snapshots need {current_id}, which is kept \
@@ -213,8 +223,10 @@ pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<Str
     })
 }
 
-/// Makes the root key file of `stage` the wanted one of each host, unless an interrupted run has
-/// come further. `new_file` has the new key, and is an empty path if the operator has named none.
+/// Sets each host's wanted root key file to its content at `stage`. Skips a host that an
+/// interrupted run has already taken to a later stage.
+///
+/// `new_file` has the new key, and is an empty path if the operator has named none.
 /// `former` has the IDs of the root keys that earlier rotations have replaced.
 pub(super) fn advance(
     hosts: &mut [Host<'_>],

@@ -1,5 +1,9 @@
 //! Checks the hosts against the members of the cluster, so that secrets go only to members, and to
 //! unused hosts that are being installed.
+//!
+//! The *directory* is the operator's deployment directory. It records a node as *new* from the
+//! start of its installation until it has joined the cluster. A *dead* host is one that the
+//! operator has excluded from the playbook's run.
 
 use keswick_wire::cluster::ClusterStatus;
 
@@ -77,16 +81,16 @@ pub(super) fn check_members(
         check_no_member_is_missing(nodes, status)?;
     }
 
-    let has_no_data =
+    // Dead hosts are not inspected, so each of them may have data.
+    let no_host_has_data =
         nodes.dead.is_empty() && hosts.iter().all(|host| !host.has_data && !host.is_running);
     for host in hosts {
         match cluster {
             Ok(status) => check_host_of_running_cluster(host, status)?,
             Err(UnknownCluster::Other) => return Err(refused("the hosts run another cluster")),
-            // No host has data. Without a `cluster.id`, this is a new cluster, and all its nodes
-            // are new. With an ID, the cluster has existed before: its nodes wait for their
-            // volumes, and don't become new.
-            Err(_) if has_no_data => {
+            // Without a `cluster.id`, this is a new cluster, and all its nodes are new. With an ID,
+            // the cluster has existed before, and its nodes wait for their data disks instead.
+            Err(_) if no_host_has_data => {
                 if !host.config.has("cluster.id") {
                     host.record.is_new = true;
                 }
@@ -97,8 +101,8 @@ pub(super) fn check_members(
     Ok(())
 }
 
-/// Checks that `host` has a member, or is free for a new node. A node that has joined in its
-/// intended role no longer counts as new.
+/// Checks that the node of `host` is a member, or that the host is free for a new node. A node
+/// stops being new once it is a voter, or a learner if it was added as one.
 fn check_host_of_running_cluster(
     host: &mut Host<'_>,
     status: &ClusterStatus,

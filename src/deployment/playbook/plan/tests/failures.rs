@@ -1,7 +1,10 @@
 //! Tests the plans for dead and returning hosts, for a cluster that is down, and for lost files.
 //!
+//! The *directory* is the operator's copy of the hosts' files.
+//!
 //! A plan is described as the hosts in their order, each with its changes in brackets, such as
-//! `node2 [write config.yml] node1 []`. The index of `node1` in `hosts` and `members` is 0.
+//! `node2 [write config.yml] node1 []`. A case's `expected` is only a part of that description, or
+//! of the refusal. The index of `node1` in `hosts` and `members` is 0.
 //!
 //! A root key file is written as one letter for each key. The cluster starts with the plain key
 //! `a`, and `S` is the key `s` with key shares.
@@ -76,6 +79,9 @@ fn add_third_again(cluster: &mut Deployment) {
     Deployed::edit(cluster.directory.path(), change).unwrap();
 }
 
+/// The directory keeps the digests of the files that it has deployed to a removed member. When the
+/// member is added again, a host with other files counts as in use for something else. Even
+/// `kes_keep=directory`, which normally overwrites a host's files, doesn't override that.
 #[test]
 fn the_digests_of_a_removed_host_count_only_if_its_files_match() {
     check_table(&[Case {
@@ -130,6 +136,8 @@ fn lost_and_encrypted_files_reach_no_host() {
     ]);
 }
 
+/// A root key rotation is unfinished while a member has records under the former key
+/// (`old_records`). Here they are in a copy of the database that a recovery has left on `node1`.
 #[test]
 fn a_rotation_names_the_copy_that_it_waits_for() {
     let mut status = Deployment::healthy().status;

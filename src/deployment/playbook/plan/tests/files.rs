@@ -1,7 +1,12 @@
 //! Tests conflicts between the directory and the hosts, and new certificates and join secrets.
 //!
+//! The *directory* is the operator's copy of the hosts' files. `configure` and `write` change only
+//! the directory, and `deploy` changes both the directory and a host. If a file was changed on its
+//! host, `request.keep` (the Ansible variable `kes_keep`) decides which side wins.
+//!
 //! A plan is described as the hosts in their order, each with its changes in brackets, such as
-//! `node2 [write config.yml] node1 []`. The index of `node1` in `hosts` and `members` is 0.
+//! `node2 [write config.yml] node1 []`. A case's `expected` is only a part of that description, or
+//! of the refusal. The index of `node1` in `hosts` and `members` is 0.
 
 use keswick_crypto::at_rest::JoinSecret;
 use keswick_node::KeptConfig;
@@ -16,6 +21,8 @@ fn edit_on_host(cluster: &mut Deployment) {
     cluster.hosts[1].files.insert(CONFIG_FILE.to_owned(), text);
 }
 
+/// A file is *named* if the node's configuration refers to it. A file on a host is *known* if it is
+/// still as the directory has deployed it.
 #[test]
 fn only_named_files_are_deployed_and_only_known_ones_replaced() {
     check_table(&[
@@ -111,8 +118,11 @@ fn clients_must_trust_a_new_certificate() {
     };
 
     for (issuer, expected_end) in [
+        // The same issuer: the plan ends with the changes, and has no note.
         (&current, "if a setting needs that]"),
+        // Another trusted issuer: a note warns that clients may have an older `servers.crt`.
         (&next, "will be locked out"),
+        // An issuer that `servers.crt` lacks: the plan is refused.
         (&foreign, "to all clients first. Nothing was changed"),
     ] {
         let mut cluster = Deployment::healthy();

@@ -1,11 +1,22 @@
 //! Tests which hosts get files and packages, and in which order.
 //!
 //! A plan is described as the hosts in their order, each with its changes in brackets, such as
-//! `node2 [write config.yml] node1 []`. The index of `node1` in `hosts` and `members` is 0.
+//! `node2 [write config.yml] node1 []`. A case's `expected` is only a part of that description, or
+//! of the refusal. The index of `node1` in `hosts` and `members` is 0.
 //! `node1` is the leader, unless a case says otherwise.
 
 use super::*;
 use crate::directory::deployed::DeployedNode;
+
+/// State of a host that has the package and data, but whose node is not running.
+const STOPPED: &str = "package data";
+
+/// State of a host that has data, but neither the package nor a running node.
+const ONLY_DATA: &str = "data";
+
+fn stop_third(cluster: &mut Deployment) {
+    cluster.hosts[2].state = STOPPED;
+}
 
 fn remove_third(cluster: &mut Deployment) {
     cluster.status.members.pop();
@@ -45,14 +56,14 @@ fn the_order_is_failed_members_then_followers_then_the_leader_then_new_nodes() {
         },
         Case {
             name: "a node is stopped",
-            change: |cluster| cluster.hosts[2].state = "package data",
+            change: stop_third,
             expected: "node3 [start] node2 [] node1 []",
         },
         Case {
             name: "a stopped node comes before an unreachable one",
             change: |cluster| {
                 cluster.status.members[1].reachable = false;
-                cluster.hosts[2].state = "package data";
+                stop_third(cluster);
             },
             expected: "node3 [start] node2 [] node1 []",
         },
@@ -92,7 +103,7 @@ fn secrets_go_only_to_members_and_to_unused_hosts() {
             name: "the host of a new node has data",
             change: |cluster| {
                 add_third(cluster);
-                cluster.hosts[2].state = "data";
+                cluster.hosts[2].state = ONLY_DATA;
             },
             expected: "refused: the host of the new node node3 is in use",
         },

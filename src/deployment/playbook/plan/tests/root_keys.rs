@@ -4,6 +4,9 @@
 //! the same key wrapped by an unseal service, and `S` is a key with key shares. Three words are the
 //! files of the three hosts: in `"ab a a"`, only the first host has `b` as its second key. The
 //! cluster's active key is `a`, unless a test activates another one.
+//!
+//! The *directory* is the operator's copy of the hosts' files. A plan is described as the hosts,
+//! each with its changes in brackets, such as `node2 [write root.key] node1 []`.
 
 use RotationStage::{AddKey, DropFormer, PreferKey};
 
@@ -158,6 +161,7 @@ fn a_root_key_file_that_the_directory_has_lost_stays_on_its_host() {
     let refusal = deployment.plan().err().unwrap();
     assert!(refusal.contains("kes_keep=hosts"), "{refusal}");
 
+    // The directory takes the file from the host, so no host changes. The leader is listed last.
     deployment.request.keep = "hosts".to_owned();
     assert_eq!(deployment.describe_plan(), "node2 [] node3 [] node1 []");
     assert_eq!(deployment.read("node2/root.key"), key_file("a"));
@@ -167,5 +171,8 @@ fn a_root_key_file_that_the_directory_has_lost_stays_on_its_host() {
 fn a_check_of_a_rotation_writes_nothing() {
     let mut deployment = rotation("a a a", AddKey, "b");
     deployment.request.is_check = true;
+
+    // The plan lists the write. For a check, `describe_plan` also asserts that no file in the
+    // directory has changed.
     assert!(deployment.describe_plan().contains("write root.key"));
 }
