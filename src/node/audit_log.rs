@@ -47,7 +47,8 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
         file: audit.file,
         syslog: audit.syslog,
         node,
-        // `start` fills in these two fields from the files that the previous run has left.
+        // `start` fills in these two fields: the end of the previous run's hash chain, and whether
+        // an earlier run has written a log at this path.
         previous_chain: None,
         has_worked: false,
     })
@@ -98,8 +99,8 @@ pub(crate) fn check(
 }
 
 /// Starts auditing requests. Audit events go to `console`, and also to the audit log if
-/// `log_settings` is set. `watch` creates the guards that stop the node if a component dies. `data`
-/// is the data directory of a cluster node.
+/// `log_settings` is set. `new_exit_guard` creates the guards that stop the node if a component
+/// dies. `data` is the data directory of a cluster node.
 ///
 /// # Errors
 ///
@@ -109,13 +110,13 @@ pub(crate) async fn start(
     log_settings: Option<AuditLogSettings>,
     data: Option<&Path>,
     metrics: &Arc<Metrics>,
-    watch: impl Fn(&'static str) -> ActorExitGuard,
+    new_exit_guard: impl Fn(&'static str) -> ActorExitGuard,
 ) -> Result<AuditSink, NodeError> {
     let sink = AuditActor::start_with(
         console,
         console_settings,
         Arc::clone(metrics),
-        watch("audit"),
+        new_exit_guard("audit"),
     );
 
     let Some(mut settings) = log_settings else {
@@ -126,17 +127,23 @@ pub(crate) async fn start(
     let _notice = data.map(SlowStepNotice::for_data_directory);
     let data = data.map(Path::to_owned);
     let audit_metrics = metrics.enable_audit_metrics();
-    let exit_guard = watch("audit log");
+    let exit_guard = new_exit_guard("audit log");
     let start_task = task::spawn_blocking(move || {
-        // Read now what the last run has recorded in the data directory. If the folder of the audit
-        // log hangs, the log opens only later, after `begin_run` has overwritten these files.
+        // Read the run marker and the recorded log path now, before `begin_run` overwrites them.
+        // `lock_log` may run too late for that.
         if let Some(data) = &data {
             settings.previous_chain = AuditedRun::in_data_directory(data).previous_chain();
             settings.has_worked = audited_run::is_working_path(data, &settings.file.path);
         }
 
-        let lock_log = move |settings: &mut _| Some(locate(settings, data.as_deref()));
-        writer::start(settings, lock_log, audit_metrics, exit_guard)
+        // The writer calls `lock_log` on its own thread. If the log's folder hangs, the node starts
+        // without waiting for that call. The result is `Some` because a node always uses the lock.
+        writer::start(
+            settings,
+            move |settings: &mut _| Some(lock_log(settings, data.as_deref())),
+            audit_metrics,
+            exit_guard,
+        )
     });
 
     let log = start_task
@@ -147,7 +154,7 @@ pub(crate) async fn start(
 
 /// Locks the audit log, and completes the `settings` that depend on its folder. Blocks while that
 /// folder hangs.
-fn locate(settings: &mut AuditLogSettings, data: Option<&Path>) -> LogLocation {
+fn lock_log(settings: &mut AuditLogSettings, data: Option<&Path>) -> LogLocation {
     let location = LogLocation::lock(settings);
     if let Some(conflict) = location.conflict() {
         tracing::warn!("this server {conflict}; give each its own 'audit.file.path'");

@@ -8,6 +8,9 @@
 //! The *founders* are the nodes listed in `cluster.members`, which together *bootstrap* (create) a
 //! new cluster. *Join secrets* are the secrets with which nodes authenticate each other. A
 //! *migration* moves the keys between the cluster and an external keystore.
+//!
+//! A *site* is a group of nodes that may be lost together. In a *takeover*, one site continues
+//! without the other. A *former data directory* is one that a repair has moved aside.
 
 mod cache;
 mod certificate_issuer;
@@ -21,6 +24,7 @@ mod snapshots;
 mod takeover;
 
 use std::convert::Infallible;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +33,7 @@ use actix::Addr;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::actor::AuthzActor;
 use keswick_base::clock::Timestamp;
+use keswick_base::secret::Key256;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
@@ -38,7 +43,9 @@ use keswick_cluster::{
 };
 use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyId};
 use keswick_keystore::KeyStore;
-use keswick_raft::{ClusterNode, KeystoreProbeResult, NodeEnvironment, RaftHandle, RaftNodeParts};
+use keswick_raft::{
+    ClusterNode, KeystoreProbeResult, NodeEnvironment, RaftHandle, RaftNodeParts, Settings,
+};
 use keswick_state_machine::State;
 use keswick_storage::{NoopDiskHooks, OpenError, Storage};
 use tokio::runtime::Handle;
@@ -101,22 +108,22 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
         })
 }
 
-/// Opens the data directory like [`open_storage`], but waits while its disk is full. Records the
-/// wait in `key_holders`, which also tracks why a start is blocked.
+/// Opens the data directory like [`open_storage`], but waits while its disk is full. Reports the
+/// wait to `start_status`: the collector of key shares also tracks why a start is blocked.
 async fn wait_for_storage(
     path: &Path,
-    key_holders: &KeyShareCollector,
+    start_status: &KeyShareCollector,
 ) -> Result<(Storage, Duration), NodeError> {
-    let on_wait = |_: &NodeError| key_holders.record_wait_for("disk space");
+    let on_wait = |_: &NodeError| start_status.record_wait_for("disk space");
     retry_while_unavailable(async || open_storage(path.to_owned()).await, on_wait).await
 }
 
 /// Waits for the root keys that `state` uses, and checks them. In the meantime,
-/// `fetch_from_members` requests them from other members, and delivers them through `key_holders`.
+/// `fetch_from_members` requests them from other members, and passes them to `share_collector`.
 async fn unseal(
     configured_keys: &ConfiguredRootKeys,
     state: &State,
-    key_holders: &KeyShareCollector,
+    share_collector: &KeyShareCollector,
     fetch_from_members: impl Future<Output = Infallible>,
 ) -> Result<Arc<RecordSealer>, NodeError> {
     let used_ids: Vec<_> = state
@@ -126,7 +133,8 @@ async fn unseal(
         .collect();
 
     let _notice = SlowStepNotice::new("the root key");
-    let keyring = configured_keys.keyring(None, &used_ids, key_holders, UnwrapRetry::UntilSuccess);
+    let keyring =
+        configured_keys.keyring(None, &used_ids, share_collector, UnwrapRetry::UntilSuccess);
     let keyring = tokio::select! {
         // Poll `keyring` first: it registers the root keys that `fetch_root_keys_from_members`
         // requests from other members.
@@ -135,9 +143,46 @@ async fn unseal(
         never = fetch_from_members => match never {},
     };
 
-    let seals = Arc::new(RecordSealer::new(keyring));
-    seals.check(state).map_err(root_key_error)?;
-    Ok(seals)
+    let sealer = Arc::new(RecordSealer::new(keyring));
+    sealer.check(state).map_err(root_key_error)?;
+    Ok(sealer)
+}
+
+/// Returns whether this node needs no other node to bootstrap the cluster: it is the only founder,
+/// and has not lost the data of an existing cluster.
+fn can_bootstrap_alone(settings: &Settings, state: &State) -> bool {
+    let is_only_founder = settings
+        .founders
+        .iter()
+        .all(|(name, _)| *name == settings.name);
+    // A former data directory, or a configured cluster ID, shows that a cluster exists already.
+    let lacks_expected_data = settings.expects_cluster() && state.cluster_id().is_none();
+    is_only_founder && !lacks_expected_data
+}
+
+/// Assembles what the Raft node needs to start.
+fn raft_node_parts(
+    storage: Storage,
+    settings: Settings,
+    listener: TcpListener,
+    authority_seeds: Vec<Key256>,
+    sealer: &Arc<RecordSealer>,
+    can_migrate: bool,
+    has_external_keystore: bool,
+) -> RaftNodeParts {
+    let bootstrap_sealer = Arc::clone(sealer);
+    let build_bootstrap_op = Arc::new(move || bootstrap_sealer.bootstrap_op(has_external_keystore));
+    RaftNodeParts {
+        storage,
+        settings,
+        environment: NodeEnvironment::of_server(listener),
+        authority_seeds,
+        keyring: sealer.keyring(),
+        root_keys: Published::new(root_key_ids(&sealer.keyring())),
+        can_migrate: Published::new(can_migrate),
+        // As in "to found a cluster".
+        found: build_bootstrap_op,
+    }
 }
 
 /// The running cluster components of this node.
@@ -148,7 +193,7 @@ pub(crate) struct RunningCluster {
     /// Replaces this node's certificate for the other nodes after a reload.
     issuer: Arc<CertificateIssuer>,
     /// Encrypts and decrypts the stored records with the root keys.
-    seals: Arc<RecordSealer>,
+    sealer: Arc<RecordSealer>,
     /// IDs of the root keys that this node has loaded.
     root_keys: Published<Vec<RootKeyId>>,
     /// Whether this node can take part in a migration.
@@ -162,11 +207,11 @@ pub(crate) struct RunningCluster {
     /// Results of the periodic check that the root keys would be available at a restart.
     root_key_availability: Arc<RootKeyAvailability>,
     /// Collects the key shares that may be needed to unlock the root keys.
-    key_holders: KeyShareCollector,
+    share_collector: KeyShareCollector,
     /// The external keystore, if there is one.
     external: Published<Option<Arc<SharedKeyStore>>>,
     /// How long removed keys are kept, and how often keys are rotated.
-    rules: KeyLifecycleSettings,
+    key_lifecycle: KeyLifecycleSettings,
     snapshots: SnapshotTask,
 }
 
@@ -174,8 +219,8 @@ impl RunningCluster {
     /// Opens the data directory, waits for the root keys, and starts the Raft node. Returns the
     /// running cluster and its keystore.
     ///
-    /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards
-    /// that stop the node if a component dies.
+    /// `share_collector` receives key shares, if the root keys need them. `new_exit_guard` creates
+    /// the guards that stop the node if a component dies.
     ///
     /// # Errors
     ///
@@ -183,64 +228,54 @@ impl RunningCluster {
     /// cluster.
     pub(crate) async fn start(
         prepared: PreparedCluster,
-        key_holders: KeyShareCollector,
-        watch: impl Fn(&'static str) -> ActorExitGuard + Clone + Send + 'static,
+        share_collector: KeyShareCollector,
+        new_exit_guard: impl Fn(&'static str) -> ActorExitGuard + Clone + Send + 'static,
     ) -> Result<(Self, Arc<dyn KeyStore>), NodeError> {
         let PreparedCluster {
             mut settings,
-            listen,
+            listen: listen_address,
             path,
             root_keys: configured_keys,
             join_secrets,
             external,
             can_migrate,
             snapshots,
-            rules,
+            key_lifecycle,
         } = prepared;
 
         // Bind only. Connections are refused until the socket starts listening.
-        let listener = bind(listen)?;
+        let listener = bind(listen_address)?;
 
-        let is_only_founder = settings
-            .founders
-            .iter()
-            .all(|(name, _)| *name == settings.name);
-        let (storage, level_age) = wait_for_storage(&path, &key_holders).await?;
+        let (storage, level_age) = wait_for_storage(&path, &share_collector).await?;
         settings.level_age = level_age;
 
+        // Unseal the node.
         let state = storage.handle.applied().load().state.clone();
         let fetch_from_members = fetch_root_keys_from_members(
             &path,
-            (&storage.handle, &settings),
+            &storage.handle,
+            &settings,
             &join_secrets,
-            &key_holders,
-            (&listener, listen),
+            &share_collector,
+            &listener,
+            listen_address,
         );
-        let seals = unseal(
+        let sealer = unseal(
             &configured_keys,
             &state,
-            &key_holders,
+            &share_collector,
             Box::pin(fetch_from_members),
         )
         .await?;
 
         settings.former_directory = super::startup::former_directory::find_any(&path);
-        // A former data directory, or a configured cluster ID, shows that a cluster exists already.
-        // If the node has no data despite that, it doesn't bootstrap a new cluster.
-        let lacks_expected_data = settings.expects_cluster() && state.cluster_id().is_none();
+        let bootstraps_alone = can_bootstrap_alone(&settings, &state);
         let has_external_keystore = external.is_some();
         check_key_location(&state, has_external_keystore, can_migrate)?;
 
-        let sealer = Arc::clone(&seals);
-        let bootstrap_op = Arc::new(move || sealer.bootstrap_op(has_external_keystore));
-        let root_keys = Published::new(root_key_ids(&seals.keyring()));
-        let published_can_migrate = Published::new(can_migrate);
-
         // Each seed yields a certificate authority for the connections between nodes. The first one
         // issues this node's certificate.
-        let authority_seeds = join_secrets.authority_seeds(&seals.keyring());
-        // If an operator has prepared this node to continue without a lost site, carry that out
-        // before Raft starts.
+        let authority_seeds = join_secrets.authority_seeds(&sealer.keyring());
         let storage = Box::pin(takeover::take_over_if_prepared(
             storage,
             &settings,
@@ -248,35 +283,37 @@ impl RunningCluster {
         ))
         .await?;
 
+        // Start Raft.
         let notice = SlowStepNotice::for_data_directory(&path);
-        start_listening(&listener, listen)?;
+        start_listening(&listener, listen_address)?;
         let issuer_seed = authority_seeds.first().cloned();
-        let parts = RaftNodeParts {
+        let parts = raft_node_parts(
             storage,
             settings,
-            environment: NodeEnvironment::of_server(listener),
+            listener,
             authority_seeds,
-            keyring: seals.keyring(),
-            root_keys: root_keys.clone(),
-            can_migrate: published_can_migrate.clone(),
-            found: bootstrap_op,
-        };
-        let node = ClusterNode::start(parts, &Handle::current(), watch)
+            &sealer,
+            can_migrate,
+            has_external_keystore,
+        );
+        let root_keys = parts.root_keys.clone();
+        let published_can_migrate = parts.can_migrate.clone();
+        let node = ClusterNode::start(parts, &Handle::current(), new_exit_guard)
             .await
             .map_err(|error| NodeError::ClusterComponent(error.into()))?;
         drop(notice);
 
-        // The only founder needs no other node to bootstrap the cluster, so wait for that here.
-        if is_only_founder && !lacks_expected_data {
+        if bootstraps_alone {
             let _notice = SlowStepNotice::new("a leader");
             node.until_bootstrapped().await;
         }
 
+        // Start the background tasks, and respond to the other members.
         let _notice = SlowStepNotice::for_data_directory(&path);
         let running = Self {
             snapshots: SnapshotTask::start(
                 node.handle().clone(),
-                Arc::clone(&seals),
+                Arc::clone(&sealer),
                 path.clone(),
                 snapshots,
             ),
@@ -287,16 +324,16 @@ impl RunningCluster {
                 issuer_seed,
             ),
             node,
-            seals,
+            sealer,
             root_keys,
             can_migrate: published_can_migrate,
             migration_progress: Arc::default(),
             root_key_source: Published::new(configured_keys.restart_source()),
             join_secret_file: Published::new(join_secrets.file.clone()),
             root_key_availability: Arc::default(),
-            key_holders,
+            share_collector,
             external: Published::new(None),
-            rules,
+            key_lifecycle,
         };
 
         running.serve_root_keys();
@@ -307,7 +344,7 @@ impl RunningCluster {
         // Write `node.key` only after installing the request handlers, because other nodes may be
         // waiting for a response.
         running
-            .update_node_key_file(&configured_keys, &join_secrets, running.seals.keyring())
+            .update_node_key_file(&configured_keys, &join_secrets, running.sealer.keyring())
             .await;
 
         let store = running.build_keystore(external, can_migrate);
@@ -316,7 +353,7 @@ impl RunningCluster {
 
     /// Responds from now on to sealed members that request root keys or key shares.
     fn serve_root_keys(&self) {
-        let sealer = Arc::clone(&self.seals);
+        let sealer = Arc::clone(&self.sealer);
         self.node
             .handle()
             .root_keys()
@@ -372,8 +409,8 @@ impl RunningCluster {
         let monitor = RootKeyMonitor {
             raft: self.raft(),
             source: self.root_key_source.clone(),
-            seals: Arc::clone(&self.seals),
-            shares: self.key_holders.clone(),
+            seals: Arc::clone(&self.sealer),
+            shares: self.share_collector.clone(),
             results: Arc::clone(&self.root_key_availability),
         };
         drop(task::spawn(monitor.run()));
@@ -408,7 +445,7 @@ impl RunningCluster {
         let raft = self.node.handle().clone();
         ClusterAdmin::new(
             raft,
-            Arc::clone(&self.seals),
+            Arc::clone(&self.sealer),
             Arc::clone(&self.root_key_availability),
             Arc::clone(&self.migration_progress),
             self.external.clone(),
@@ -431,10 +468,10 @@ impl RunningCluster {
         &self,
         authz: &Addr<AuthzActor>,
         authorizer: &Authorizer,
-        watch: ActorExitGuard,
+        exit_guard: ActorExitGuard,
     ) -> Result<PolicyAdmin, NodeError> {
         let raft = self.node.handle().clone();
-        let revision = policies::follow(raft.clone(), authz.clone(), watch).await?;
+        let revision = policies::follow(raft.clone(), authz.clone(), exit_guard).await?;
         raft.reads().register_policy_progress(revision.clone());
 
         let revision_tracker = EnforcedRevisionTracker::new(raft, revision);

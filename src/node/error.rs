@@ -97,7 +97,7 @@ pub enum NodeError {
     OutOfUse(#[from] KeystoreUnusable),
     /// Keys cannot migrate between the configured keystores.
     #[error("migrate: {0}")]
-    NotBegun(#[from] MigrationStartError),
+    MigrationNotStarted(#[from] MigrationStartError),
     /// The new keystore is missing keys that the current keystore has.
     #[error("keystore: {0}")]
     LosesKeys(#[from] KeystoreMismatch),
@@ -194,7 +194,7 @@ impl NodeError {
             }) => true,
             Self::Store(error)
             | Self::OutOfUse(KeystoreUnusable::Store(error))
-            | Self::NotBegun(
+            | Self::MigrationNotStarted(
                 MigrationStartError::Store(error)
                 | MigrationStartError::OutOfUse(KeystoreUnusable::Store(error)),
             )

@@ -70,10 +70,17 @@ mod tests {
     impl Drop for PauseOnDrop {
         fn drop(&mut self) {
             drop(self.paused.take());
-            self.resume.recv().expect_err("no message");
+            self.resume.recv().expect_err("the sender is dropped");
         }
     }
 
+    /// Guards against the panic that `run_system` avoids by leaking a handle of the system.
+    ///
+    /// 1. The worker stops itself. That drops its pending task, whose `PauseOnDrop` blocks it.
+    /// 2. The main thread ends while the worker is blocked.
+    /// 3. The worker resumes, and must end without a panic.
+    ///
+    /// The channels carry no messages: dropping a sender is the signal.
     #[test]
     fn a_worker_thread_can_end_after_the_main_thread() {
         let (paused, has_paused) = oneshot::channel();
@@ -90,9 +97,9 @@ mod tests {
                 actix::Arbiter::current().stop();
                 std::future::pending::<()>().await;
             });
-            has_paused.await.expect_err("no message");
+            has_paused.await.expect_err("the sender is dropped");
 
-            // Let the system handle the worker's last message.
+            // Yield, so that the actix system handles what the worker has sent to it so far.
             actix::spawn(async {}).await.expect("an empty task");
             tokio::task::yield_now().await;
             worker

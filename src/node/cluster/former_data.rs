@@ -5,9 +5,9 @@
 //! beside the data directory. A background task compares these snapshots with the cluster, and
 //! publishes the result for the diagnosis.
 //!
-//! Until the takeover is ended, the newest scheduled snapshot is compared too, because the lost
-//! site may have written it. The snapshot scheduler makes a similar comparison, but only when it
-//! writes the next snapshot.
+//! The operator *ends* the takeover after merging the lost site's keys into the cluster. Until
+//! then, the newest scheduled snapshot is compared too, because either site may have written it.
+//! The snapshot scheduler makes a similar comparison, but only when it writes the next snapshot.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,15 +31,16 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// in a large cluster that keeps changing.
 const PAUSE_FACTOR: u32 = 10;
 
-/// Keeps `published` up to date for the node with the data directory `data`. Returns at once if the
-/// node has no site.
+/// Keeps `former_data` up to date for the node with the data directory `data`. Returns at once if
+/// the node has no site. `snapshot_schedule` is `None` if scheduled snapshots are off.
+/// `snapshot_listing` is `None` until the scheduler has first tried to list its snapshots.
 pub(super) async fn watch(
     raft: RaftHandle,
-    seals: Arc<RecordSealer>,
+    sealer: Arc<RecordSealer>,
     data: PathBuf,
-    schedule: Published<Option<SnapshotSchedule>>,
-    overview: Published<Option<ScheduledSnapshots>>,
-    published: Published<FormerData>,
+    snapshot_schedule: Published<Option<SnapshotSchedule>>,
+    snapshot_listing: Published<Option<ScheduledSnapshots>>,
+    former_data: Published<FormerData>,
 ) {
     let local = raft.local();
     if local.settings().site.is_empty() {
@@ -52,28 +53,28 @@ pub(super) async fn watch(
         let state = local.state();
         let name = local.settings().name.clone();
         let data = data.clone();
-        let seals = Arc::clone(&seals);
-        let previous = published.load_full();
+        let sealer = Arc::clone(&sealer);
+        let previous = former_data.load_full();
 
-        // `overview` is `None` until the scheduler has first tried to list its snapshots.
-        let listing = overview.load_full();
-        let awaits_listing = listing.is_none() && schedule.load().is_some();
-        // `awaits_merge` is true until the takeover is ended.
+        let listing = snapshot_listing.load_full();
+        let awaits_listing = listing.is_none() && snapshot_schedule.load().is_some();
+
+        let is_takeover_ended = !state.awaits_merge();
         let newest = match &*listing {
-            Some(snapshots) if state.awaits_merge() => newest_file(snapshots),
+            Some(snapshots) if !is_takeover_ended => newest_file(snapshots),
             _ => None,
         };
 
         // Without a cluster ID, this node has no cluster state to compare with yet.
         if state.cluster_id().is_some()
-            && let Ok(former_data) = spawn_blocking(move || {
-                inspect(&data, &name, newest, (applied, &state), &seals, &previous)
+            && let Ok(result) = spawn_blocking(move || {
+                inspect(&data, &name, newest, applied, &state, &sealer, &previous)
             })
             .await
         {
-            published.publish(FormerData {
+            former_data.publish(FormerData {
                 awaits_listing,
-                ..former_data
+                ..result
             });
         }
 
@@ -93,8 +94,9 @@ fn inspect(
     data: &Path,
     name: &str,
     newest_scheduled: Option<PathBuf>,
-    (applied, state): (u64, &State),
-    seals: &RecordSealer,
+    applied: u64,
+    state: &State,
+    sealer: &RecordSealer,
     previous: &FormerData,
 ) -> FormerData {
     let files = former_directory::snapshots(data, name);
@@ -114,19 +116,18 @@ fn inspect(
         });
         reusable
             .cloned()
-            .unwrap_or_else(|| compare_former_snapshot(file, state, seals))
+            .unwrap_or_else(|| compare_former_snapshot(file, state, sealer))
     };
 
-    // A scheduled snapshot in a bucket is no local file, and is skipped. Of a local one, report
-    // only the missing keys and errors. This site may have written that snapshot itself, and every
+    // Skip a scheduled snapshot in a bucket, which is not a local file.
+    let local_scheduled = newest_scheduled.filter(|file| file.is_file());
+    // Report only its missing keys and errors. If this site has written the snapshot, every
     // ordinary change since then would show up as a conflict or a difference.
-    let scheduled = newest_scheduled
-        .filter(|file| file.is_file())
-        .map(|file| FormerSnapshot {
-            conflicts: 0,
-            differences: Vec::new(),
-            ..compare(&file)
-        });
+    let scheduled = local_scheduled.map(|file| FormerSnapshot {
+        conflicts: 0,
+        differences: Vec::new(),
+        ..compare(&file)
+    });
 
     FormerData {
         applied,

@@ -4,6 +4,9 @@
 //! A node is *sealed* while it lacks a root key. Operators unseal it by entering enough *key
 //! shares*, from which the root key is rebuilt. The shares are then *spent*, but the node keeps
 //! them for a while, so that the operators don't have to enter them on every member.
+//!
+//! A *join secret* lets nodes authenticate each other without a root key. Each one yields the
+//! *seed* from which a certificate authority for the connections between nodes is derived.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -34,11 +37,11 @@ impl RunningCluster {
     /// cluster has had a quorum for `KEY_SHARE_RETENTION`, because members can then fetch the root
     /// key itself.
     pub(super) fn offer_key_shares(&self) {
-        let seals = Arc::clone(&self.seals);
-        let holders = self.key_holders.clone();
+        let sealer = Arc::clone(&self.sealer);
+        let share_collector = self.share_collector.clone();
         // A transport key, derived from a root key, encrypts the shares of that key between nodes.
         let transport_key_of = move |id| {
-            seals
+            sealer
                 .keyring()
                 .get(id)
                 .map(ShareTransportKey::from_root_key)
@@ -46,7 +49,7 @@ impl RunningCluster {
         let raft = self.node.handle().clone();
         raft.root_keys()
             .set_key_share_source(node_key::key_share_handler(
-                holders.clone(),
+                share_collector.clone(),
                 transport_key_of,
             ));
 
@@ -56,14 +59,15 @@ impl RunningCluster {
             loop {
                 tokio::time::sleep(STALENESS_INTERVAL).await;
                 // A read barrier succeeds only while the cluster has a quorum.
-                if !holders.has_spent_shares() || raft.reads().read_barrier().await.is_err() {
+                if !share_collector.has_spent_shares() || raft.reads().read_barrier().await.is_err()
+                {
                     quorum_since = None;
                     continue;
                 }
 
                 let since = quorum_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= KEY_SHARE_RETENTION {
-                    holders.drop_spent_shares();
+                    share_collector.drop_spent_shares();
                 }
             }
         }));
@@ -83,8 +87,8 @@ impl RunningCluster {
     ) {
         let path = self.path.clone();
         let node = self.node.handle().local().view().node_id;
-        let is_file_needed =
-            configured_keys.have_shares() && !join_secrets.seeds_without_root_key().is_empty();
+        let has_join_secret = !join_secrets.seeds_without_root_key().is_empty();
+        let is_file_needed = configured_keys.have_shares() && has_join_secret;
 
         let update_task = task::spawn_blocking(move || {
             if is_file_needed {
@@ -104,13 +108,15 @@ impl RunningCluster {
 /// `node.key` file and a join secret, and does nothing otherwise. Never returns.
 pub(super) async fn fetch_root_keys_from_members(
     path: &Path,
-    (storage, settings): (&StorageHandle, &Settings),
+    storage: &StorageHandle,
+    settings: &Settings,
     join_secrets: &JoinSecrets,
-    key_holders: &KeyShareCollector,
-    (listener, listen): (&TcpListener, SocketAddr),
+    share_collector: &KeyShareCollector,
+    listener: &TcpListener,
+    listen_address: SocketAddr,
 ) -> Infallible {
-    let seeds = join_secrets.seeds_without_root_key();
-    if seeds.is_empty() {
+    let join_secret_seeds = join_secrets.seeds_without_root_key();
+    if join_secret_seeds.is_empty() {
         return pending().await;
     }
     let Some(key_file) = node_key::read(path) else {
@@ -118,15 +124,21 @@ pub(super) async fn fetch_root_keys_from_members(
     };
 
     let setup = async {
-        start_listening(listener, listen)?;
+        start_listening(listener, listen_address)?;
         let listener = tokio::net::TcpListener::from_std(listener.try_clone()?)?;
-        let peers = SealedNodePeerClient::from_storage(storage, settings, &seeds)?;
+        let peers = SealedNodePeerClient::from_storage(storage, settings, &join_secret_seeds)?;
         Ok::<_, Box<dyn std::error::Error>>((listener, peers))
     };
     match setup.await {
         Ok((listener, peers)) => {
-            node_key::request_root_keys(key_file, storage.node_id(), &peers, key_holders, listener)
-                .await
+            node_key::request_root_keys(
+                key_file,
+                storage.node_id(),
+                &peers,
+                share_collector,
+                listener,
+            )
+            .await
         }
         Err(error) => {
             tracing::warn!("failed to ask other members for root keys: {error}");

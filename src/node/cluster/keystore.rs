@@ -59,8 +59,8 @@ impl RunningCluster {
     /// Returns the keystore for the keys that the cluster stores itself.
     pub(super) fn raft_keystore(&self) -> RaftKeyStore {
         let raft = self.node.handle().clone();
-        let seals = Arc::clone(&self.seals);
-        RaftKeyStore::new(raft, seals).with_rules(self.rules)
+        let sealer = Arc::clone(&self.sealer);
+        RaftKeyStore::new(raft, sealer).with_rules(self.key_lifecycle)
     }
 }
 

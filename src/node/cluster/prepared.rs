@@ -31,7 +31,7 @@ pub(crate) struct PreparedCluster {
     pub(super) external: Option<ExternalKeystore>,
     /// Whether keys may migrate between the cluster and the external keystore.
     pub(super) can_migrate: bool,
-    pub(super) rules: KeyLifecycleSettings,
+    pub(super) key_lifecycle: KeyLifecycleSettings,
     pub(super) snapshots: Option<SnapshotSchedule>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct ClusterStartupSettings {
     settings: Settings,
     listen: SocketAddr,
     path: PathBuf,
-    rules: KeyLifecycleSettings,
+    key_lifecycle: KeyLifecycleSettings,
 }
 
 impl ClusterStartupSettings {
@@ -80,7 +80,7 @@ impl PreparedCluster {
             settings: self.settings.clone(),
             listen: self.listen,
             path: self.path.clone(),
-            rules: self.rules,
+            key_lifecycle: self.key_lifecycle,
         }
     }
 
@@ -105,7 +105,7 @@ impl PreparedCluster {
             external: None,
             can_migrate: cluster.migrate,
             snapshots: cluster.snapshots.as_ref().map(schedule).transpose()?,
-            rules: KeyLifecycleSettings {
+            key_lifecycle: KeyLifecycleSettings {
                 deleted_for: cluster.keep_deleted_hours,
                 rotate_every: cluster.rotate_every_hours,
             },

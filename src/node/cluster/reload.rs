@@ -1,14 +1,18 @@
 //! Applies a new configuration to a running node: root keys, join secrets and the external
 //! keystore.
 //!
-//! A reload has two steps. `prepare_reload` checks the new configuration and builds the keystore.
-//! `use_secrets` then switches to the new root keys, which encrypt the stored keys, and to the new
-//! join secrets, with which nodes authenticate each other.
+//! A reload has two steps. `prepare_reload` checks the new configuration, applies the settings that
+//! need no further step, and builds the keystore. `use_secrets` then switches to the new root keys,
+//! which encrypt the stored keys, and to the new join secrets, with which nodes authenticate each
+//! other.
+//!
+//! A *sealer* holds a set of root keys, and encrypts and decrypts with them. *Key shares* are the
+//! parts of a split root key, which operators enter.
 
 use std::sync::Arc;
 
 use keswick_cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
-use keswick_crypto::at_rest::RootKeyId;
+use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use keswick_keystore::KeyStore;
 use keswick_raft::{StartError, Withdrawal};
 use keswick_state_machine::State;
@@ -19,6 +23,7 @@ use super::{ExternalKeystore, PreparedCluster, RunningCluster, root_key_ids};
 use crate::error::NodeError;
 use crate::keystore::{KeystoreOpening, ensure_has_keys_of};
 use crate::secrets::root_key_file::IN_MEMORY;
+use crate::secrets::root_keys::ConfiguredRootKeys;
 use crate::secrets::unseal::UnwrapRetry;
 
 impl RunningCluster {
@@ -35,50 +40,18 @@ impl RunningCluster {
         prepared: PreparedCluster,
     ) -> Result<(Arc<dyn KeyStore>, ReloadedClusterSecrets), NodeError> {
         let configured_keys = &prepared.root_keys;
-        let current_keyring = self.seals.keyring();
-        // The empty list of used keys makes every configured root key a required one.
-        let keyring = configured_keys
-            .keyring(
-                Some(&current_keyring),
-                &[],
-                &self.key_holders,
-                UnwrapRetry::Once,
-            )
-            .await
-            .map_err(|error| match error {
-                NodeError::SharesNeeded(problem) => NodeError::Cluster(format!(
-                    "{problem}; enter them with 'kes cluster unseal', and reload this node again"
-                )),
-                error => error,
-            })?;
-        let next = RecordSealer::new(keyring);
-
-        let raft = self.node.handle();
-        let is_external = prepared.external.is_some();
-        let can_migrate = prepared.can_migrate;
-        let check_state = |state: &State| {
-            check_key_location(state, is_external, can_migrate)?;
-            next.check(state)
-                .map_err(|error| self.missing_root_key_error(state, &error))
-        };
-        if raft.local().with_state(check_state).is_err() {
-            // Catch up first, because this node may not have seen a migration or root key rotation
-            // finish. Ignore the error: without a quorum, the local state is used.
-            let _ = raft.reads().read_barrier().await;
-        }
-        raft.local().with_state(check_state)?;
+        let current_keyring = self.sealer.keyring();
+        let next_sealer = self
+            .open_root_keys(configured_keys, &current_keyring)
+            .await?;
+        self.check_fits_cluster_state(&prepared, &next_sealer)
+            .await?;
 
         let removes_root_key = root_key_ids(&current_keyring)
             .iter()
-            .any(|id| next.keyring().get(*id).is_none());
+            .any(|id| next_sealer.keyring().get(*id).is_none());
         if removes_root_key {
-            self.check_former_keys_unused(&next).await?;
-            // The next start checks the root keys against the state on disk, which may still use
-            // the removed key. Write the current state to disk, so that this check passes.
-            raft.local()
-                .make_state_durable()
-                .await
-                .map_err(|error| NodeError::ClusterComponent(error.into()))?;
+            self.prepare_root_key_removal(&next_sealer).await?;
         }
 
         let external = match prepared.external {
@@ -86,11 +59,13 @@ impl RunningCluster {
             None => None,
         };
 
-        let keyring = next.keyring();
+        // All checks have passed. The following changes stay in effect even if the rest of the
+        // reload fails. The node key file lets a restarted node fetch its root keys from members.
+        let keyring = next_sealer.keyring();
         self.update_node_key_file(configured_keys, &prepared.join_secrets, keyring)
             .await;
 
-        // The following changes stay in effect even if the rest of the reload fails.
+        // The first two settings are for the periodic checks that a restart would find its secrets.
         self.root_key_source
             .publish(configured_keys.restart_source());
         self.join_secret_file
@@ -100,12 +75,12 @@ impl RunningCluster {
         self.external.publish(external.clone());
 
         let store = self.build_keystore(external, prepared.can_migrate);
-        let keyring = next.keyring();
+        let keyring = next_sealer.keyring();
         let authorities = self.issuer.plan(&prepared.join_secrets, &keyring).await;
         Ok((
             store,
             ReloadedClusterSecrets {
-                seals: next,
+                sealer: next_sealer,
                 with_shares: configured_keys.ids_with_shares(),
                 join_secrets: prepared.join_secrets.ids(),
                 authorities: Arc::new(authorities),
@@ -113,11 +88,75 @@ impl RunningCluster {
         ))
     }
 
-    /// Checks that no member still needs a former root key that `next` lacks.
-    async fn check_former_keys_unused(&self, next: &RecordSealer) -> Result<(), NodeError> {
+    /// Returns a sealer with all `configured_keys`. Takes those that are already open from
+    /// `current_keyring`.
+    async fn open_root_keys(
+        &self,
+        configured_keys: &ConfiguredRootKeys,
+        current_keyring: &Keyring,
+    ) -> Result<RecordSealer, NodeError> {
+        let keyring = configured_keys
+            .keyring(
+                Some(current_keyring),
+                ConfiguredRootKeys::REQUIRE_ALL,
+                &self.share_collector,
+                UnwrapRetry::Once,
+            )
+            .await
+            .map_err(|error| match error {
+                NodeError::SharesNeeded(problem) => NodeError::Cluster(format!(
+                    "{problem}; enter them with 'kes cluster unseal', and reload this node again"
+                )),
+                error => error,
+            })?;
+        Ok(RecordSealer::new(keyring))
+    }
+
+    /// Checks that `prepared` has the keystore in which the cluster's keys are, and that
+    /// `next_sealer` has every root key that the cluster uses.
+    async fn check_fits_cluster_state(
+        &self,
+        prepared: &PreparedCluster,
+        next_sealer: &RecordSealer,
+    ) -> Result<(), NodeError> {
         let raft = self.node.handle();
-        let current_keyring = self.seals.keyring();
-        let next_keyring = next.keyring();
+        let is_external = prepared.external.is_some();
+        let can_migrate = prepared.can_migrate;
+        let check_state = |state: &State| {
+            check_key_location(state, is_external, can_migrate)?;
+            next_sealer
+                .check(state)
+                .map_err(|error| self.missing_root_key_error(state, &error))
+        };
+
+        if raft.local().with_state(check_state).is_err() {
+            // Catch up first, because this node may not have seen a migration or root key rotation
+            // finish. Ignore the error: without a quorum, the local state is used.
+            let _ = raft.reads().read_barrier().await;
+        }
+        raft.local().with_state(check_state)
+    }
+
+    /// Ensures that neither another member nor this node's next start needs a root key that
+    /// `next_sealer` lacks.
+    async fn prepare_root_key_removal(&self, next_sealer: &RecordSealer) -> Result<(), NodeError> {
+        self.check_former_keys_unused(next_sealer).await?;
+
+        // The next start checks the root keys against the state on disk, which may still use the
+        // removed key. Write the current state to disk, so that this check passes.
+        let raft = self.node.handle();
+        raft.local()
+            .make_state_durable()
+            .await
+            .map_err(|error| NodeError::ClusterComponent(error.into()))?;
+        Ok(())
+    }
+
+    /// Checks that no member still needs a former root key that `next_sealer` lacks.
+    async fn check_former_keys_unused(&self, next_sealer: &RecordSealer) -> Result<(), NodeError> {
+        let raft = self.node.handle();
+        let current_keyring = self.sealer.keyring();
+        let next_keyring = next_sealer.keyring();
 
         let is_dropped =
             |id: &RootKeyId| current_keyring.get(*id).is_some() && next_keyring.get(*id).is_none();
@@ -156,19 +195,20 @@ impl RunningCluster {
     ) -> Result<Arc<SharedKeyStore>, NodeError> {
         let names = next.predefined_keys.clone();
         let opening = next.opening;
-        let must_be_same = !next.allow_missing_keys
+        let has_same_settings = opening == KeystoreOpening::Reload;
+        let must_have_same_keys = !next.allow_missing_keys
             && self.node.handle().local().with_state(State::keys_elsewhere);
 
         let next = self.shared_keystore(next);
         // With unchanged settings, `next` inherits the proof that all nodes see the same keystore.
         // A reload during an outage then doesn't stop this node from serving keys.
         if let Some(current) = &*self.external.load_full()
-            && opening == KeystoreOpening::Reload
+            && has_same_settings
         {
             next.continue_after(current);
         }
 
-        if !must_be_same {
+        if !must_have_same_keys {
             return Ok(next);
         }
 
@@ -187,7 +227,7 @@ impl RunningCluster {
     /// Builds the error for a root key that the cluster uses but the new configuration lacks. Warns
     /// against a restart if this node still has the key in memory, because it may be the last copy.
     fn missing_root_key_error(&self, state: &State, error: &SealError) -> NodeError {
-        let is_in_memory = self.seals.check(state).is_ok();
+        let is_in_memory = self.sealer.check(state).is_ok();
         NodeError::Cluster(match error {
             SealError::UnknownRootKey { .. } if is_in_memory => format!(
                 "{error}. To replace that key, run 'kes cluster root-key rotate' before you remove \
@@ -208,15 +248,16 @@ impl RunningCluster {
         self.node
             .handle()
             .root_keys()
-            .prove_root_keys(&next.seals.keyring())
+            .prove_root_keys(&next.sealer.keyring())
             .map_err(StartError::from)
             .and_then(|()| self.issuer.apply(&next.authorities))
             .map_err(|error| NodeError::ClusterComponent(error.into()))?;
 
-        self.seals.replace(&next.seals);
-        let ids = root_key_ids(&next.seals.keyring());
+        self.sealer.replace(&next.sealer);
+        let ids = root_key_ids(&next.sealer.keyring());
         // Forget the key shares of root keys that are no longer configured with shares.
-        self.key_holders.retain(|id| next.with_shares.contains(&id));
+        self.share_collector
+            .retain(|id| next.with_shares.contains(&id));
         self.root_key_availability
             .record_join_secrets(next.join_secrets.clone());
         self.root_keys.publish(ids);
@@ -226,7 +267,7 @@ impl RunningCluster {
 
 /// Root keys and join secrets that a reload installs.
 pub(crate) struct ReloadedClusterSecrets {
-    seals: RecordSealer,
+    sealer: RecordSealer,
     /// IDs of the root keys that key shares can open.
     with_shares: Vec<RootKeyId>,
     /// IDs of the join secrets.

@@ -236,8 +236,9 @@ impl PairCheck {
 
         // Only a permanent refusal of the migration stops the old keystore. An outage of the new
         // keystore doesn't.
-        let is_invalid_pair =
-            matches!(&result, Err(error @ NodeError::NotBegun(_)) if !error.is_transient());
+        let is_invalid_pair = result.as_ref().is_err_and(|error| {
+            matches!(error, NodeError::MigrationNotStarted(_)) && !error.is_transient()
+        });
         if is_invalid_pair {
             self.is_old_usable.publish(false);
         }
@@ -256,9 +257,9 @@ impl PairCheck {
 
 /// Connects to both keystores of a migration at startup, and returns the old and the new one.
 ///
-/// If only the new keystore is unavailable, and nothing indicates that it was in use, the node
-/// starts with the old one. Until the two have been compared, the old keystore only serves the keys
-/// that it has, because the new one may have more.
+/// If only the new keystore is unavailable, the node starts with the old one, unless a marker says
+/// that the new one may have been in use. Until the two have been compared, the old keystore only
+/// serves the keys that it has, because the new one may have more.
 async fn connect_pair(
     from: &UnconnectedKeystore,
     to: &UnconnectedKeystore,
@@ -277,15 +278,17 @@ async fn connect_pair(
     };
     let problem = check.problem.clone();
     let is_old_usable = check.is_old_usable.clone();
-    let connect = move || check.clone().run();
+    let run_check = move || check.clone().run();
 
     let old = Arc::clone(&from.store);
     let new = Arc::clone(&to.store);
-    match connect().await {
+    match run_check().await {
         Ok(()) => Ok([old, new]),
         Err(error) if error.is_transient() && can_serve_alone(&*old).await? => {
+            // Repeat the check in the background. The old keystore is connected, but its wrapper
+            // allows only reads of existing keys until the check succeeds and clears `problem`.
             let old = ConnectingKeyStore::new(old, problem).serving_existing_keys(is_old_usable);
-            Ok([Arc::new(old), connect_in_background(new, error, connect)])
+            Ok([Arc::new(old), connect_in_background(new, error, run_check)])
         }
         Err(error) => Err(error),
     }
@@ -320,9 +323,9 @@ impl PreparedKeystore {
     /// Starts the keystore, and the cluster if there is one. Also creates any predefined keys
     /// (`names`) that don't exist yet, unless that needs other nodes.
     ///
-    /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards
-    /// that stop the node if a component dies. While the keystore is unavailable, this function
-    /// waits, and passes each error to `on_wait`.
+    /// `share_collector` receives the parts of a split root key that operators enter, if a cluster
+    /// needs them. `new_exit_guard` creates the guards that stop the node if a component dies.
+    /// While the keystore is unavailable, this function waits, and passes each error to `on_wait`.
     ///
     /// # Errors
     ///
@@ -332,9 +335,9 @@ impl PreparedKeystore {
         self,
         migration: &CurrentMigration,
         names: &[String],
-        creator: &KeyCreationSettings,
-        key_holders: KeyShareCollector,
-        watch: impl Fn(&'static str) -> ActorExitGuard + Clone + Send + 'static,
+        creation_settings: &KeyCreationSettings,
+        share_collector: KeyShareCollector,
+        new_exit_guard: impl Fn(&'static str) -> ActorExitGuard + Clone + Send + 'static,
         on_wait: impl Fn(&NodeError),
     ) -> Result<StartedKeystore, NodeError> {
         let allow_missing_keys = self.allow_missing_keys;
@@ -354,13 +357,14 @@ impl PreparedKeystore {
                 store
             }
             PreparedKeyLocation::Cluster(cluster) => {
-                let (cluster, store) = RunningCluster::start(*cluster, key_holders, watch).await?;
+                let (cluster, store) =
+                    RunningCluster::start(*cluster, share_collector, new_exit_guard).await?;
 
                 // Only a single node can create keys without waiting for other nodes. Keys that are
                 // not created now are created in the background later.
                 let mut has_predefined_keys = false;
                 if cluster.is_ready_single_node() {
-                    match create_predefined_keys(&*store, names, creator).await {
+                    match create_predefined_keys(&*store, names, creation_settings).await {
                         Ok(()) => has_predefined_keys = true,
                         Err(error) if error.is_transient() => {}
                         Err(error) => return Err(error),
@@ -375,7 +379,7 @@ impl PreparedKeystore {
             PreparedKeyLocation::Unavailable(error) => return Err(*error),
         };
 
-        let create = async || create_predefined_keys(&*store, names, creator).await;
+        let create = async || create_predefined_keys(&*store, names, creation_settings).await;
         retry_while_unavailable(create, &on_wait).await?;
         Ok(StartedKeystore {
             store,
@@ -475,8 +479,7 @@ impl PreparedKeystore {
     }
 }
 
-/// Creates any of the named keys that don't exist in `store` yet, recording `creator` as their
-/// creator.
+/// Creates any of the named keys that don't exist in `store` yet.
 ///
 /// # Errors
 ///
@@ -484,7 +487,7 @@ impl PreparedKeystore {
 pub(crate) async fn create_predefined_keys(
     store: &dyn KeyStore,
     names: &[String],
-    creator: &KeyCreationSettings,
+    creation_settings: &KeyCreationSettings,
 ) -> Result<(), NodeError> {
-    Ok(ensure_keys(store, &parse_key_names(names), creator).await?)
+    Ok(ensure_keys(store, &parse_key_names(names), creation_settings).await?)
 }

@@ -11,7 +11,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
 use keswick_base::os::os_error;
 use keswick_cluster::SnapshotDestination;
-use keswick_config::{self as config, Config, KeystoreConfig};
+use keswick_config::{self as config, Config, KeystoreConfig, MigrateConfig};
 use keswick_keys::gateway::{KeyCreationSettings, clients_key_warning};
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_keystore::migration::{check_in_use, check_pair};
@@ -19,6 +19,7 @@ use keswick_keystore::{Extension, KeyStore, StoreError};
 use keswick_storage::{DataDir, DirError};
 use keswick_wire::diagnosis::FolderFacts;
 
+use crate::cluster::PreparedCluster;
 use crate::error::NodeError;
 use crate::keystore::{MIGRATE_FROM, open};
 use crate::secrets::root_key_file::{plain_copy_warning, read_protections};
@@ -100,12 +101,12 @@ fn skip_unresponsive_folders(config: &mut Config, folders: &[FolderFacts]) {
 }
 
 async fn check_config(config: Config, address: Option<&str>) -> Result<Findings, NodeError> {
-    let parts = NonKeystoreConfig::from_config(
+    let prepared = NonKeystoreConfig::from_config(
         &config,
         &TlsSettings::from_config(&config),
         Timestamp::now(),
     )?;
-    let creator = key_creator(&config);
+    let creation_settings = key_creator(&config);
     let audit_settings = audit_log::settings(&config);
 
     if let Some(address) = address.or(config.address.as_deref()) {
@@ -114,18 +115,18 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
     routes::checked_addresses(&config)?;
 
     let mut findings = Findings {
-        warnings: parts.warnings,
+        warnings: prepared.warnings,
         ..Findings::default()
     };
-    let expiry_warning = parts
+    let expiry_warning = prepared
         .tls
         .validity_seconds()
         .and_then(certificate_expiry::warning);
     findings.warnings.extend(expiry_warning);
 
-    parts.logins.probe().await;
-    findings.warnings.extend(parts.logins.issuer_problems());
-    for policy in parts.policies.missing_login_policies() {
+    prepared.logins.probe().await;
+    findings.warnings.extend(prepared.logins.issuer_problems());
+    for policy in prepared.policies.missing_login_policies() {
         findings
             .unchecked
             .push(format!("that the cluster has {policy}"));
@@ -133,61 +134,91 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
 
     // Build the settings only to validate them.
     export::settings(config.telemetry, None)?;
-    let data = match parts.cluster {
-        Some(cluster) => {
-            if let Some(destination) = cluster.snapshot_destination() {
-                check_snapshot_destination(destination, &mut findings).await;
-            }
-            findings.root_keys = cluster.root_keys.describe();
-            let (data, warnings) = cluster.check_root_keys().await?;
-            findings.warnings.extend(warnings);
-            Some(data)
-        }
+
+    let data_directory = match prepared.cluster {
+        Some(cluster) => Some(Box::pin(check_cluster(cluster, &mut findings)).await?),
         None => None,
     };
 
-    if let Some(data) = &data {
-        check_data_directory(data).map_err(|error| NodeError::ClusterComponent(error.into()))?;
-        findings.unchecked.push(format!(
-            "the database in '{}', which only a running server opens",
-            data.display()
-        ));
-    }
-
     if let Some(settings) = audit_settings {
-        let keys = config.keystore.directory().map(Path::to_owned);
-        let created_directories: Vec<PathBuf> = data.into_iter().chain(keys).collect();
+        let keystore_directory = config.keystore.directory().map(Path::to_owned);
+        let created_directories: Vec<PathBuf> = data_directory
+            .into_iter()
+            .chain(keystore_directory)
+            .collect();
         let transient_error = audit_log::check(&settings, &created_directories)?;
         findings.warnings.extend(transient_error.map(|problem| {
             format!("{problem}; the server would start, and retry until the file is writable")
         }));
     }
 
+    Box::pin(check_keystores(
+        config.keystore,
+        config.migrate,
+        config.allow_missing_keys,
+        &creation_settings,
+        &mut findings,
+    ))
+    .await?;
+    Ok(findings)
+}
+
+/// Checks the snapshot destination, the root keys and the data directory of a cluster node. Returns
+/// the path of the data directory.
+async fn check_cluster(
+    cluster: PreparedCluster,
+    findings: &mut Findings,
+) -> Result<PathBuf, NodeError> {
+    if let Some(destination) = cluster.snapshot_destination() {
+        check_snapshot_destination(destination, findings).await;
+    }
+
+    findings.root_keys = cluster.root_keys.describe();
+    let (data_directory, warnings) = cluster.check_root_keys().await?;
+    findings.warnings.extend(warnings);
+
+    check_data_directory(&data_directory)
+        .map_err(|error| NodeError::ClusterComponent(error.into()))?;
+    findings.unchecked.push(format!(
+        "the database in '{}', which only a running server opens",
+        data_directory.display()
+    ));
+    Ok(data_directory)
+}
+
+/// Checks the configured `keystore`, and the old keystore of a migration if there is one.
+async fn check_keystores(
+    keystore: KeystoreConfig,
+    migrate: Option<MigrateConfig>,
+    allow_missing_keys: bool,
+    creation_settings: &KeyCreationSettings,
+    findings: &mut Findings,
+) -> Result<(), NodeError> {
     // Collect the opened keystores, so that they are closed even if a check fails.
-    let is_migrating = config.migrate.is_some();
+    let is_migrating = migrate.is_some();
     let mut open_stores = Vec::new();
     let keystore_checks = async {
-        if let Some(migrate) = config.migrate {
+        if let Some(migrate) = migrate {
             check_keystore(
                 MIGRATE_FROM,
                 migrate.from,
-                None,
+                /* creation_settings */ None,
                 &mut open_stores,
-                &mut findings,
+                findings,
             )
             .await?;
         }
         check_keystore(
             "keystore",
-            config.keystore,
-            Some(&creator),
+            keystore,
+            Some(creation_settings),
             &mut open_stores,
-            &mut findings,
+            findings,
         )
         .await?;
 
-        if !config.allow_missing_keys {
-            check_migration_state(&open_stores, &mut findings).await?;
+        if !allow_missing_keys {
+            check_migration_state(&open_stores, findings).await?;
         }
         Ok::<_, NodeError>(())
     };
@@ -204,7 +235,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         ));
     }
 
-    result.map(|()| findings)
+    result
 }
 
 /// Checks that no unfinished or finished migration forbids serving the `open_stores`. These are the
@@ -275,13 +306,14 @@ fn check_data_directory(path: &Path) -> Result<(), DirError> {
 
 /// Opens the keystore configured in `section`, and checks this server's permissions on it.
 ///
-/// Adds the keystore to `open_stores`, unless a start would have to create it. With `creator`, also
-/// warns if an ordinary client has created the key from which the secrets of AWS KMS clients are
-/// derived.
+/// Adds the keystore to `open_stores`, unless a start would have to create it.
+///
+/// The secrets of AWS KMS clients are derived from one key in the keystore. If `creation_settings`
+/// is given, warns if an ordinary client has created that key, and so may know those secrets.
 async fn check_keystore(
     section: &str,
     config: KeystoreConfig,
-    creator: Option<&KeyCreationSettings>,
+    creation_settings: Option<&KeyCreationSettings>,
     open_stores: &mut Vec<Arc<dyn KeyStore>>,
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
@@ -333,8 +365,8 @@ async fn check_keystore(
     let store = open::open(config).await?;
     open_stores.push(Arc::clone(&store));
     check_keystore_access(section, &*store, findings).await?;
-    if let Some(creator) = creator {
-        let warning = clients_key_warning(&*store, creator).await;
+    if let Some(creation_settings) = creation_settings {
+        let warning = clients_key_warning(&*store, creation_settings).await;
         findings.warnings.extend(warning);
     }
 
@@ -363,7 +395,7 @@ async fn check_keystore_access(
         return Ok(());
     }
 
-    // The constant is a valid name, so this never returns.
+    // The constant is a valid name, so the `else` branch is never taken.
     let Some(name) = KeyName::parse(ABSENT_KEY) else {
         return Ok(());
     };

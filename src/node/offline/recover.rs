@@ -26,6 +26,7 @@ use keswick_storage::{DataDirCopy, NodeId, OpenError, PreparedTakeover, Storage}
 
 use crate::cluster::PreparedCluster;
 use crate::error::NodeError;
+use crate::secrets::root_keys::ConfiguredRootKeys;
 use crate::secrets::unseal::UnwrapRetry;
 
 /// What to do with a stopped node.
@@ -162,11 +163,15 @@ pub async fn recover(
     // This command can't receive key shares, so a root key that needs them causes an error.
     let no_key_shares = KeyShareCollector::default();
     let keyring = root_keys
-        .keyring(None, &[], &no_key_shares, UnwrapRetry::Once)
+        .keyring(
+            None,
+            ConfiguredRootKeys::REQUIRE_ALL,
+            &no_key_shares,
+            UnwrapRetry::Once,
+        )
         .await?;
     let seeds = join_secrets.authority_seeds(&keyring);
 
-    let survivors = recovery.survivors();
     let is_read_only = recovery.is_read_only();
     let (copy, file_damage) = blocking(move || {
         let result = if is_read_only {
@@ -177,57 +182,19 @@ pub async fn recover(
         result.map_err(recovery_error)
     })
     .await?;
-    let mut damage = Vec::from_iter(file_damage.map(|error| error.to_string()));
+    let mut damage = file_damage
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>();
 
-    let copy_path = copy.path().to_owned();
-    let other_database = copy.renewal_database();
-    // The checks below use this to ask the other members whether they are still running.
+    // The safety checks use this to ask the other members whether they are still running.
     let access = MemberAccess {
         authority_seeds: &seeds,
         settings: &settings,
         connector: None,
     };
-
-    let mut prepared_takeover = None;
-    let recover_copy = async {
-        let open = move || {
-            Storage::open_for_recovery(&copy_path)
-                .map_err(|error| open_error(&error, other_database.as_deref()))
-        };
-        let (storage, database_damage) = blocking(open).await?;
-        damage.extend(database_damage);
-
-        let id = storage.handle.node_id();
-        let (remains, state) = recover_node(storage, settings.member(), &survivors, &seeds)
-            .await
-            .map_err(|error| match error {
-                RecoveryError::NotMember => NodeError::NeverJoined,
-                error => recovery_error(error),
-            })?;
-
-        if recovery == RecoveryMode::SingleNode {
-            let objection = remains.find_objection(&access).await;
-            if let Some(objection) = objection.map_err(recovery_error)? {
-                return Err(recovery_error(explain(&objection, &remains.member.name)));
-            }
-        }
-
-        if let RecoveryMode::Takeover { site, force, .. } = &recovery {
-            // The outer error is a failure, and the inner one an objection to the takeover.
-            let takeover = remains
-                .prepare_takeover(site.clone(), *force, &access)
-                .await
-                .map_err(recovery_error)?
-                .map_err(recovery_error)?;
-            // A node with a damaged database can't start, so it can't take over at its next start.
-            // Leaving this `None` makes the recovered copy replace its data now.
-            prepared_takeover = damage.is_empty().then_some(takeover);
-        }
-
-        Ok((id, remains, state))
-    };
     // Keep an error for later, because the copy must be discarded first.
-    let recovery_result = recover_copy.await;
+    let mut recovery_result = recover_copy(&copy, &recovery, &access, &mut damage).await;
 
     // If the database is damaged, point to a second one that may be intact.
     if let Some(other_database) = copy.renewal_database()
@@ -237,37 +204,112 @@ pub async fn recover(
     }
     let written = copy.original_modified_time().map(Timestamp::from);
 
-    // Recognize an earlier recovery by its result: the node has no other members, and its state
-    // permanently excludes the former ones. The recovery is not repeated then, unless the node has
-    // since left its cluster or its files are damaged.
-    let is_already_recovered = recovery_result
-        .as_ref()
-        .is_ok_and(|(_, remains, state)| remains.others.is_empty() && state.excludes_any());
     let is_repeated = recovery == RecoveryMode::SingleNode
-        && !copy.has_left_cluster()
-        && damage.is_empty()
-        && is_already_recovered;
-
-    let outcome = if recovery_result.is_err() || is_read_only || is_repeated {
-        CopyOutcome::Discard
-    } else if let Some(takeover) = prepared_takeover {
-        CopyOutcome::PrepareTakeover(takeover)
-    } else {
-        CopyOutcome::ReplaceOriginal
+        && recovery_result
+            .as_ref()
+            .is_ok_and(|recovered| is_earlier_recovery_intact(recovered, &copy, &damage));
+    let outcome = match &mut recovery_result {
+        Ok(recovered) if !is_read_only && !is_repeated => match recovered.takeover.take() {
+            Some(takeover) => CopyOutcome::PrepareTakeover(takeover),
+            None => CopyOutcome::ReplaceOriginal,
+        },
+        _ => CopyOutcome::Discard,
     };
     let replaced_database = blocking(move || outcome.apply(copy)).await;
 
-    let (id, remains, state) = recovery_result?;
+    let recovered = recovery_result?;
     Ok(RecoveryPreview {
-        id,
-        remains,
-        state,
+        id: recovered.id,
+        remains: recovered.former_cluster,
+        state: recovered.state,
         written,
         replaced: replaced_database?,
         is_repeated,
         damage,
         keyring,
     })
+}
+
+/// The result of recovering the copy of a data directory.
+struct RecoveredCopy {
+    id: NodeId,
+    /// What the node has stored about its cluster before the recovery.
+    former_cluster: StoredClusterInfo,
+    state: State,
+    /// The takeover that the node is to carry out at its next start, if there is one.
+    takeover: Option<PreparedTakeover>,
+}
+
+/// Recovers `copy`, and runs the safety checks of `recovery`. Adds what is corrupted in the
+/// database to `damage`.
+async fn recover_copy(
+    copy: &DataDirCopy,
+    recovery: &RecoveryMode,
+    access: &MemberAccess<'_>,
+    damage: &mut Vec<String>,
+) -> Result<RecoveredCopy, NodeError> {
+    let copy_path = copy.path().to_owned();
+    let other_database = copy.renewal_database();
+    let open = move || {
+        Storage::open_for_recovery(&copy_path)
+            .map_err(|error| open_error(&error, other_database.as_deref()))
+    };
+    let (storage, database_damage) = blocking(open).await?;
+    damage.extend(database_damage);
+
+    let id = storage.handle.node_id();
+    let member = access.settings.member();
+    let survivors = recovery.survivors();
+    let (former_cluster, state) = recover_node(storage, member, &survivors, access.authority_seeds)
+        .await
+        .map_err(|error| match error {
+            RecoveryError::NotMember => NodeError::NeverJoined,
+            error => recovery_error(error),
+        })?;
+
+    if *recovery == RecoveryMode::SingleNode {
+        let objection = former_cluster.find_objection(access).await;
+        if let Some(objection) = objection.map_err(recovery_error)? {
+            return Err(recovery_error(explain(
+                &objection,
+                &former_cluster.member.name,
+            )));
+        }
+    }
+
+    let takeover = if let RecoveryMode::Takeover { site, force, .. } = recovery {
+        // The outer error is a failure, and the inner one an objection to the takeover.
+        let takeover = former_cluster
+            .prepare_takeover(site.clone(), *force, access)
+            .await
+            .map_err(recovery_error)?
+            .map_err(recovery_error)?;
+        // A node with a damaged database can't start, so it can't take over at its next start.
+        // With `None`, the recovered copy replaces its data now.
+        damage.is_empty().then_some(takeover)
+    } else {
+        None
+    };
+
+    Ok(RecoveredCopy {
+        id,
+        former_cluster,
+        state,
+        takeover,
+    })
+}
+
+/// Returns whether an earlier recovery has made the node the only member, and the node can continue
+/// as it is: it has not left that cluster, and has no `damage`.
+fn is_earlier_recovery_intact(
+    recovered: &RecoveredCopy,
+    copy: &DataDirCopy,
+    damage: &[String],
+) -> bool {
+    // A recovery leaves no other members, and a state that permanently excludes the former ones.
+    let was_recovered =
+        recovered.former_cluster.others.is_empty() && recovered.state.excludes_any();
+    !copy.has_left_cluster() && damage.is_empty() && was_recovered
 }
 
 /// Explains why the node `name` must not continue alone, and what to do instead.

@@ -5,7 +5,7 @@
 //! time, such as by an unavailable keystore or by missing key shares. A temporary server without
 //! keys then responds to clients until the keystore is ready.
 //!
-//! A parameter `watch` creates the guard for a named component. The guard stops the node if that
+//! `new_exit_guard` creates the guard for a named component. The guard stops the node if that
 //! component dies.
 
 use std::net::{SocketAddr, TcpListener};
@@ -75,24 +75,24 @@ struct CommonParts {
 }
 
 impl CommonParts {
-    /// Starts the server that responds while the start of the keystore is blocked.
-    fn serve_without_keys(
+    /// Waits for the blocked `keystore_start`, and responds to clients with a temporary server in
+    /// the meantime.
+    async fn serve_without_keys_until(
         &self,
+        keystore_start: impl Future<Output = Result<StartedKeystore, NodeError>>,
         listener: &TcpListener,
         tls: &Published<TlsState>,
         policies: &PolicySet,
-        blocker: BlockedStartup,
-        watch: impl Fn(&'static str) -> ActorExitGuard,
-    ) -> Result<StartupServer, NodeError> {
+        cause: BlockedStartup,
+        exit_guard: ActorExitGuard,
+    ) -> Result<StartedKeystore, NodeError> {
         let context = |authorizer, cache, draining| self.context(authorizer, cache, draining);
-        StartupServer::start(
-            listener,
-            tls.clone(),
-            policies,
-            blocker,
-            watch("ingress"),
-            context,
-        )
+        let server =
+            StartupServer::start(listener, tls.clone(), policies, cause, exit_guard, context)?;
+
+        let started = keystore_start.await?;
+        server.stop().await;
+        Ok(started)
     }
 
     /// Returns a basic context for the API, without a cluster, reloads or periodic checks. The
@@ -131,9 +131,9 @@ impl CommonParts {
 
 /// Tracks what the start of the keystore is waiting for.
 struct StartupWait {
-    /// Receives key shares, and also records whether and why the start of a cluster node is
-    /// blocked.
-    key_holders: KeyShareCollector,
+    /// Receives the key shares that operators enter. A cluster node also reports to it whether and
+    /// why its start is blocked.
+    share_collector: KeyShareCollector,
     /// Last error of an unavailable keystore.
     problem: Published<Option<String>>,
     /// Notified each time that the keystore is found to be unavailable.
@@ -143,7 +143,7 @@ struct StartupWait {
 impl StartupWait {
     fn new() -> Self {
         Self {
-            key_holders: KeyShareCollector::default(),
+            share_collector: KeyShareCollector::default(),
             problem: Published::new(None),
             is_waiting: Notify::new(),
         }
@@ -156,7 +156,7 @@ impl StartupWait {
                 Arc::clone(store),
                 self.problem.clone(),
             ))),
-            None => BlockedStartup::Cluster(self.key_holders.clone()),
+            None => BlockedStartup::Cluster(self.share_collector.clone()),
         }
     }
 
@@ -170,7 +170,7 @@ impl StartupWait {
     async fn unless_blocked<T>(&self, keystore_start: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             started = keystore_start => Some(started),
-            () = self.key_holders.until_startup_is_blocked() => None,
+            () = self.share_collector.until_startup_is_blocked() => None,
             () = self.is_waiting.notified() => None,
         }
     }
@@ -208,7 +208,7 @@ impl Node {
         reloader: Reloader,
     ) -> Result<Self, NodeError> {
         let startup_settings = StartupSettings::new(&prepared, address);
-        let applied = Published::new(applied_settings(&prepared, &telemetry));
+        let applied_settings = Published::new(applied_settings(&prepared, &telemetry));
 
         if let Some(settings) = prepared.exports.traces {
             telemetry.traces.start(settings, &Handle::current())?;
@@ -218,25 +218,27 @@ impl Node {
         let address = listen::local_address(&listener)?;
 
         let (death_sender, deaths) = watch::channel(None);
-        let watch = move |actor| death_watch(actor, &death_sender);
+        let new_exit_guard = move |actor| reporting_exit_guard(actor, &death_sender);
 
+        // Start the keystore or cluster, and wait until it is ready or blocked.
         let migration = CurrentMigration::none();
-        let names = &prepared.predefined_keys;
-        let creator = &prepared.creator;
-        let wait = StartupWait::new();
-        let blocker = wait.cause(&prepared.keystore);
-        let on_wait = |error: &NodeError| wait.record(error);
+        let data_directory = prepared.keystore.store.data_directory();
+        let startup_wait = StartupWait::new();
+        let blocked_cause = startup_wait.cause(&prepared.keystore);
+        let mut keystore_start = Box::pin(prepared.keystore.start(
+            &migration,
+            &prepared.predefined_keys,
+            &prepared.creator,
+            startup_wait.share_collector.clone(),
+            new_exit_guard.clone(),
+            |error: &NodeError| startup_wait.record(error),
+        ));
+        let ready_keystore = startup_wait
+            .unless_blocked(&mut keystore_start)
+            .await
+            .transpose()?;
 
-        let keystore = prepared.keystore;
-        let data = keystore.store.data_directory();
-        let holders = wait.key_holders.clone();
-        let keystore_start =
-            keystore.start(&migration, names, creator, holders, watch.clone(), on_wait);
-        let mut keystore_start = Box::pin(keystore_start);
-        // `None` means that the keystore is blocked. Its start then continues below, while a
-        // temporary server responds to clients.
-        let started = wait.unless_blocked(&mut keystore_start).await.transpose()?;
-
+        // Start the parts that need no keystore.
         let audit_settings = AuditConsoleSettings::default();
         audit_settings.configure(prepared.audit_severity, prepared.format);
         let metrics = create_metrics(&telemetry, prepared.metric_keys);
@@ -245,9 +247,9 @@ impl Node {
             audit: audit_log::start(
                 console,
                 prepared.audit.clone(),
-                data.as_deref(),
+                data_directory.as_deref(),
                 &metrics,
-                &watch,
+                &new_exit_guard,
             )
             .await?,
             telemetry,
@@ -258,36 +260,44 @@ impl Node {
         };
         // The keystore may already have created predefined keys. Write the records that have waited
         // for the audit log, and all later ones.
-        creator.recorder.connect(common.audit.audit_log());
+        prepared.creator.recorder.connect(common.audit.audit_log());
 
+        // If the keystore is blocked, continue to wait for it.
         let tls = Published::new(prepared.tls);
         let StartedKeystore {
             store,
             cluster,
             has_predefined_keys,
-        } = match started {
-            Some(started) => started,
+        } = match ready_keystore {
+            Some(keystore) => keystore,
             None => {
-                let policies = &prepared.policies;
-                let server =
-                    common.serve_without_keys(&listener, &tls, policies, blocker, &watch)?;
-                let started = keystore_start.as_mut().await?;
-                server.stop().await;
-                started
+                common
+                    .serve_without_keys_until(
+                        keystore_start.as_mut(),
+                        &listener,
+                        &tls,
+                        &prepared.policies,
+                        blocked_cause,
+                        new_exit_guard("ingress"),
+                    )
+                    .await?
             }
         };
-        // End the borrows of the finished future, so that `migration` and `wait` can be moved
-        // below.
+        // End the borrows of the finished future, so that `migration` and `startup_wait` can be
+        // moved below.
         drop(keystore_start);
-        audit_log::begin_run(&common.audit, data.as_deref()).await;
+        audit_log::begin_run(&common.audit, data_directory.as_deref()).await;
 
-        let (authz, authorizer) = AuthzActor::start_with(prepared.policies, watch("authorization"));
-        let (restarts, policies) =
-            attach_cluster(cluster.as_ref(), &authz, &authorizer, &watch).await?;
+        // Start authorization, the gateway to the keystore, and the key cache.
+        let (authz, authorizer) =
+            AuthzActor::start_with(prepared.policies, new_exit_guard("authorization"));
+        let (restarts, policy_admin) =
+            attach_cluster(cluster.as_ref(), &authz, &authorizer, &new_exit_guard).await?;
 
         warn_of_unreadable_keys(&*store);
-        let pending_keys = (!has_predefined_keys).then(|| names.clone());
-        let (gateway, gateway_actor) = start_gateway(store, pending_keys, creator, &watch);
+        let pending_keys = (!has_predefined_keys).then(|| prepared.predefined_keys.clone());
+        let (gateway, gateway_actor) =
+            start_gateway(store, pending_keys, &prepared.creator, &new_exit_guard);
 
         let cache = create_cache(
             gateway.clone(),
@@ -296,13 +306,14 @@ impl Node {
             &common.audit,
         );
         let cache_actor =
-            KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
+            KeyCacheActor::new(cache.clone(), prepared.expiry, new_exit_guard("cache")).start();
 
+        // Start the periodic checks, and serve the API.
         let (draining, drain_receiver) = keswick_api::drain_signal();
         let config_health = prepared
             .path
             .map(|path| monitor_config(path, cluster.as_ref()));
-        let resources = monitor_resources(&common, data.as_deref());
+        let resources = monitor_resources(&common, data_directory.as_deref());
         drop(task::spawn(monitor_issuers(common.routes.clone())));
 
         let api = Api::new(keswick_api::Context {
@@ -311,8 +322,8 @@ impl Node {
             reloader,
             member_history: Some(member_history::follow(cluster.as_ref()).await),
             cluster: cluster.as_ref().map(RunningCluster::admin),
-            key_holders: cluster.is_some().then_some(wait.key_holders),
-            policies,
+            key_holders: cluster.is_some().then_some(startup_wait.share_collector),
+            policies: policy_admin,
             restarts: restarts
                 .as_ref()
                 .map(|record| record.history.clone())
@@ -324,7 +335,7 @@ impl Node {
         let metric_export = prepared.exports.metrics.map(export).transpose()?;
 
         let listeners = bind_other_addresses(listener, &prepared.other_addresses)?;
-        let ingress = serve(listeners, api, tls.clone(), watch("ingress"))?;
+        let ingress = serve(listeners, api, tls.clone(), new_exit_guard("ingress"))?;
 
         for warning in &prepared.warnings {
             tracing::warn!("{warning}");
@@ -350,7 +361,7 @@ impl Node {
             audit_log_settings: prepared.audit,
             cluster,
             startup_settings,
-            applied,
+            applied: applied_settings,
             migration,
             summary: common.summary,
             config_health,
@@ -375,7 +386,7 @@ async fn attach_cluster(
     cluster: Option<&RunningCluster>,
     authz: &Addr<AuthzActor>,
     authorizer: &Authorizer,
-    watch: impl Fn(&'static str) -> ActorExitGuard,
+    new_exit_guard: impl Fn(&'static str) -> ActorExitGuard,
 ) -> Result<(Option<RestartRecord>, Option<PolicyAdmin>), NodeError> {
     let Some(cluster) = cluster else {
         return Ok((None, None));
@@ -383,9 +394,11 @@ async fn attach_cluster(
 
     let restarts = RestartRecord::record_start(cluster.data_directory()).await;
 
-    let watch = watch("cluster policy");
-    let policies = cluster.follow_policies(authz, authorizer, watch).await?;
-    Ok((Some(restarts), Some(policies)))
+    let exit_guard = new_exit_guard("cluster policy");
+    let policy_admin = cluster
+        .follow_policies(authz, authorizer, exit_guard)
+        .await?;
+    Ok((Some(restarts), Some(policy_admin)))
 }
 
 /// Searches a keystore directory in the background for key files that this user can't read.
@@ -434,14 +447,14 @@ fn start_gateway(
     store: Arc<dyn KeyStore>,
     pending_keys: Option<Vec<String>>,
     creator: &KeyCreationSettings,
-    watch: impl Fn(&'static str) -> ActorExitGuard,
+    new_exit_guard: impl Fn(&'static str) -> ActorExitGuard,
 ) -> (KeystoreHandle, Addr<GatewayActor>) {
     let gateway = KeystoreHandle::new(store, Handle::current());
     if let Some(names) = pending_keys {
         gateway.create_keys_when_possible(&gateway.store(), names, creator.clone());
     }
 
-    let actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
+    let actor = GatewayActor::new(gateway.clone(), new_exit_guard("gateway")).start();
     (gateway, actor)
 }
 
@@ -478,8 +491,11 @@ fn bind_other_addresses(
     others: &[(String, PortApis)],
 ) -> Result<Listeners, NodeError> {
     let bind = |(address, apis): &(String, _)| Ok((listen::bind(listen_address(address)?)?, *apis));
-    let open = others.iter().map(bind).collect::<Result<_, NodeError>>()?;
-    Ok(Listeners { main, open })
+    let other_sockets = others.iter().map(bind).collect::<Result<_, NodeError>>()?;
+    Ok(Listeners {
+        main,
+        open: other_sockets,
+    })
 }
 
 /// Creates the node's metrics, with separate usage counters for up to `keys` keys. Starts measuring
@@ -519,7 +535,7 @@ pub(crate) fn serve(
     listeners: Listeners,
     api: Api,
     tls: Published<TlsState>,
-    watch: ActorExitGuard,
+    exit_guard: ActorExitGuard,
 ) -> Result<Addr<IngressActor>, NodeError> {
     let threads = ThreadCounts::detect(if api.gateway.is_sidecar() {
         SIDECAR_WORKERS
@@ -527,7 +543,7 @@ pub(crate) fn serve(
         ThreadCounts::WORKERS_MAX
     })?;
 
-    IngressActor::start_with(listeners, threads, api, tls, watch).map_err(|source| {
+    IngressActor::start_with(listeners, threads, api, tls, exit_guard).map_err(|source| {
         NodeError::System {
             what: "the HTTPS server",
             source,
@@ -536,7 +552,7 @@ pub(crate) fn serve(
 }
 
 /// Returns a guard that sends the name `actor` to `deaths` if that component dies.
-fn death_watch(
+fn reporting_exit_guard(
     actor: &'static str,
     deaths: &watch::Sender<Option<&'static str>>,
 ) -> ActorExitGuard {
@@ -558,8 +574,8 @@ mod tests {
     #[test]
     fn the_first_actor_that_dies_is_reported() {
         let deaths = watch::Sender::new(None);
-        drop(death_watch("cache", &deaths));
-        drop(death_watch("ingress", &deaths));
+        drop(reporting_exit_guard("cache", &deaths));
+        drop(reporting_exit_guard("ingress", &deaths));
         assert_eq!(*deaths.borrow(), Some("cache"));
     }
 }

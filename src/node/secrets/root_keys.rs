@@ -50,6 +50,9 @@ impl ConfiguredRootKeys {
         self.services.config_file = Some(file);
     }
 
+    /// Value for the parameter `used` of [`Self::keyring`] that makes every key a required one.
+    pub(crate) const REQUIRE_ALL: &[RootKeyId] = &[];
+
     /// Builds the keyring, unwrapping root keys as needed.
     ///
     /// Keys that are already in memory (`in_memory`, which is `None` at startup) or were rebuilt

@@ -3,6 +3,10 @@
 //! Only local files are read, and only after one of them has changed. The results name settings but
 //! don't quote their values, because the results end up in support bundles, which operators pass
 //! on.
+//!
+//! A root key is *protected* if opening it needs an external *unseal service*, or key shares that
+//! operators enter. A *plain copy* is another file that has the same key unprotected, such as the
+//! backup of an editor.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,8 +31,7 @@ use crate::{logins, policies, routes};
 /// How often a server looks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of checks between two searches for a plain copy of a protected root key, which is one
-/// that needs an external unseal service or key shares to be opened.
+/// Number of checks between two searches for a plain copy of a protected root key.
 const CHECKS_PER_SEARCH: u32 = 60;
 
 const INVALID_CONFIG: &str = "its configuration file is missing or invalid";
@@ -222,16 +225,22 @@ impl FileCheck {
     fn secrets(&self, used_ids: &[RootKeyId]) -> Option<ConfiguredSecrets> {
         let keys = self.root_keys.as_ref()?;
         let active = keys.iter().find(|key| used_ids.last() == Some(&key.id()));
+
+        // Warn if a service has protected the active key, but is not configured.
+        let missing_service_warning = active
+            .filter(|key| !key.unconfigured_services(&self.services).is_empty())
+            .map(|key| key.describe_for(&self.services));
+        // Warn if a service is configured, but has not protected the active key, so can't open it.
+        let unused_service_warning = active.and_then(|key| key.unable_services(&self.services));
+
         Some(ConfiguredSecrets {
             root_keys: keys.iter().map(|key| key.id().to_string()).collect(),
             join_secrets: self.join_secrets.clone(),
             repetition: repeated_key_warning(keys),
             protections: keys.iter().map(ToString::to_string).collect(),
             plain_copy: self.plain_copy.clone(),
-            unconfigured_services: active
-                .filter(|key| !key.unconfigured_services(&self.services).is_empty())
-                .map(|key| key.describe_for(&self.services)),
-            unable_services: active.and_then(|key| key.unable_services(&self.services)),
+            unconfigured_services: missing_service_warning,
+            unable_services: unused_service_warning,
         })
     }
 }
