@@ -59,6 +59,18 @@ struct DenialReason<'a> {
     ignores_case: bool,
 }
 
+impl DenialReason<'_> {
+    /// Makes the message advise the operator to allow `rule`, instead of the denied path. For
+    /// example, AWS `CreateKey` picks a random key name, which only `/v1/key/create/*` can allow.
+    fn suggest_rule(&mut self, rule: &'static str) {
+        if let AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. } =
+            &mut self.denied
+        {
+            *path = rule;
+        }
+    }
+}
+
 impl fmt::Display for DenialReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.denied.fmt(f)?;
@@ -202,7 +214,7 @@ impl Guard {
         };
         if !is_permitted {
             request.is_authorized = false;
-            self.log_rejection(request, &NOT_ADMIN, false);
+            self.log_rejection(request, &NOT_ADMIN);
             return Err(Refusal::NotAllowed);
         }
         Ok(())
@@ -273,8 +285,8 @@ impl Guard {
         if result == Err(Refusal::Undecided) {
             let reason =
                 "without a quorum of the cluster, this node cannot know the rights of the client";
-            let problem =
-                request.problem(ClientProblemKind::Other, reason, request.is_unknown_client);
+            let has_rights = !request.is_unknown_client;
+            let problem = request.problem(ClientProblemKind::Other, reason, has_rights);
             self.log_problem(request, &problem);
         }
 
@@ -301,7 +313,7 @@ impl Guard {
                 let refusal = Refusal::NotAuthenticated(*error);
                 request.is_unknown_client = true;
                 let reason = describe_authentication_error(*error);
-                self.log_rejection(request, &reason, true);
+                self.log_rejection(request, &reason);
                 return Err(refusal);
             }
         }
@@ -329,20 +341,15 @@ impl Guard {
             Err(denial) => denial,
         };
 
-        // The logged reason advises the operator to allow the denied path. That is useless if the
-        // path has a random key name, so replace the path with the rule that the front end has set.
-        if let Some(rule) = request.rule_to_suggest
-            && let AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. } =
-                &mut denial.denied
-        {
-            *path = rule;
+        request.is_unknown_client = is_unknown_client;
+        if let Some(rule) = request.rule_to_suggest {
+            denial.suggest_rule(rule);
         }
 
         // If the request needs an admin, no rule could allow it, so don't log the advice to add
         // one.
         let reason: &dyn fmt::Display = if needs_admin { &NOT_ADMIN } else { &denial };
-        self.log_rejection(request, reason, is_unknown_client);
-        request.is_unknown_client = is_unknown_client;
+        self.log_rejection(request, reason);
         Err(Refusal::NotAllowed)
     }
 

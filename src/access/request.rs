@@ -160,30 +160,33 @@ impl<'a> Request<'a> {
         self.info.path.get(self.info.key_at?..)
     }
 
-    /// Describes a problem of this request's client. `is_unknown_client` means that the client is
-    /// not known to be an admin or to have a policy, so that it shares the log limits of its
-    /// address.
+    /// Describes a problem of this request's client.
+    ///
+    /// `has_rights` is whether the client has proven to be an admin or to have a policy. If not, it
+    /// shares the log limits of its address. The caller decides this, because the field
+    /// `is_unknown_client` is also false if the client was never checked, as on a public route.
     pub(crate) fn problem<'p>(
         &'p self,
         kind: ClientProblemKind,
         message: &'p str,
-        is_unknown_client: bool,
+        has_rights: bool,
     ) -> ClientProblem<'p> {
-        // Problems of one client with the same topic are logged only once. The topic is the path
-        // for a client with rights, and the reason for a client without an identity.
-        let topic = if !is_unknown_client {
+        // Problems of one client with the same topic are logged only once.
+        let is_anonymous = self.identity.is_unknown();
+        let topic = if has_rights {
             self.rule_to_suggest.unwrap_or(&self.info.path)
-        } else if self.identity.is_unknown() {
+        } else if is_anonymous {
             message
         } else {
-            // An identity without a policy is denied for the same reason on every path.
+            // An identity without a policy is denied for the same reason on every path, so all its
+            // problems share one topic.
             ""
         };
 
         ClientProblem {
             kind,
             identity: &self.identity,
-            has_rights: !is_unknown_client,
+            has_rights,
             ip: self.info.peer.ip,
             topic,
             key: None,
@@ -386,8 +389,9 @@ pub(crate) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
 /// Returns whether a change with these `effects` may have been made, although it ends with the
 /// error `status`.
 ///
-/// After a refusal (4xx), writes that have succeeded don't count. They only prepared the change,
-/// for example by locking the key's name, and the change itself was refused.
+/// After a refusal (4xx), only an *unsettled* write counts: one that is still in flight, or whose
+/// outcome is unknown. Writes that have succeeded only prepared the refused change, for example by
+/// locking the key's name.
 pub(crate) fn is_result_unknown(effects: &Effects, status: u16) -> bool {
     // The statuses from 499 on mean that the client has disconnected, or the server has failed.
     let is_refusal = status < CLIENT_CLOSED_REQUEST;

@@ -95,10 +95,10 @@ async fn rejected_requests_are_recorded_and_logged() {
         if let Err(refusal) = &decision {
             request.failed(refusal);
         }
-        assert_eq!(
-            request.is_authorized(),
-            decision.is_ok() && access != Access::Identified
-        );
+
+        // An `Identified` route admits every client, even an anonymous one, but authorizes none.
+        let is_open_to_all = access == Access::Identified;
+        assert_eq!(request.is_authorized(), decision.is_ok() && !is_open_to_all);
         decision
     };
     let no_certificate = Refusal::NotAuthenticated(AuthenticationError::NoCertificate);
@@ -201,15 +201,16 @@ enum Outcome {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Decision {
-    /// The request is allowed. `second_key` is the result of checking another path.
+    /// The request is allowed. `second_path` is the result of a second check, for a path that only
+    /// the policy of `app` allows.
     Allowed {
-        second_key: Result<(), Refusal>,
+        second_path: Result<(), Refusal>,
     },
     Refused(Refusal),
 }
 
 /// Clients treat a denial as final, so the node first checks whether the cluster has changed their
-/// permissions.
+/// permissions. It does so with a *read barrier*: it catches up with the leader's policies.
 #[tokio::test]
 async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     use Decision::{Allowed, Refused};
@@ -227,6 +228,8 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     authorizer.set_policy_source(source.clone());
     let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
 
+    // Checks a request of `identity` to create a key. If that is allowed, also checks whether the
+    // client may read a policy.
     let check = async |identity: &str| {
         let peer = peer(identity);
         let mut request = receive(&guard, &peer, KEY);
@@ -238,7 +241,7 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
 
         let decision = match result {
             Ok(()) => Allowed {
-                second_key: guard
+                second_path: guard
                     .check_second_key(&request, "/v1/policy/read/", "x")
                     .await,
             },
@@ -251,12 +254,14 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
         }
     };
 
-    let both_allowed = Allowed { second_key: Ok(()) };
+    let both_allowed = Allowed {
+        second_path: Ok(()),
+    };
     let second_undecided = Allowed {
-        second_key: Err(Refusal::Undecided),
+        second_path: Err(Refusal::Undecided),
     };
     let second_denied = Allowed {
-        second_key: Err(Refusal::NotAllowed),
+        second_path: Err(Refusal::NotAllowed),
     };
     let undecided = Refused(Refusal::Undecided);
     let denied = Refused(Refusal::NotAllowed);
@@ -264,8 +269,12 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
 
     // Without a quorum. `app` has a configured policy, `amy` a replicated one, and `ben` none.
     assert_eq!(check("app").await, Local(both_allowed));
+    // The policy of `amy` doesn't allow the second path, and that denial can't be confirmed.
     assert_eq!(check("amy").await, Local(second_undecided));
     assert_eq!(check("ben").await, AfterBarrier(undecided));
+
+    // From here to the end, the node's policies count as outdated, so it must confirm even what a
+    // replicated policy allows.
     source.is_outdated.store(true, Ordering::Relaxed);
     assert_eq!(check("app").await, Local(both_allowed));
     assert_eq!(check("amy").await, AfterBarrier(undecided));
@@ -314,6 +323,8 @@ async fn a_rejection_before_authorization_is_recorded() {
     // The request needs no record yet, so this failure leaves none.
     request.failed(&FakeFailure(421));
 
+    // A front end calls this if it can't identify the real client. The request then needs a record,
+    // which names the peer of the connection.
     guard.mark_unidentified(&mut request);
     request.failed(&FakeFailure(403));
     let requests = ["/v1/status - app denied 403 sent"];

@@ -9,8 +9,8 @@
 //! An unknown client is one that has no policy and is not an admin.
 //!
 //! Hot path: `AuditLog::check` reads three atomics, and records go into a per-thread buffer
-//! (`intake`). A request waits for the write only if it makes a change, or if the disk or the sync
-//! setting requires it.
+//! (`intake`). Most responses don't wait until their record is written: see
+//! [`AuditLog::submit_success`] and [`AuditLog::submit_change`] for those that do.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -27,7 +27,7 @@ use super::file::location::LogLocation;
 use super::intake::RecordBuffers;
 use super::rate_limit::RecordRateLimiter;
 use super::record::{RequestOutcome, RequestRecord};
-use super::settings::Mode;
+use super::settings::{FailedStep, Mode};
 use super::slot::Slot;
 use crate::limits::{AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX, AUDIT_WRITE_TIMEOUT};
 
@@ -58,7 +58,7 @@ pub(super) struct AuditLogState {
     /// Path and lock of the audit log. Unset until the writer thread has reached the log's folder.
     pub(super) location: OnceLock<LogLocation>,
     /// ID and length of the log's hash chain. The writer thread sets it after it has closed the
-    /// audit log, unless the log has a gap that none of its lines reports.
+    /// audit log, unless records are missing and no line of the log says so.
     pub(super) closed_chain: OnceLock<String>,
     is_writable: AtomicBool,
     /// Reason of the latest failure to write the audit log.
@@ -66,8 +66,8 @@ pub(super) struct AuditLogState {
     /// When another process has changed, replaced or deleted the audit log.
     foreign_changes: RecentEvents,
     /// Whether every successful response is held back until its audit record is written. This is
-    /// the case until disk space is preallocated, and if the settings require a sync before each
-    /// response.
+    /// the case if the settings require a sync before each response, and while no disk space is
+    /// preallocated, because the write could then fail for lack of space.
     responses_wait: AtomicBool,
     disk_timer: DiskOperationTimer,
     /// Number of audit records dropped since the last `lost` line. This and the next two counters
@@ -175,8 +175,7 @@ impl AuditLogState {
     fn is_writer_hung(&self, now: Instant) -> bool {
         let is_hung = self.disk_timer.age(now) >= AUDIT_WRITE_TIMEOUT;
         if is_hung && !self.disk_timer.is_logged.swap(true, Ordering::Relaxed) {
-            // `false` selects the text for a log that can't be written at all.
-            let effect = self.mode.failure_consequence(false);
+            let effect = self.mode.failure_consequence(FailedStep::Write);
             tracing::error!("audit log not writable: disk is not responding; {effect}");
             self.metrics.set_writable(false);
         }
@@ -329,8 +328,11 @@ impl AuditLog {
     }
 
     /// Submits the audit record for a successful request. Returns a pending write if the response
-    /// must wait for it. Waiting is usually unnecessary, because disk space for the next batch is
-    /// preallocated.
+    /// must wait for it.
+    ///
+    /// Usually the response doesn't wait: disk space is preallocated, so the write can't fail for
+    /// lack of space. In required mode, it waits if no space is preallocated, if the settings
+    /// require a sync before each response, or if this thread has buffered too many records.
     pub fn submit_success(&self, record: &RequestRecord<'_>) -> Option<PendingWrite> {
         let shared = self.shared();
         let must_wait = shared.responses_wait.load(Ordering::Relaxed)
@@ -386,8 +388,8 @@ impl AuditLog {
     }
 
     /// Returns the ID and the length of the log's hash chain, with which the next start can check
-    /// that it continues the same log. Returns `None` if the audit log was not closed, or has a gap
-    /// that none of its lines reports.
+    /// that it continues the same log. Returns `None` if the audit log was not closed, or if
+    /// records are missing and no line of the log says so.
     pub fn closed_chain(&self) -> Option<&str> {
         self.shared().closed_chain.get().map(String::as_str)
     }
@@ -402,7 +404,7 @@ impl AuditLog {
 }
 
 /// A pending write of an audit record.
-#[must_use = "the success must not be told before"]
+#[must_use = "await `done` before sending the success response"]
 pub struct PendingWrite(oneshot::Receiver<bool>);
 
 impl PendingWrite {

@@ -12,15 +12,25 @@ pub enum Mode {
     BestEffort,
 }
 
+/// The step of writing the audit log that has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailedStep {
+    /// No records can be written.
+    Write,
+    /// Records can still be written, but the disk has too little free space to set any aside for
+    /// later records.
+    Preallocation,
+}
+
 impl Mode {
-    /// Describes how the server reacts to an audit log failure, for use in log messages. Set
-    /// `is_reserve_only` if records can still be written, but the disk has too little free space to
-    /// set any aside for later records.
-    pub(super) fn failure_consequence(self, is_reserve_only: bool) -> &'static str {
-        match (self, is_reserve_only) {
+    /// Describes how the server reacts to the failure of `step`, for use in log messages.
+    pub(super) fn failure_consequence(self, step: FailedStep) -> &'static str {
+        match (self, step) {
             (Self::Required, _) => "rejecting requests",
-            (Self::BestEffort, true) => "writing records until the disk is full",
-            (Self::BestEffort, false) => {
+            (Self::BestEffort, FailedStep::Preallocation) => {
+                "writing records until the disk is full"
+            }
+            (Self::BestEffort, FailedStep::Write) => {
                 "buffering records in memory; dropping them once the buffer is full"
             }
         }
@@ -51,11 +61,13 @@ pub struct AuditLogSettings {
     pub syslog: Option<SyslogSettings>,
     /// Node name to include in audit records.
     pub node: String,
-    /// ID and number of lines of the audit log's hash chain, as they were at the end of the
-    /// server's previous run. If the log that is opened doesn't have these lines, it reports a gap.
+    /// Where the audit log ended in the server's previous run. It shows whether the log that is
+    /// opened now lacks records of that run.
     ///
-    /// The text is empty if no log has all records of that run, so that a gap is always reported.
-    /// With `None`, no previous run is known, and nothing is checked.
+    /// * `None`: no previous run is known, so nothing is checked.
+    /// * `Some("ID LINES")`: the log must have the hash chain with this hexadecimal ID, and at
+    ///   least this number of lines. Otherwise it reports that records are missing.
+    /// * `Some("")`: the previous run left no complete log, so missing records are always reported.
     pub previous_chain: Option<String>,
     /// Whether an earlier run has written a log at this path. If so, a missing folder is an outage
     /// and not a wrong setting.

@@ -1,5 +1,8 @@
 //! Tests of the audit log: written logs pass verification, and tampering is detected and
 //! classified.
+//!
+//! A `seal` line has a signature that covers all lines before it. The *head file* names the last
+//! line of the log. Sequence numbers (`seq`) start at 0, and line numbers at 1.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -255,13 +258,14 @@ fn dropped_lines_are_reported() {
             let finding = log.finding();
             let seq = u64::try_from(from).expect("a number");
             assert_eq!(finding.seq, Some(seq), "{from} {count}: {finding:?}");
+
+            // The finding names the last remaining line, or the first line after the hole.
             let expected = if from + count == lines.len() {
-                Problem::CutOff
+                (Problem::CutOff, seq)
             } else {
-                Problem::Dropped
+                (Problem::Dropped, seq + 1)
             };
-            assert_eq!(finding.problem, expected, "{from} {count}");
-            assert_eq!(finding.line, seq + u64::from(expected == Problem::Dropped));
+            assert_eq!((finding.problem, finding.line), expected, "{from} {count}");
         }
     }
 }
@@ -354,7 +358,11 @@ fn a_killed_node_is_not_reported_as_tampering() {
     text.truncate(text.len() - 17);
     log.put(&text);
     let before = log.verify();
-    assert_eq!(before.finding, None, "the seal is older than the tear");
+    assert_eq!(
+        before.finding, None,
+        "the incomplete line comes after the last seal"
+    );
+
     let mut file = log.open();
     write(&mut file, 3..4);
     file.close().expect("closed");
@@ -362,7 +370,9 @@ fn a_killed_node_is_not_reported_as_tampering() {
     assert_eq!(report.finding, None);
     let has_note = report.notes.iter().any(|note| note.contains("killed"));
     assert!(has_note, "{:?}", report.notes);
-    assert_eq!(report.requests, 8 + 3);
+    // Each batch has three requests, and the kill has destroyed the last of the first nine.
+    let (before_kill, after_restart) = (8, 3);
+    assert_eq!(report.requests, before_kill + after_restart);
 }
 
 #[test]
@@ -658,12 +668,14 @@ async fn records_of_unknown_clients_are_rate_limited_and_counted() {
     assert_eq!(report.finding, None);
     // The rate limit allows a burst of 1000 records, plus a few more if the test runs slowly.
     assert!((1001..2500).contains(&report.requests), "{report:?}");
+
+    // The `denied` fields count the requests that got no record.
     let text = String::from_utf8(log.text()).expect("UTF-8");
-    let records = text.lines().map(|line| {
+    let unrecorded_counts = text.lines().map(|line| {
         let record: serde_json::Value = serde_json::from_str(line).expect("JSON");
         record["denied"].as_u64().unwrap_or(0)
     });
-    assert_eq!(records.sum::<u64>() + report.requests, 3001);
+    assert_eq!(unrecorded_counts.sum::<u64>() + report.requests, 3001);
     let is_logged = |note: &String| note.contains("clients that no policy knows");
     assert!(report.notes.iter().any(is_logged), "{:?}", report.notes);
 }

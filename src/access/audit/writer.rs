@@ -2,8 +2,9 @@
 //! previous batch was written.
 //!
 //! Between batches, the thread appends a signed `seal` line, which covers all lines before it
-//! through the hash chain. A `lost` line reports the requests that got no record. The thread also
-//! preallocates disk space, so that most responses don't have to wait for their records.
+//! through the hash chain. It then updates the *head file*, which names the last line of the log. A
+//! `lost` line reports the requests that got no record. The thread also preallocates disk space, so
+//! that most responses don't have to wait for their records.
 //!
 //! A batch that can't be written stays in memory and is retried. As long as the buffers have space,
 //! no record is lost when the disk recovers.
@@ -31,7 +32,7 @@ use super::file::log_file::LogFile;
 use super::format::chain::Chain;
 use super::format::line::{self, LineType};
 use super::intake::RecordBatch;
-use super::settings::{AuditLogSettings, Mode, SyncPolicy};
+use super::settings::{AuditLogSettings, FailedStep, Mode, SyncPolicy};
 use super::syslog::Syslog;
 
 /// Pause between batches if no request is waiting. Larger batches cost less per record.
@@ -67,7 +68,7 @@ fn open(
     let (key_file, key) = KeyFile::open(&settings.key, path)?;
     let archive = RotatedFileArchiver::new(&settings.file);
     let mut log = LogFile::open(settings.file.clone(), key, &settings.node, archive)?;
-    log.swap_syslog(syslog);
+    log.set_syslog(syslog.take());
     if let Some(chain) = &settings.previous_chain {
         log.check_previous_run(chain);
     }
@@ -79,7 +80,7 @@ fn open(
         Ok(()) => None,
         Err(error) if error.is_transient() => Some(error),
         Err(error) => {
-            log.swap_syslog(syslog);
+            *syslog = log.take_syslog();
             return Err(error);
         }
     };
@@ -124,16 +125,6 @@ struct Writer {
     lost_since: Instant,
     /// When rate-limited requests from unknown clients were last reported in a `lost` line.
     denials_reported_at: Option<Instant>,
-}
-
-/// The step of writing the audit log that has failed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FailedStep {
-    /// No records can be written.
-    Write,
-    /// No further space can be preallocated. The audit records of in-flight requests can still be
-    /// written.
-    Preallocation,
 }
 
 /// The current failure to write the audit log.
@@ -245,12 +236,11 @@ impl Writer {
         }
 
         // Hand the syslog connection over to the new log.
-        let mut syslog = None;
-        self.log.swap_syslog(&mut syslog);
+        let mut syslog = self.log.take_syslog();
         self.settings.previous_chain = Some(self.log.chain_end());
         let opened = open(&self.settings, &self.shared, &mut syslog);
         // If `open` has failed, it has left the connection in `syslog`. Give it back.
-        self.log.swap_syslog(&mut syslog);
+        self.log.set_syslog(syslog);
 
         let opened = opened?;
         tracing::warn!("the folder of the audit log was mounted again; continuing the log in it");
@@ -318,8 +308,8 @@ impl Writer {
     }
 
     /// Appends any `lost` line and the batch to the log. Once they are in the file, notifies the
-    /// waiting requests and empties the batch, even if the sync fails. After an earlier error, the
-    /// batch is kept for the retry.
+    /// waiting requests and empties the batch, even if the sync fails. If an error occurs before
+    /// they are in the file, the batch is kept for the retry.
     fn try_write_batch(&mut self) -> io::Result<()> {
         if self.is_blocked() {
             // Retry the sync first, because the earlier failure may have left the head file out of
@@ -416,8 +406,7 @@ impl Writer {
                 earlier.logged_at
             }
             _ => {
-                let is_reserve_only = step == FailedStep::Preallocation;
-                let effect = self.shared.mode.failure_consequence(is_reserve_only);
+                let effect = self.shared.mode.failure_consequence(step);
                 tracing::error!("failed to write the audit log: {reason}; {effect}");
                 now
             }
@@ -501,7 +490,7 @@ impl Writer {
         let mut dropped = 0;
         while !self.batch.is_empty() || self.shared.intake.take(&mut self.batch) {
             dropped += u64::try_from(self.batch.len()).unwrap_or(u64::MAX);
-            self.batch.end(false);
+            self.batch.end(/* is_written */ false);
         }
 
         self.shared.count_lost(dropped);
@@ -546,6 +535,12 @@ mod tests {
         let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, metrics));
         let writer = open(settings, &shared, &mut None).expect("a log");
         (writer, AuditLog::new(shared))
+    }
+
+    /// Writes the next batch, even if the retry after a failure is not due yet. A stopping writer
+    /// does that. Returns whether any records were written.
+    fn run_without_back_off(writer: &mut Writer) -> bool {
+        writer.run_once(/* is_stopping */ true)
     }
 
     /// Simulates a writer thread that is blocked for longer than the write timeout.
@@ -613,7 +608,10 @@ mod tests {
         let (mut writer, audit_log) = open_writer(&settings);
         for number in 1..3 {
             audit_log.submit(&record(number));
-            assert!(!writer.run_once(true), "the neighbor needs the room");
+            assert!(
+                !run_without_back_off(&mut writer),
+                "the neighbor needs the room"
+            );
         }
         (writer, audit_log)
     }
@@ -625,10 +623,13 @@ mod tests {
         let (mut writer, audit_log) = writer_with_neighbor(&neighbor, &log);
         assert_eq!(log.verify().requests, 0);
         huge.set_len(0).expect("room");
-        while writer.run_once(true) {}
+        while run_without_back_off(&mut writer) {}
         assert!(writer.failure.is_none());
         audit_log.submit(&record(3));
-        assert!(writer.run_once(false), "written at once again");
+        assert!(
+            writer.run_once(/* is_stopping */ false),
+            "written at once again"
+        );
         writer.close_log().expect("closed");
         let report = log.verify();
         assert_eq!((report.finding, report.requests), (None, 3));

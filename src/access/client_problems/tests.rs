@@ -31,8 +31,14 @@ fn a_repetition_is_logged_once_an_hour_and_always_counted() {
     let logged =
         [now, now + PERIOD / 2, now + PERIOD].map(|at| problems.record(&denial(&client, "/a"), at));
     assert_eq!(logged, [true, false, true]);
-    assert_eq!(problems.summaries(now + PERIOD).0[0].count, 3);
-    assert_eq!(problems.summaries(now + 2 * PERIOD), (Vec::new(), 0));
+
+    let (summaries, _left_out) = problems.summaries(now + PERIOD);
+    assert_eq!(summaries[0].count, 3);
+
+    // The summaries cover only the last hour, but the totals never expire.
+    let (summaries, left_out) = problems.summaries(now + 2 * PERIOD);
+    assert!(summaries.is_empty());
+    assert_eq!(left_out, 0);
     assert!(problems.totals().contains(&("denied", 3)));
 }
 
@@ -83,9 +89,14 @@ fn a_host_with_ever_new_identities_hides_no_other_client() {
     let (summaries, left_out) = problems.summaries(now);
     assert_eq!(summaries[0].client, identity(0).as_str());
     assert_eq!(summaries[1].client, identity(9999).as_str());
+
+    // The flood has filled the table of clients without rights, and only a few are reported.
     assert_eq!(left_out, ENTRIES_MAX - CLIENTS_PER_KIND_MAX);
 }
 
+/// Clients without rights share their address's limit of log lines. An identity that this limit has
+/// kept out of the log gets another chance at its 3rd, 10th, 30th and 100th attempt. Each of these
+/// chances has its own limit of lines.
 #[test]
 fn floods_hide_no_client_that_retries_from_the_same_address() {
     let (problems, now) = (ClientProblems::default(), Instant::now());
@@ -104,11 +115,11 @@ fn floods_hide_no_client_that_retries_from_the_same_address() {
     let logged = (0..2 * LINES_PER_ADDRESS_MAX).filter(|number| record(&identity(*number), ""));
     assert_eq!(logged.count(), LINES_PER_ADDRESS_MAX);
 
-    // The third attempt reaches the first threshold for returning identities.
+    // A client that retries is logged at its third attempt.
     let logged = [(); 4].map(|()| record(&identity(9999), ""));
     assert_eq!(logged, [false, false, true, false]);
 
-    // Use up the limit of that threshold too. The next threshold is at ten attempts.
+    // Use up the limit for third attempts too. A client is then logged at its tenth attempt.
     for number in 1000..1000 + 2 * LINES_PER_ADDRESS_MAX {
         for _ in 0..3 {
             record(&identity(number), "");

@@ -102,7 +102,11 @@ impl Guard {
         let reason = denied.to_string();
         let problem = ClientProblem {
             topic: path,
-            ..request.problem(ClientProblemKind::Denied, &reason, false)
+            ..request.problem(
+                ClientProblemKind::Denied,
+                &reason,
+                /* has_rights */ true,
+            )
         };
         self.log_problem(request, &problem);
         Refusal::NotAllowed

@@ -1,8 +1,8 @@
 //! Logs why a client's request has failed, and records the problem for `kes diagnose`.
 //!
 //! Problems of one client with the same *topic* count as repetitions, and cause only one warning an
-//! hour. The last argument of `Request::problem` says whether the client is unknown, in which case
-//! it shares the log limits of its address.
+//! hour. A client *has rights* if it is an admin or has a policy. All other clients share the log
+//! limits of their address.
 
 use std::fmt;
 
@@ -42,7 +42,7 @@ impl Guard {
                 part => part,
             },
             topic: cause,
-            ..request.problem(kind, cause, false)
+            ..request.problem(kind, cause, /* has_rights */ true)
         };
         self.log_problem(request, &problem);
     }
@@ -59,11 +59,7 @@ impl Guard {
 
         let problem = ClientProblem {
             topic: route,
-            ..request.problem(
-                ClientProblemKind::BusyClient,
-                &cause,
-                !request.is_authorized,
-            )
+            ..request.problem(ClientProblemKind::BusyClient, &cause, request.is_authorized)
         };
         self.log_problem(request, &problem);
     }
@@ -72,7 +68,7 @@ impl Guard {
     pub fn log_failed_login(&self, request: &Request<'_>, kind: ClientProblemKind, cause: &str) {
         let problem = ClientProblem {
             topic: cause,
-            ..request.problem(kind, cause, true)
+            ..request.problem(kind, cause, /* has_rights */ false)
         };
         self.log_problem(request, &problem);
     }
@@ -80,25 +76,17 @@ impl Guard {
     /// Records a malformed request body, and returns whether the client's limit allows a log line
     /// about it.
     pub fn record_invalid_body(&self, request: &Request<'_>, cause: &str) -> bool {
-        let problem = request.problem(
-            ClientProblemKind::InvalidBody,
-            cause,
-            !request.is_authorized,
-        );
+        let problem = request.problem(ClientProblemKind::InvalidBody, cause, request.is_authorized);
         self.problems.record(&problem, request.info.received)
     }
 
     /// Records and logs why a request is denied.
-    pub(super) fn log_rejection(
-        &self,
-        request: &Request<'_>,
-        reason: &dyn fmt::Display,
-        is_unknown_client: bool,
-    ) {
+    pub(super) fn log_rejection(&self, request: &Request<'_>, reason: &dyn fmt::Display) {
         let reason = reason.to_string();
+        let has_rights = !request.is_unknown_client;
         self.log_problem(
             request,
-            &request.problem(ClientProblemKind::Denied, &reason, is_unknown_client),
+            &request.problem(ClientProblemKind::Denied, &reason, has_rights),
         );
     }
 

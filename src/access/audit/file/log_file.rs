@@ -35,7 +35,7 @@ pub(in crate::audit) struct LogFile {
     /// next one.
     open: Option<OpenFile>,
     /// Reason for starting the next log file, which is recorded in that file's header.
-    reason: &'static str,
+    next_header_reason: &'static str,
     /// Audit log damage or unclean shutdown detected at startup. The next batch reports it in a
     /// `recovered` line.
     finding: Option<RecoveryFinding>,
@@ -64,7 +64,7 @@ pub(in crate::audit) struct LogFile {
 struct MovedFile {
     inode: Option<Inode>,
     /// Sequence number of the file's header.
-    first: u64,
+    header_seq: u64,
 }
 
 /// The file to which lines are appended.
@@ -74,9 +74,9 @@ struct OpenFile {
     bytes: u64,
     /// Whether the file may have invalid data after `bytes`. A write that fails halfway leaves such
     /// data.
-    is_torn: bool,
+    has_invalid_tail: bool,
     /// Sequence number of the file's header.
-    first: u64,
+    header_seq: u64,
     inode: Option<Inode>,
     /// When this process opened the file.
     since: Instant,
@@ -88,7 +88,7 @@ impl OpenFile {
     fn truncate_to_valid(&mut self) -> io::Result<()> {
         self.preallocation = Preallocation::default();
         self.file.set_len(self.bytes)?;
-        self.is_torn = false;
+        self.has_invalid_tail = false;
         Ok(())
     }
 }
@@ -107,9 +107,14 @@ struct RecoveryFinding {
 }
 
 impl LogFile {
-    /// Exchanges the connection to the syslog server, which gets a copy of each line.
-    pub(in crate::audit) fn swap_syslog(&mut self, other: &mut Option<Syslog>) {
-        std::mem::swap(&mut self.syslog, other);
+    /// Sets the connection to the syslog server, which gets a copy of each line.
+    pub(in crate::audit) fn set_syslog(&mut self, syslog: Option<Syslog>) {
+        self.syslog = syslog;
+    }
+
+    /// Takes the connection to the syslog server out of this log.
+    pub(in crate::audit) fn take_syslog(&mut self) -> Option<Syslog> {
+        self.syslog.take()
     }
 
     pub(in crate::audit) fn public_key(&self) -> [u8; 32] {
@@ -158,7 +163,7 @@ impl LogFile {
         if self.chain.position.unsealed > 0 {
             self.write(Chain::seal)?;
         }
-        self.sync_sealed()
+        self.sync_and_update_head()
     }
 
     /// Syncs the written data to disk. If the sync of the open file fails, that file is abandoned,
@@ -172,13 +177,13 @@ impl LogFile {
             };
         };
 
-        let first = open.first;
+        let header_seq = open.header_seq;
         let synced = open.file.sync_data();
         if synced.is_err() {
             // After a failed sync, it is unknown which data the kernel has discarded. Start a new
             // file instead of retrying.
             self.abandon_file("sync failed");
-            self.pending_rotation = Some(first);
+            self.pending_rotation = Some(header_seq);
         }
 
         synced
@@ -217,11 +222,11 @@ impl LogFile {
     /// Ends the file with a `close` line, so that the next start begins a new file.
     pub(in crate::audit) fn close(&mut self) -> io::Result<()> {
         self.end_file("stopped")?;
-        self.sync_sealed()
+        self.sync_and_update_head()
     }
 
     /// Syncs the audit log if configured to, and updates the head file. Doesn't add a `seal` line.
-    fn sync_sealed(&mut self) -> io::Result<()> {
+    fn sync_and_update_head(&mut self) -> io::Result<()> {
         if !self.is_dirty {
             return Ok(());
         }
@@ -246,10 +251,10 @@ impl LogFile {
     fn append_preamble(&mut self, buffer: &mut Vec<u8>) {
         let is_new = self.open.as_ref().is_none_or(|open| open.bytes == 0);
         if is_new {
-            let first = self.chain.position.next;
-            self.chain.header(buffer, self.reason);
+            let header_seq = self.chain.position.next;
+            self.chain.header(buffer, self.next_header_reason);
             if let Some(open) = &mut self.open {
-                open.first = first;
+                open.header_seq = header_seq;
             }
         }
 
@@ -286,7 +291,7 @@ impl LogFile {
         }
 
         if let Err(error) = open.file.write_all(buffer) {
-            open.is_torn = true;
+            open.has_invalid_tail = true;
             // Ignore the error: the truncation is retried before the next write.
             let _ = open.truncate_to_valid();
             return Err(error);
@@ -306,7 +311,7 @@ impl LogFile {
         }
 
         if let Some(open) = &mut self.open
-            && open.is_torn
+            && open.has_invalid_tail
         {
             open.truncate_to_valid()?;
         }

@@ -49,7 +49,7 @@ pub(in crate::audit) enum HeadFileState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::audit) struct ExistingFile {
     /// Sequence number of the file's header.
-    pub(in crate::audit) first: u64,
+    pub(in crate::audit) header_seq: u64,
     /// Length in bytes of the file prefix that forms a valid hash chain.
     pub(in crate::audit) good_bytes: u64,
     /// What follows the valid part of the file.
@@ -198,7 +198,7 @@ fn scan(
             unsealed: 0,
         },
         file: ExistingFile {
-            first: header.seq,
+            header_seq: header.seq,
             good_bytes: length(&line),
             end: FileEnding::Open,
         },

@@ -49,12 +49,12 @@ pub(super) struct Continuity {
     pub(super) covered: RecordPeriod,
     /// Sequence number that the next line should have.
     next_seq: u64,
-    /// Time of the latest line, at which a gap would begin. Empty before the first line.
+    /// Time of the latest line, at which a gap would begin. `None` before the first line.
     ///
     /// A header doesn't update this time, unless it is the very first line. After a crash, the
     /// server may write a header and then a `recovered` line. The gap that this line reports began
     /// with the last line before the header.
-    previous: String,
+    previous_time: Option<String>,
     /// Detects that the server's clock was set back.
     clock: ClockSteps,
     /// Whether the latest line is a `close` line, which ends a file.
@@ -86,8 +86,7 @@ impl Continuity {
     }
 
     /// Returns whether the time between `from` and `to` overlaps the period of the search. `from`
-    /// may be later than `to` if the clock was set back. An empty `from` means that the time has no
-    /// start, because it sorts before all times.
+    /// may be later than `to` if the clock was set back.
     pub(super) fn overlaps(&self, from: &str, to: &str) -> bool {
         from.min(to) <= &*self.until && from.max(to) >= &*self.since
     }
@@ -113,7 +112,8 @@ impl Continuity {
         match kind {
             b"header" => self.add_header(time, &record()),
             b"request"
-                if MEMBER_REMOVAL.find(start.rest).is_some() && !self.is_before_period(time) =>
+                if MEMBER_REMOVAL.find(start.text_from_time).is_some()
+                    && !self.is_before_period(time) =>
             {
                 self.add_member_removal(&record());
             }
@@ -125,11 +125,11 @@ impl Continuity {
         self.next_seq = seq.saturating_add(1);
         self.is_closed = kind == b"close";
         // Times have whole seconds, so most lines have the time of the previous one.
-        if self.previous != time {
+        if self.previous_time.as_deref() != Some(time) {
             self.covered.include(time);
             self.check_clock(time);
-            if kind != b"header" || self.previous.is_empty() {
-                time.clone_into(&mut self.previous);
+            if kind != b"header" || self.previous_time.is_none() {
+                time.clone_into(self.previous_time.get_or_insert_default());
             }
         }
     }
@@ -139,12 +139,13 @@ impl Continuity {
         let chain = record["chain"].as_str().unwrap_or_default();
         chain.clone_into(&mut self.chain);
 
-        let follows_long_stop =
-            self.is_closed && seconds(time) - seconds(&self.previous) > LONG_STOP_SECONDS;
-        if follows_long_stop && self.overlaps(&self.previous, time) {
+        if self.is_closed
+            && let Some(stopped_at) = &self.previous_time
+            && seconds(time) - seconds(stopped_at) > LONG_STOP_SECONDS
+            && self.overlaps(stopped_at, time)
+        {
             let note = format!(
-                "{}Z to {time}Z: the server was stopped, or ran without this log",
-                self.previous
+                "{stopped_at}Z to {time}Z: the server was stopped, or ran without this log"
             );
             push_limited(&mut self.notes, note);
         }
@@ -168,9 +169,9 @@ impl Continuity {
     fn add_recovered(&mut self, seq: u64, time: &str, record: &Value) {
         if record["cause"] == UNRECORDED_RUN {
             // Line 1 directly follows the first header of a new log. No earlier line of that log
-            // shows when the unrecorded run began, so report the gap without a start.
+            // shows when the unrecorded run began, so the gap has no start time.
             if seq == 1 {
-                self.previous.clear();
+                self.previous_time = None;
             }
             self.report_gap_until(time, "the server ran without writing this log");
         } else {
@@ -208,10 +209,10 @@ impl Continuity {
                 time,
                 "a new log was begun, and the end of the former one may be missing",
             );
-        } else if self.previous.is_empty() {
+        } else if self.previous_time.is_none() {
             // The oldest file doesn't begin the chain, so older files were deleted.
-            self.first_gap_is_retention = self.gaps.is_empty() && self.overlaps("", time);
-            self.report_gap_until(time, DELETED_FILES);
+            let is_reported = self.report_gap_until(time, DELETED_FILES);
+            self.first_gap_is_retention = is_reported && self.gaps.len() == 1;
         } else {
             self.report_gap_until(
                 time,
@@ -245,17 +246,16 @@ impl Continuity {
         }
     }
 
-    /// Reports a gap from the previous line to `time`, if it overlaps the period of the search.
-    fn report_gap_until(&mut self, time: &str, problem: &str) {
-        if self.overlaps(&self.previous, time) {
-            push_limited(
-                &mut self.gaps,
-                match &*self.previous {
-                    "" => format!("before {time}Z: {problem}"),
-                    from => format!("{from}Z to {time}Z: {problem}"),
-                },
-            );
-        }
+    /// Reports a gap from `previous_time` to `time`, if it overlaps the period of the search.
+    /// Returns whether it does.
+    fn report_gap_until(&mut self, time: &str, problem: &str) -> bool {
+        let gap = match &self.previous_time {
+            Some(from) if self.overlaps(from, time) => format!("{from}Z to {time}Z: {problem}"),
+            None if !self.is_before_period(time) => format!("before {time}Z: {problem}"),
+            _ => return false,
+        };
+        push_limited(&mut self.gaps, gap);
+        true
     }
 
     /// Returns the last part of the result. `head` is the sequence number in the head file, which
@@ -305,11 +305,11 @@ impl Continuity {
             None => return None,
         };
 
-        match self.previous.as_str() {
-            "" => Some(problem.to_owned()),
-            last if *last <= *self.until => Some(format!("after {last}Z: {problem}")),
+        match self.previous_time.as_deref() {
+            None => Some(problem.to_owned()),
+            Some(last) if *last <= *self.until => Some(format!("after {last}Z: {problem}")),
             // The missing end comes after the searched period.
-            _ => None,
+            Some(_) => None,
         }
     }
 

@@ -57,6 +57,9 @@ pub fn has_operation(operation: &str, wanted: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+/// Error for a record that can't be parsed.
+pub(super) struct DamagedRecord;
+
 /// The matches that have not been sent yet.
 pub(super) struct Matcher<'a> {
     query: &'a AuditQuery,
@@ -109,21 +112,23 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Collects the record of a request if it matches. Returns `None` if it is damaged. Returns
-    /// `Some` for any other record, whether or not it matches.
-    pub(super) fn add(&mut self, start: &LineStart<'_>, line: &[u8]) -> Option<()> {
-        if !self.keys.is_empty() && self.keys.iter().all(|key| key.find(start.rest).is_none()) {
-            return Some(());
+    /// Collects `line`, the record of a request, if it matches the query.
+    pub(super) fn add(&mut self, start: &LineStart<'_>, line: &[u8]) -> Result<(), DamagedRecord> {
+        let text = start.text_from_time;
+        let lacks_wanted_key =
+            !self.keys.is_empty() && self.keys.iter().all(|key| key.find(text).is_none());
+        if lacks_wanted_key {
+            return Ok(());
         }
 
-        let fields_start = self.activity_start.find(start.rest)?;
-        let fields_end = self.activity_end.find(start.rest)?;
-        let fields = start.rest.get(fields_start..fields_end)?;
+        let fields_start = self.activity_start.find(text).ok_or(DamagedRecord)?;
+        let fields_end = self.activity_end.find(text).ok_or(DamagedRecord)?;
+        let fields = text.get(fields_start..fields_end).ok_or(DamagedRecord)?;
 
         let activities = match self.known.get_mut(fields) {
             Some(activities) => activities,
             None => {
-                let record: Value = serde_json::from_slice(line).ok()?;
+                let record: Value = serde_json::from_slice(line).map_err(|_| DamagedRecord)?;
                 let activities = self.matching_activities(&record);
                 self.bytes += fields.len();
                 self.known.entry(fields.to_owned()).or_insert(activities)
@@ -142,10 +147,11 @@ impl<'a> Matcher<'a> {
             }
         } else if !activities.is_empty() {
             self.bytes += line.len();
-            self.records.push(str::from_utf8(line).ok()?.to_owned());
+            let record = str::from_utf8(line).map_err(|_| DamagedRecord)?;
+            self.records.push(record.to_owned());
         }
 
-        Some(())
+        Ok(())
     }
 
     /// Returns the activities in `record` that match the query, each with a count of zero.
@@ -247,12 +253,20 @@ fn performs(activity: &Activity, wanted: &str) -> bool {
         // `ReEncrypt` of the AWS KMS API is recorded as a decryption with a second key.
         ("encrypt" | "rewrap", "decrypt") => !activity.other_key.is_empty(),
         (_, operation) => {
-            // The operations on KV secrets also match the words for the same operations on keys.
-            let secret_operation = operation.trim_start_matches("cluster/").strip_prefix("kv/");
-            let word = if wanted == "remove" { "delete" } else { wanted };
-            has_operation(operation, wanted)
-                || secret_operation.is_some_and(|operation| has_operation(operation, word))
+            has_operation(operation, wanted) || matches_secret_operation(operation, wanted)
         }
+    }
+}
+
+/// Returns whether `operation` does to a KV secret what `wanted` does to a key. For example, a
+/// search for `delete` or for `remove` finds `kv/delete`.
+fn matches_secret_operation(operation: &str, wanted: &str) -> bool {
+    let Some(action) = operation.trim_start_matches("cluster/").strip_prefix("kv/") else {
+        return false;
+    };
+    match wanted {
+        "remove" => has_operation(action, "delete"),
+        _ => has_operation(action, wanted),
     }
 }
 

@@ -48,8 +48,8 @@ struct LineStart<'a> {
     kind: &'a [u8],
     /// The timestamp without its fraction of a second.
     time: &'a str,
-    /// The line from the start of the time.
-    rest: &'a [u8],
+    /// The rest of the line, beginning with the timestamp.
+    text_from_time: &'a [u8],
 }
 
 impl<'a> LineStart<'a> {
@@ -71,7 +71,7 @@ impl<'a> LineStart<'a> {
             seq: str::from_utf8(seq).ok()?.parse().ok()?,
             kind,
             time: str::from_utf8(rest.get(..SECONDS_BYTES)?).ok()?,
-            rest,
+            text_from_time: rest,
         })
     }
 }
@@ -85,7 +85,7 @@ fn split_before(text: &[u8], delimiter: u8) -> Option<(&[u8], &[u8])> {
 /// Returns a value by which the lines of several logs sort by time: the rest of `line` from its
 /// timestamp on. Returns `None` if `line` is not a record.
 pub fn time_order(line: &str) -> Option<&[u8]> {
-    Some(LineStart::parse(line.as_bytes())?.rest)
+    Some(LineStart::parse(line.as_bytes())?.text_from_time)
 }
 
 /// Formats a Unix time like [`LineStart::time`].
@@ -274,21 +274,21 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
                 _ => break,
             };
 
-            // After a restart, or after the clock was set back, the previous file may have later
-            // times than this header. Read that file to find out.
-            let was_clock_set_back = header.time < latest_seen;
-            if !header.is_rotation || was_clock_set_back {
-                match latest_time(&rotated[index - 1]) {
-                    Some(end) if is_before_period(&end) => latest_seen = latest_seen.max(end),
+            // After a restart, or if the clock was set back, the previous file may end later than
+            // this header. Read that file to find out.
+            let is_normal_rotation = header.is_rotation && header.time >= latest_seen;
+            if !is_normal_rotation {
+                let previous_file_end = match latest_time(&rotated[index - 1]) {
+                    Some(end) if is_before_period(&end) => end,
                     _ => break,
-                }
+                };
+                latest_seen = latest_seen.max(previous_file_end);
             }
 
-            // The files before this one end before the period, so they can be skipped. The
-            // exception is a header that is older than an earlier record, because the clock was set
-            // back. The search only reports that if it reads the records on both sides of the step,
-            // so `count` stays as it is.
-            if header.time >= latest_seen {
+            // Don't start the search at a file where the clock was set back. The search must read
+            // the records before that file too, to notice and report the wrong clock.
+            let follows_all_earlier_records = header.time >= latest_seen;
+            if follows_all_earlier_records {
                 latest_seen = header.time;
                 count = index;
             }
@@ -357,7 +357,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
         if !is_request_in_period {
             return true;
         }
-        self.matcher.add(start, line).is_some()
+        self.matcher.add(start, line).is_ok()
     }
 
     /// Sends the matches that were collected so far. Breaks if the receiver wants no more parts.

@@ -108,6 +108,7 @@ fn each_filter_selects_its_records() {
         (json!({"or_operations": ["policy", "decrypt"]}), 2),
         (json!({"outcome": "denied", "or_outcomes": ["allowed"]}), 3),
         (json!({"client": "01234567"}), 3),
+        // `since` skips the request without a policy name, which would cause a gap.
         (json!({"client": "app", "since": 2 * 3600}), 1),
         (json!({"client": "admin", "since": 2 * 3600}), 1),
         (json!({"since": 4 * 3600, "until": 4 * 3600}), 1),
@@ -122,6 +123,7 @@ fn each_filter_selects_its_records() {
         );
     }
 
+    // Without `since`, the request without a policy name may be one of `app`, so it is a gap.
     assert!(
         log.search(json!({"client": "app"}))
             .gaps
@@ -173,15 +175,18 @@ fn a_gap_is_reported_only_for_its_period() {
 #[test]
 fn a_rate_limit_a_file_with_two_names_and_an_unfinished_line_are_no_gaps() {
     let log = Log::new();
+
+    // During its compression, a file exists with and without `.zst`.
     std::fs::copy(
         log.0.path().join(OLDEST),
         log.0.path().join(OLDEST.trim_end_matches(".zst")),
     )
     .expect("a copy");
-    log.write(
-        CURRENT,
-        file(6, "lost", r#","lost":0,"denied":5"#) + r#"{"seq":9"#,
-    );
+    // The field `denied` counts the requests that have no record because of the rate limit.
+    let rate_limited = file(6, "lost", r#","lost":0,"denied":5"#);
+    let unfinished_line = r#"{"seq":9"#;
+    log.write(CURRENT, rate_limited + unfinished_line);
+
     let SearchResult { count, gaps, notes } = log.search(json!({}));
     assert_eq!((count, &*gaps), (2, ""));
     assert!(notes.starts_with("5 requests"), "{notes}");
@@ -239,9 +244,13 @@ fn a_start_with_a_wrong_clock_hides_no_record_and_is_a_gap() {
             }
         }
 
+        // The requests of the hours 20 and 30 are found. The clock was wrong between the hours 20
+        // and 22, which is the gap.
         let SearchResult { count, gaps, .. } = log.search(json!({"since": 15 * 3600}));
         assert_eq!(count, 2);
         assert!(gaps.contains("clock was set back"), "{gaps}");
+
+        // A period that begins within the gap reports it, and a later period doesn't.
         assert!(
             log.search(json!({"since": 21 * 3600}))
                 .gaps

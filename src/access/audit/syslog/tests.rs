@@ -28,6 +28,8 @@ use crate::audit::writer;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const FAILURE_MESSAGE: &str = "failed to send audit records to the syslog server";
 const RECOVERY_MESSAGE: &str = "syslog server reachable again; resuming audit records";
+/// A word that occurs in every log message of the sender thread.
+const ANY_MESSAGE: &str = "audit";
 
 /// Returns a loopback address that is unique to this process, so that no other test takes it while
 /// the server is down.
@@ -112,15 +114,17 @@ fn frame(stream: &mut impl BufRead) -> Option<Vec<u8>> {
     Some(message)
 }
 
-/// Checks the syslog header of `message` and returns the line that follows it.
+/// Checks the syslog header of `message` and returns the line that follows it. A message looks like
+/// `<110>1 2025-11-25T11:05:00.000005Z node1 kes PID audit - LINE`.
 fn line_of(message: &[u8]) -> &str {
     let text = std::str::from_utf8(message).expect("UTF-8");
     let parts: Vec<&str> = text.splitn(8, ' ').collect();
-    let [first, time, header @ .., line] = &parts[..] else {
+    let [priority_and_version, time, header @ .., line] = &parts[..] else {
         panic!("{text}");
     };
-    assert_eq!(*first, "<110>1");
+    assert_eq!(*priority_and_version, "<110>1");
     assert!(Timestamp::parse_rfc3339(time).is_some(), "{time}");
+    // RFC 5424 allows at most six digits for the fraction of a second.
     let digits = time.split_once('.').map_or("", |(_, digits)| digits);
     assert!(digits.trim_end_matches('Z').len() <= 6, "{time}");
     let process = std::process::id().to_string();
@@ -142,6 +146,7 @@ async fn assert_copied(target: SyslogTarget, mut receive: impl FnMut() -> Vec<u8
     }
     audit_log.close(TIMEOUT).await;
     let file = String::from_utf8(log.text()).expect("UTF-8");
+    // The file has at least a header, the 50 records and a `close` line.
     assert!(file.lines().count() >= 52, "{file}");
     for line in file.lines() {
         assert_eq!(line_of(&receive()), line);
@@ -285,11 +290,11 @@ fn no_line_is_lost_when_the_server_closes_an_idle_connection() {
         fixture.send(number..number + 1, 1);
         let mut stream = BufReader::new(accept(&server));
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
+        // The server closes the connection.
+        drop(stream);
     }
-    assert_eq!(
-        (lost(&fixture.metrics), fixture.count_logged("audit")),
-        (0, 0)
-    );
+    assert_eq!(lost(&fixture.metrics), 0);
+    assert_eq!(fixture.count_logged(ANY_MESSAGE), 0);
 
     let server = tcp_server(&address(4));
     let (config, ca) = tls_server(address(4).trim_end_matches(":1514"));
@@ -302,20 +307,23 @@ fn no_line_is_lost_when_the_server_closes_an_idle_connection() {
         fixture.send(number..number + 1, 1);
         let mut stream = accept_tls(&server, &config);
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
+        // The server closes the connection.
+        drop(stream);
     }
-    assert_eq!(
-        (lost(&fixture.metrics), fixture.count_logged("audit")),
-        (0, 0)
-    );
+    assert_eq!(lost(&fixture.metrics), 0);
+    assert_eq!(fixture.count_logged(ANY_MESSAGE), 0);
 }
 
-/// Tests a server that is down at first, starts, stops, and starts again. Returns the numbers of
-/// the lines that it missed.
+/// The lines that [`assert_queued_during_outage`] sends while the server restarts.
+const LINES_DURING_RESTART: std::ops::Range<usize> = 6..20;
+
+/// Tests a server that is down at first, starts, stops, and starts again. Returns how many of the
+/// [`LINES_DURING_RESTART`] it missed.
 fn assert_queued_during_outage<S>(
     target: SyslogTarget,
     serve: impl Fn() -> S,
     receive: impl Fn(&mut S) -> Vec<u8>,
-) -> std::ops::Range<usize> {
+) -> usize {
     let fixture = SyslogFixture::start(target, TIMEOUT);
 
     // Lines that are sent before the server starts arrive afterwards.
@@ -330,10 +338,10 @@ fn assert_queued_during_outage<S>(
 
     // The server restarts. It may miss the first lines, but gets all lines from `next` on.
     drop(server);
-    fixture.send(6..20, 1);
+    fixture.send(LINES_DURING_RESTART, 1);
     let mut server = serve();
     let next = number_of(&receive(&mut server));
-    for number in next + 1..20 {
+    for number in next + 1..LINES_DURING_RESTART.end {
         assert_eq!(number_of(&receive(&mut server)), number);
     }
     fixture.send(20..21, 1);
@@ -349,9 +357,9 @@ fn assert_queued_during_outage<S>(
     );
 
     // UDP reports one refusal, however many datagrams the server has missed.
-    let has_missed_lines = next > 6;
-    assert_eq!(lost(&fixture.metrics), u64::from(has_missed_lines));
-    6..next
+    let missed_lines = next - LINES_DURING_RESTART.start;
+    assert_eq!(lost(&fixture.metrics), u64::from(missed_lines > 0));
+    missed_lines
 }
 
 #[test]
@@ -365,7 +373,7 @@ fn lines_are_queued_while_the_server_is_unreachable() {
     };
     let receive = |server: &mut UnixDatagram| datagram(|to| server.recv(to));
     let target = SyslogTarget::Unix(path.clone());
-    assert_eq!(assert_queued_during_outage(target, serve, receive), 6..6);
+    assert_eq!(assert_queued_during_outage(target, serve, receive), 0);
 
     let serve = || (tcp_server(&address(5)), None);
     let receive = |(server, stream): &mut (TcpListener, Option<BufReader<TcpStream>>)| {
@@ -373,13 +381,15 @@ fn lines_are_queued_while_the_server_is_unreachable() {
         frame(stream).expect("a message")
     };
     let target = SyslogTarget::Tcp(address(5));
-    assert_eq!(assert_queued_during_outage(target, serve, receive), 6..6);
+    assert_eq!(assert_queued_during_outage(target, serve, receive), 0);
 
     let serve = || udp_server(&address(5));
     let receive = |server: &mut UdpSocket| datagram(|to| server.recv(to));
     let target = SyslogTarget::Udp(address(5));
-    // The sender notices that nothing listens only after a datagram was refused.
-    assert!(assert_queued_during_outage(target, serve, receive).len() < 14);
+    // The sender notices that nothing listens only after a datagram was refused, so some
+    // lines may be missed, but not all.
+    let missed_lines = assert_queued_during_outage(target, serve, receive);
+    assert!(missed_lines < LINES_DURING_RESTART.len());
 }
 
 #[test]
@@ -442,12 +452,16 @@ fn a_connection_that_breaks_in_a_batch_loses_only_lines_in_flight() {
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
     }
     drop(stream);
+
+    // The next connection may skip the lines that were in flight, but has all later ones.
     let mut stream = BufReader::new(accept(&server));
     let next = number_of(&frame(&mut stream).expect("a whole line"));
     assert!((10..LINES).contains(&next), "{next}");
     for number in next + 1..LINES {
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
     }
+
+    // The sender can't know which lines in flight have arrived, so it counts none as lost.
     assert_eq!(lost(&fixture.metrics), 0);
     assert_eq!(fixture.count_logged(FAILURE_MESSAGE), 1);
 }

@@ -3,7 +3,8 @@
 //! Each line has a sequence number and the hash of the previous line. The *breaking line* is the
 //! first one in which either doesn't fit. That line alone doesn't show the cause: it or its
 //! predecessor may have been changed, or lines may have been removed, moved, or inserted from
-//! another log.
+//! another log. The *new chain* is the breaking line and the lines that follow it without a further
+//! break.
 
 use std::io;
 
@@ -14,12 +15,11 @@ use crate::audit::format::line::Hash;
 
 /// Evidence about a break in the hash chain, gathered from the lines after the break.
 struct BreakEvidence {
-    /// Whether the next line has the hash of the line that breaks the chain, which shows that the
-    /// latter is unmodified. `None` if no readable line follows it.
-    is_confirmed: Option<bool>,
-    /// Whether the first signature is valid among the breaking line and the lines that link to it
-    /// without a further break. `None` if none of these lines is signed.
-    is_signed: Option<bool>,
+    /// Whether the breaking line is unmodified, as shown by its hash in the next line. `None` if no
+    /// readable line follows it.
+    is_breaking_line_intact: Option<bool>,
+    /// Whether the first signature in the new chain is valid. `None` if that chain has none.
+    is_first_signature_valid: Option<bool>,
     /// Location of the audit record that was expected at the break, if it appears later in the
     /// file.
     expected_at: Option<Position>,
@@ -52,7 +52,7 @@ pub(super) fn broken_link(
         Ok(evidence) => evidence,
         Err(error) => return finding(at, None, Problem::Unreadable, error.to_string()),
     };
-    if evidence.is_signed == Some(false) {
+    if evidence.is_first_signature_valid == Some(false) {
         let detail = "it and what follows are of another chain, or forged".to_owned();
         return finding(at, Some(seq), Problem::Spliced, detail);
     }
@@ -62,7 +62,7 @@ pub(super) fn broken_link(
     // breaking line was modified. Otherwise its predecessor is reported.
     if seq == expected {
         let detail = "it is not what the next record says it was".to_owned();
-        return match evidence.is_confirmed {
+        return match evidence.is_breaking_line_intact {
             Some(false) => finding(at, Some(seq), Problem::Changed, detail),
             Some(true) | None => finding(&last.at, Some(last.seq), Problem::Changed, detail),
         };
@@ -93,49 +93,55 @@ pub(super) fn broken_link(
     finding(at, Some(expected), Problem::Dropped, detail)
 }
 
-/// Reads the lines after `first`, the line that breaks the chain, until the evidence is complete.
+/// Reads the lines after `breaking_line` until the evidence is complete. `expected` is the sequence
+/// number that the breaking line should have had.
 fn collect_evidence(
-    first: &ChainedLine<'_>,
+    breaking_line: &ChainedLine<'_>,
     expected: u64,
     key: &[u8; 32],
     source: &mut Source,
 ) -> io::Result<BreakEvidence> {
     let mut evidence = BreakEvidence {
-        is_confirmed: None,
-        is_signed: first.kind.is_signed().then(|| first.is_signed_by(key)),
+        is_breaking_line_intact: None,
+        is_first_signature_valid: breaking_line
+            .kind
+            .is_signed()
+            .then(|| breaking_line.is_signed_by(key)),
         expected_at: None,
     };
 
-    let is_expected_line_missing = first.seq != expected;
+    let is_expected_line_missing = breaking_line.seq != expected;
 
-    // Sequence number and hash of the latest line of the chain that continues from `first`, or
-    // `None` once that chain breaks too.
-    let mut last: Option<(u64, Hash)> = Some((first.seq, first.hash()));
+    // Sequence number and hash of the latest line of the new chain, or `None` once it breaks too.
+    let mut new_chain_end: Option<(u64, Hash)> = Some((breaking_line.seq, breaking_line.hash()));
     while let Some(line) = source.next()? {
         let next = match ChainedLine::parse(line.text) {
             Some(next) if line.is_ended => next,
             _ => {
-                last = None;
+                new_chain_end = None;
                 continue;
             }
         };
 
-        // Only the line directly after `first` sets `is_confirmed`, and only the first signed line
-        // sets `is_signed`.
-        if let Some((seq, hash)) = last {
+        // Follow the new chain. Only its first link and its first signature count as evidence.
+        if let Some((seq, hash)) = new_chain_end {
             let follows = next.seq == seq + 1 && next.previous == hash;
-            evidence.is_confirmed.get_or_insert(next.previous == hash);
-            last = follows.then(|| (next.seq, next.hash()));
-            if follows && next.kind.is_signed() && evidence.is_signed.is_none() {
-                evidence.is_signed = Some(next.is_signed_by(key));
+            evidence
+                .is_breaking_line_intact
+                .get_or_insert(next.previous == hash);
+            new_chain_end = follows.then(|| (next.seq, next.hash()));
+            if follows && next.kind.is_signed() && evidence.is_first_signature_valid.is_none() {
+                evidence.is_first_signature_valid = Some(next.is_signed_by(key));
             }
         }
 
+        // Look for the expected line, which may only have been moved.
         if is_expected_line_missing && next.seq == expected {
             evidence.expected_at = Some(line.at.clone());
         }
 
-        let is_signature_settled = evidence.is_signed.is_some() || last.is_none();
+        let is_signature_settled =
+            evidence.is_first_signature_valid.is_some() || new_chain_end.is_none();
         let is_still_searching = is_expected_line_missing && evidence.expected_at.is_none();
         if is_signature_settled && !is_still_searching {
             break;

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_telemetry::audit::AuditMetrics;
 
-use super::{AUDIT_RETRY_INTERVAL, ERROR_LOG_INTERVAL, FailedStep, Failure, Writer, open};
+use super::{AUDIT_RETRY_INTERVAL, ERROR_LOG_INTERVAL, Failure, Writer, open};
 use crate::audit::audit_log::{AuditLog, AuditLogState, StopRequest};
 use crate::audit::error::AuditLogError;
 use crate::audit::file::location::LogLocation;
-use crate::audit::settings::AuditLogSettings;
+use crate::audit::settings::{AuditLogSettings, FailedStep};
 use crate::audit::syslog::Syslog;
 use crate::limits::AUDIT_WRITE_TIMEOUT;
 
@@ -29,11 +29,11 @@ const OPEN_PAUSE_MAX: Duration = Duration::from_secs(20);
 
 /// Function that locks the log, and completes the settings that depend on its folder. It returns
 /// the path and the lock, or `None` if no lock is used.
-type Locate = Box<dyn Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send>;
+type LocateAndLock = Box<dyn Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send>;
 
-/// Starts the writer thread, which calls `locate` and opens the audit log. Blocks until the log is
-/// open, for at most `AUDIT_WRITE_TIMEOUT`. A hung, full, read-only or failing disk is not an error
-/// here: the thread retries, and the log counts as unwritable in the meantime.
+/// Starts the writer thread, which calls `locate_and_lock` and opens the audit log. Blocks until
+/// the log is open, for at most `AUDIT_WRITE_TIMEOUT`. A hung, full, read-only or failing disk is
+/// not an error here: the thread retries, and the log counts as unwritable in the meantime.
 ///
 /// # Errors
 ///
@@ -42,7 +42,7 @@ type Locate = Box<dyn Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send>;
 /// writable suggests a wrong setting.
 pub fn start(
     settings: AuditLogSettings,
-    locate: impl Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send + 'static,
+    locate_and_lock: impl Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send + 'static,
     metrics: Arc<AuditMetrics>,
     exit_guard: ActorExitGuard,
 ) -> Result<AuditLog, AuditLogError> {
@@ -63,7 +63,7 @@ pub fn start(
 
     let opener = Opener {
         settings,
-        locate: Box::new(locate),
+        locate_and_lock: Box::new(locate_and_lock),
         shared: Arc::clone(&shared),
         syslog,
     };
@@ -83,14 +83,14 @@ pub fn start(
 }
 
 fn log_failure(shared: &AuditLogState, problem: &str) {
-    let effect = shared.mode.failure_consequence(false);
+    let effect = shared.mode.failure_consequence(FailedStep::Write);
     tracing::error!("failed to open the audit log: {problem}; {effect}");
 }
 
 /// The writer thread before the audit log is open.
 struct Opener {
     settings: AuditLogSettings,
-    locate: Locate,
+    locate_and_lock: LocateAndLock,
     shared: Arc<AuditLogState>,
     syslog: Option<Syslog>,
 }
@@ -127,7 +127,8 @@ impl Opener {
 
         match opened {
             Ok(mut writer) => {
-                // The first `lost` line also covers the time in which the log was being opened.
+                // Records may have been dropped while the log was being opened, so the first line
+                // that reports dropped records covers that time too.
                 writer.lost_since = began;
                 writer.run(exit_guard);
             }
@@ -147,17 +148,19 @@ impl Opener {
     /// Locks the audit log, unless an earlier attempt has, and opens it. Publishes an error as
     /// `last_error`.
     fn try_open(&mut self) -> Result<Writer, AuditLogError> {
-        let location = match self.shared.location.get() {
-            Some(_) => None,
-            None => (self.locate)(&mut self.settings),
+        let is_located = self.shared.location.get().is_some();
+        let new_location = if is_located {
+            None
+        } else {
+            (self.locate_and_lock)(&mut self.settings)
         };
         let opened = open(&self.settings, &self.shared, &mut self.syslog);
 
         // Keep the location only if something shows that its folder exists. In a missing folder,
-        // no lock was taken, so the next attempt must call `locate` again.
-        if let Some(location) = location {
-            let has_folder =
-                opened.is_ok() || location.conflict().is_some() || location.path.exists();
+        // no lock was taken, so the next attempt must try to lock the log again.
+        if let Some(location) = new_location {
+            let is_locked_by_other_server = location.conflict().is_some();
+            let has_folder = opened.is_ok() || is_locked_by_other_server || location.path.exists();
             if has_folder {
                 self.shared.location.get_or_init(|| location);
             }

@@ -4,6 +4,9 @@
 //! The lines of a log form a hash chain with a random ID, which continues across files and
 //! restarts. The head file identifies the last line, so it shows whether the end of the log was
 //! lost. Damage or a gap is stored as a *finding*, and is written as a `recovered` line.
+//!
+//! Each file begins with a header line, which says why the file was started. A *rotation* renames
+//! the file after the sequence number of that header (`header_seq`), and starts the next file.
 
 use std::io;
 
@@ -37,7 +40,7 @@ impl LogFile {
             chain_id: id,
             settings,
             open: None,
-            reason: match existing.chain {
+            next_header_reason: match existing.chain {
                 Some(_) => "started",
                 None => "new chain",
             },
@@ -79,12 +82,13 @@ impl LogFile {
         )
     }
 
-    /// Reports a gap in the next batch, unless this log reaches `closed_chain`, which is the
-    /// [`Self::chain_end`] of the server's previous run. It is empty if no log has all records of
-    /// that run, which always counts as a gap. If damage was already found, only the damage is
-    /// reported.
-    pub(in crate::audit) fn check_previous_run(&mut self, closed_chain: &str) {
-        if !self.reaches(closed_chain) {
+    /// Reports a gap in the next batch if this log lacks lines of the server's previous run. If
+    /// damage was already found, only the damage is reported.
+    ///
+    /// `previous_end` is the [`Self::chain_end`] of that run, or empty if the run left no complete
+    /// log.
+    pub(in crate::audit) fn check_previous_run(&mut self, previous_end: &str) {
+        if previous_end.is_empty() || !self.reaches(previous_end) {
             self.finding.get_or_insert(RecoveryFinding {
                 lacks_run: true,
                 cut_bytes: 0,
@@ -133,7 +137,7 @@ impl LogFile {
 
         // A missing head file is no damage if the log contains only a header: the node has crashed
         // after creating the log file, but before writing the head file.
-        let has_only_header = existing.position.next == file.first + 1;
+        let has_only_header = existing.position.next == file.header_seq + 1;
         let head = match existing.head {
             HeadFileState::Missing if has_only_header => HeadFileState::Agrees,
             head => head,
@@ -147,7 +151,7 @@ impl LogFile {
         let is_intact = existing.missing.is_none() && head == HeadFileState::Agrees;
         let was_closed_cleanly = file.end == FileEnding::Closed && is_intact;
         if was_closed_cleanly {
-            self.pending_rotation = Some(file.first);
+            self.pending_rotation = Some(file.header_seq);
             return Ok(());
         }
 
@@ -164,21 +168,21 @@ impl LogFile {
 
         match file.end {
             FileEnding::Closed => {
-                self.reason = "started";
-                self.pending_rotation = Some(file.first);
+                self.next_header_reason = "started";
+                self.pending_rotation = Some(file.header_seq);
             }
             FileEnding::Damaged => {
-                self.reason = "damaged";
-                self.pending_rotation = Some(file.first);
+                self.next_header_reason = "damaged";
+                self.pending_rotation = Some(file.header_seq);
             }
             // Continue in the same file. The next write first cuts off an incomplete last line.
             FileEnding::Open | FileEnding::Torn(_) => {
                 let mut open = self.open_file()?;
-                // `is_torn` makes that write truncate the file to `bytes`. This changes nothing if
-                // the last line is complete.
+                // `has_invalid_tail` makes that write truncate the file to `bytes`. This changes
+                // nothing if the last line is complete.
                 open.bytes = file.good_bytes;
-                open.is_torn = true;
-                open.first = file.first;
+                open.has_invalid_tail = true;
+                open.header_seq = file.header_seq;
                 self.open = Some(open);
             }
         }

@@ -7,6 +7,9 @@
 //!
 //! Each file begins with a header line, and normally ends with a `close` line. The lines form one
 //! hash chain across all files. The separate head file identifies the last line of that chain.
+//!
+//! `header_seq` is the sequence number of a file's header, and normally becomes its `NUMBER`. An
+//! *invalid tail* is whatever follows the last valid line of a file, such as an incomplete line.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -22,7 +25,7 @@ use crate::audit::file::preallocation::Preallocation;
 use crate::audit::settings::SyncPolicy;
 
 /// Upper bound on the size of a header line.
-const TORN_START_BYTES: u64 = 4096;
+const HEADER_BYTES_MAX: u64 = 4096;
 
 impl LogFile {
     /// Returns whether another process has changed, replaced or deleted the file since the last
@@ -58,14 +61,14 @@ impl LogFile {
             && let Ok(metadata) = std::fs::metadata(&self.settings.path)
             && inode(&metadata) == moved.inode
         {
-            self.pending_rotation = Some(moved.first);
+            self.pending_rotation = Some(moved.header_seq);
         }
 
-        if let Some(first) = self.pending_rotation {
+        if let Some(header_seq) = self.pending_rotation {
             // Update the head file first. Until the next file has a header, only the head file
             // records where the chain continues.
-            self.sync_sealed()?;
-            self.rename_to_rotated(first)?;
+            self.sync_and_update_head()?;
+            self.rename_to_rotated(header_seq)?;
             self.pending_rotation = None;
             self.archive.start_cleanup();
         }
@@ -79,7 +82,7 @@ impl LogFile {
             return Ok(());
         };
         self.device = open.inode.map(|inode| inode.device);
-        if open.is_torn {
+        if open.has_invalid_tail {
             open.truncate_to_valid()?;
         }
         Ok(())
@@ -90,14 +93,14 @@ impl LogFile {
         let Some(open) = &self.open else {
             return Ok(());
         };
-        let first = open.first;
+        let header_seq = open.header_seq;
         let is_due = open.bytes >= self.settings.rotate_bytes
             || open.since.elapsed() >= self.settings.rotate_age;
         // A `close` line needs a header before it, and must not follow a partial line.
-        let can_be_closed = open.bytes > 0 && !open.is_torn;
+        let can_be_closed = open.bytes > 0 && !open.has_invalid_tail;
 
         match self.check_path()? {
-            PathState::Own if is_due && can_be_closed => self.close_for_rotation(first)?,
+            PathState::Own if is_due && can_be_closed => self.close_for_rotation(header_seq)?,
             PathState::Own => {}
             PathState::Moved => {
                 tracing::warn!(
@@ -106,13 +109,13 @@ impl LogFile {
                 );
                 self.moved = Some(MovedFile {
                     inode: open.inode,
-                    first,
+                    header_seq,
                 });
                 // The moved file is intact, so try to close it cleanly. Ignore the error: the next
                 // file's header also records why the file was replaced.
                 let _ = self
                     .end_file("moved away")
-                    .and_then(|()| self.sync_sealed());
+                    .and_then(|()| self.sync_and_update_head());
                 self.abandon_file("moved away");
             }
             PathState::Removed => {
@@ -133,31 +136,30 @@ impl LogFile {
                 self.abandon_file("changed");
                 self.has_foreign_change = true;
                 // Unlike a moved or deleted file, this one still occupies the log's path.
-                self.pending_rotation = Some(first);
+                self.pending_rotation = Some(header_seq);
             }
         }
         Ok(())
     }
 
-    /// Ends the open file with a `close` line, and schedules its rename. `first` is the sequence
-    /// number of its header.
-    fn close_for_rotation(&mut self, first: u64) -> io::Result<()> {
+    /// Ends the open file with a `close` line, and schedules its rename.
+    fn close_for_rotation(&mut self, header_seq: u64) -> io::Result<()> {
         self.end_file("rotated")?;
 
         // Nothing may follow the `close` line, so abandon the file before returning any error. A
         // failed sync has already abandoned it, with its own reason.
-        let synced = self.sync_sealed();
+        let synced = self.sync_and_update_head();
         if self.open.is_some() {
             self.abandon_file("rotated");
         }
-        self.pending_rotation = Some(first);
+        self.pending_rotation = Some(header_seq);
         synced
     }
 
     /// Stops appending to the open file. The header of the next file records `reason`.
     pub(super) fn abandon_file(&mut self, reason: &'static str) {
         self.open = None;
-        self.reason = reason;
+        self.next_header_reason = reason;
     }
 
     /// Checks whether the audit log's path still refers to the open file, and whether that file is
@@ -177,8 +179,8 @@ impl LogFile {
             && inode(metadata) == open.inode
         {
             // After a failed write of this process, extra bytes are expected.
-            let is_changed =
-                metadata.len() < open.bytes || (metadata.len() > open.bytes && !open.is_torn);
+            let is_changed = metadata.len() < open.bytes
+                || (metadata.len() > open.bytes && !open.has_invalid_tail);
             return Ok(if is_changed {
                 PathState::Changed
             } else {
@@ -202,9 +204,9 @@ impl LogFile {
     /// Starts a new file. Fails instead of overwriting an unrelated file at the same path.
     fn open_new(&self) -> io::Result<OpenFile> {
         let open = self.open_file()?;
-        // Here, `is_torn` means that the file already has content, which the next write would
-        // truncate. That is only safe if the content is a partial header.
-        if open.is_torn && !is_torn_start(&self.settings.path)? {
+        // The next write would cut off any existing content, as an invalid tail. That is only safe
+        // if the content is a partial header.
+        if open.has_invalid_tail && !has_only_partial_header(&self.settings.path)? {
             let message = "another file has the name of the audit log; move that file away";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
         }
@@ -224,25 +226,26 @@ impl LogFile {
 
         Ok(OpenFile {
             inode: inode(&metadata),
-            // Existing content counts as invalid until the caller sets `bytes`.
-            is_torn: metadata.len() > 0,
+            // No line is known to be valid yet, so all existing content is an invalid tail.
+            has_invalid_tail: metadata.len() > 0,
             file,
             bytes: 0,
-            first: self.chain.position.next,
+            header_seq: self.chain.position.next,
             since: Instant::now(),
             preallocation: Preallocation::default(),
         })
     }
 
-    /// Renames the current audit log file to `NAME.NUMBER`. The number is normally `first`, the
-    /// sequence number of the file's header.
-    fn rename_to_rotated(&self, first: u64) -> io::Result<()> {
+    /// Renames the current audit log file to `NAME.NUMBER`. The number is normally `header_seq`.
+    fn rename_to_rotated(&self, header_seq: u64) -> io::Result<()> {
         // Sequence numbers restart at zero with a new hash chain, while files of the former chain
         // may still exist. Choose a number above theirs. Otherwise the rename could overwrite one
         // of them, and the cleanup, which deletes the lowest numbers first, would delete the newest
         // file.
         let highest = highest_rotated_number(&self.settings.path)?;
-        let number = highest.map_or(first, |highest| first.max(highest.saturating_add(1)));
+        let number = highest.map_or(header_seq, |highest| {
+            header_seq.max(highest.saturating_add(1))
+        });
 
         std::fs::rename(
             &self.settings.path,
@@ -277,13 +280,13 @@ fn rotated_name(path: &Path, number: u64) -> PathBuf {
 }
 
 /// Returns whether the file contains only an incomplete first line, left by a failed write.
-fn is_torn_start(path: &Path) -> io::Result<bool> {
+fn has_only_partial_header(path: &Path) -> io::Result<bool> {
     let mut start = Vec::new();
     File::open(path)?
-        .take(TORN_START_BYTES)
+        .take(HEADER_BYTES_MAX)
         .read_to_end(&mut start)?;
 
-    let is_short = start.len() < usize::try_from(TORN_START_BYTES).unwrap_or(usize::MAX);
+    let is_short = start.len() < usize::try_from(HEADER_BYTES_MAX).unwrap_or(usize::MAX);
     // The write may have stopped even within the first field name.
     let begins_like_a_line = start.starts_with(b"{\"seq\":") || b"{\"seq\":".starts_with(&start);
     Ok(is_short && begins_like_a_line && !start.contains(&b'\n'))
@@ -306,6 +309,7 @@ mod tests {
         log.put_head(&head);
         assert_eq!(log.verify().finding, None);
 
+        // Crash twice before the header, so that one start finds the empty file of the other.
         for number in 1..3 {
             let mut file = log.open();
             file.prepare().expect("a new file");
@@ -318,7 +322,8 @@ mod tests {
         write(&mut file, 2..3);
         file.close().expect("ended");
         let report = log.verify();
-        assert_eq!((report.finding, report.requests), (None, 9));
+        // Three batches were written in all, and each has three requests.
+        assert_eq!((report.finding, report.requests), (None, 3 * 3));
 
         // Verification detects a file that was emptied.
         log.put(b"");
