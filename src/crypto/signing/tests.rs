@@ -101,28 +101,32 @@ fn only_auto_accepts_both_salt_lengths() {
     ));
 }
 
+/// A *new* version comes from a rotation, and other nodes may not have it yet. An *added* key is a
+/// copy of the key that was rotated separately, and that the merge of a snapshot has attached.
 #[test]
 fn new_versions_and_added_keys_verify_but_do_not_sign() {
     let (key_type, options) = (SigningKeyType::Ed25519, SignatureOptions::default());
-    let (first, second) = (stored_version(key_type), stored_version(key_type));
+    let shared_pair = stored_version(key_type);
 
-    // Sign with the versions 1 and 3 of a separate copy of the key.
-    let mut old = VersionedSigningKey::new(first, VersionUse::SignAndVerify);
-    old.add(3, Some(second.clone()), VersionUse::SignAndVerify);
-    let [first_signature, second_signature] =
-        [1, 3].map(|number| old.sign(Some(number), b"x", options).unwrap().1);
+    // The copy has the versions 1 and 3. Sign with both before the merge.
+    let mut copy = VersionedSigningKey::new(stored_version(key_type), VersionUse::SignAndVerify);
+    copy.add(3, Some(shared_pair.clone()), VersionUse::SignAndVerify);
+    let [signature_of_1, shared_signature] =
+        [1, 3].map(|number| copy.sign(Some(number), b"x", options).unwrap().1);
 
-    // In the key under test, version 1 is disabled and version 2 is enabled. Version 4 is new, and
-    // has the same key pair as version 3 of the copy, which a merge has added.
+    // The key itself has the disabled version 1, the active version 2 and the new version 4.
+    // Version 4 reuses the key pair of version 3, so that one signature tests both.
     let mut key = VersionedSigningKey::new(stored_version(key_type), VersionUse::Nothing);
     key.add(2, Some(stored_version(key_type)), VersionUse::SignAndVerify);
-    key.add(4, Some(second), VersionUse::Verify);
-    key.added.push(old);
+    key.add(4, Some(shared_pair), VersionUse::Verify);
+    key.added.push(copy);
 
     let (default_version, _) = key.sign(None, b"x", options).unwrap();
     assert_eq!(default_version, 2);
-    for number in [3, 4] {
-        assert_eq!(key.verify(number, b"x", &second_signature, options), Ok(()));
+
+    let (added_version, new_version) = (3, 4);
+    for number in [added_version, new_version] {
+        assert_eq!(key.verify(number, b"x", &shared_signature, options), Ok(()));
         assert_eq!(
             key.sign(Some(number), b"x", options),
             Err(SignatureError::UnknownVersion)
@@ -135,7 +139,7 @@ fn new_versions_and_added_keys_verify_but_do_not_sign() {
         Err(SignatureError::DisabledVersion)
     );
     assert_eq!(
-        key.verify(1, b"x", &first_signature, options),
+        key.verify(1, b"x", &signature_of_1, options),
         Err(SignatureError::DisabledVersion)
     );
 }

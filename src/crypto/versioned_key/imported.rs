@@ -2,7 +2,8 @@
 //!
 //! Such a key begins with its *imported* versions, which have Vault's ciphertext format. Later
 //! rotations append versions in our own format. An *added* key is a removed key of the same name
-//! that was merged into this one, so that its ciphertexts can still be decrypted.
+//! that was merged into this one, so that its ciphertexts can still be decrypted. A merge can
+//! also make the added key the *HMAC source*, which computes all HMACs instead of this key.
 
 use keswick_base::secret::SecretBytes;
 
@@ -69,13 +70,15 @@ impl VersionedKey {
             return Some(plaintext);
         }
 
-        // An added key may be an earlier import of the same key of Vault. If this key has disabled
-        // the version, skip that copy, which would still decrypt. If the version is usable, try the
-        // copy too: it may have another secret, because clones of a Vault are rotated separately.
-        let is_usable = self.usable_key(number).is_some();
+        // An added key may be an earlier import of the same key of Vault. Its copy of a version may
+        // have another secret, because clones of a Vault are rotated separately, so try it too. But
+        // the copy must not decrypt if this key has disabled the version.
+        let is_disabled = self.usable_key(number).is_none();
+        let has_copy_of_disabled_version =
+            |added: &Self| is_disabled && self.shares_imported_version(added, number);
         self.added
             .iter()
-            .filter(|added| is_usable || !self.shares_imported_version(added, number))
+            .filter(|added| !has_copy_of_disabled_version(added))
             .find_map(|added| added.open_for_transit(number, ciphertext, fields))
     }
 
@@ -108,7 +111,8 @@ impl VersionedKey {
             .find_map(|context| key.open(ciphertext, context).ok())
     }
 
-    /// Returns whether both keys have imported version `number` from the same key of Vault.
+    /// Returns whether both keys have imported version `number` from the same key of Vault. The
+    /// HMAC key of the first version identifies that key, even if the version is erased.
     fn shares_imported_version(&self, other: &Self, number: u32) -> bool {
         let is_imported = |key: &Self| {
             key.vault_format()

@@ -51,7 +51,7 @@ fn ciphertexts_match_the_vectors() {
             FIRST_VERSION => VersionedKey::from(imported),
             _ => {
                 let mut key = VersionedKey::from(version(Cipher::Aes256));
-                key.add(number, imported, true);
+                key.add(number, imported, /* encrypts */ true);
                 key
             }
         };
@@ -89,8 +89,8 @@ fn an_inactive_version_decrypts_but_does_not_encrypt() {
     let mut key = key(&[true]);
     let (added, before) = (version(Cipher::Aes256), key.clone());
     let mut on_other_node = key.clone();
-    on_other_node.add(3, added.clone(), true);
-    key.add(3, added, false);
+    on_other_node.add(3, added.clone(), /* encrypts */ true);
+    key.add(3, added, /* encrypts */ false);
     assert_eq!(
         (key.active_version(), on_other_node.active_version()),
         (2, 3)
@@ -163,6 +163,8 @@ proptest! {
     }
 }
 
+/// Only the admin may use the *clients key*, from which the secrets of AWS KMS clients are derived.
+/// It is recognized by its creator.
 #[test]
 fn the_key_for_aws_client_secrets_stays_restricted() {
     let key_created_by = |created_by: &str| {
@@ -170,15 +172,21 @@ fn the_key_for_aws_client_secrets_stays_restricted() {
             .expect("random bytes");
         VersionedKey::from(first)
     };
+
+    // The key stays the clients key after a rotation, even if its first version is disabled.
     let mut rotated = key_created_by(CLIENTS_KEY_CREATOR);
-    rotated.add(2, version(Cipher::Aes256), true);
-    rotated.disable_first(false);
+    rotated.add(2, version(Cipher::Aes256), /* encrypts */ true);
+    rotated.disable_first(/* is_erased */ false);
     assert!(rotated.is_clients_key() && rotated.hmac_created_by() == CLIENTS_KEY_CREATOR);
+
+    // An ordinary key stays ordinary if another ordinary key is merged into it.
     let mut other = key_created_by("amy");
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
-    other.add_removed(key_created_by("bob"), false);
+    other.add_removed(key_created_by("bob"), /* gives_hmac */ false);
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
-    other.add_removed(rotated, true);
+
+    // Merging the clients key into it makes it a clients key.
+    other.add_removed(rotated, /* gives_hmac */ true);
     assert!(other.is_clients_key() && other.hmac_created_by() == CLIENTS_KEY_CREATOR);
 }
 
@@ -186,8 +194,8 @@ fn the_key_for_aws_client_secrets_stays_restricted() {
 fn only_its_own_ciphertexts_are_attributed_to_a_disabled_first_version() {
     let mut key = key(&[]);
     let ciphertext = seal(&key, b"text", b"context");
-    key.add(2, version(Cipher::Aes256), true);
-    key.disable_first(false);
+    key.add(2, version(Cipher::Aes256), /* encrypts */ true);
+    key.disable_first(/* is_erased */ false);
     assert_eq!(key.disabled_version_of(&ciphertext, b"context"), Some(1));
     for malformed in [&[0; 3][..], &[0; 80]] {
         assert_eq!(key.disabled_version_of(malformed, b"context"), None);

@@ -1,4 +1,7 @@
 //! Tests of chain verification: a valid chain, and each way in which a chain can be invalid.
+//!
+//! The verifier only re-checks leaf certificates that webpki has rejected for being marked as a CA,
+//! or for having version 1. That is why the leaves in these tests are CAs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +62,7 @@ fn rejection(cause: webpki::Error) -> Error {
     CertificateError::Other(OtherError(Arc::new(cause))).into()
 }
 
+/// Returns the time of all verifications, which is in the year 2033.
 fn now() -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000))
 }
@@ -76,6 +80,7 @@ fn verify_rejected_with_root(
     verifier.verify_rejected(rejection, certificate, &peer_chain, Purpose::Client, now())
 }
 
+/// Verifies `leaf` as if webpki had rejected it for being a CA.
 fn verify(root: &Authority, peer_chain: &[&Authority], leaf: &Authority) -> Result<(), Error> {
     let rejection = rejection(webpki::Error::CaUsedAsEndEntity);
     verify_rejected_with_root(rejection, &root.der, peer_chain, &leaf.der)
@@ -89,13 +94,13 @@ fn unknown_issuer() -> Result<(), Error> {
 fn a_chain_leads_to_a_root() {
     let root = Authority::root(params_named("root", CA));
     assert_eq!(
-        verify(&root, &[], &root.issue(params_named("own", CA))),
+        verify(&root, &[], &root.issue(params_named("leaf", CA))),
         Ok(())
     );
 
     let first = root.issue(params_named("first", CA));
     let second = first.issue(params_named("second", CA));
-    let leaf = second.issue(params_named("own", CA));
+    let leaf = second.issue(params_named("leaf", CA));
     assert_eq!(verify(&root, &[&first, &second], &leaf), Ok(()));
     assert_eq!(verify(&root, &[&second, &first], &leaf), Ok(()));
     assert_eq!(verify(&root, &[&second], &leaf), unknown_issuer());
@@ -135,16 +140,18 @@ fn an_issuer_must_be_allowed_to_issue_certificates() {
                 ca.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
             }),
         ),
+        // The verifier doesn't evaluate name constraints, so it rejects every issuer that has any.
         (
-            "for some names",
+            "name constraints",
             params_with("ca", |ca| ca.name_constraints = constraints()),
         ),
     ] {
         let ca = root.issue(params);
-        let leaf = ca.issue(params_named("own", CA));
+        let leaf = ca.issue(params_named("leaf", CA));
         assert_eq!(verify(&root, &[&ca], &leaf), unknown_issuer(), "{case}");
     }
 
+    // A CA with the path length 0 may issue a leaf, but no intermediate CA.
     let ca = root.issue(params_with("ca", |ca| {
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
@@ -152,20 +159,21 @@ fn an_issuer_must_be_allowed_to_issue_certificates() {
     }));
     let next = ca.issue(params_named("next", CA));
     assert_eq!(verify(&root, &[&ca], &next), Ok(()));
-    let leaf = next.issue(params_named("own", CA));
+    let leaf = next.issue(params_named("leaf", CA));
     assert_eq!(verify(&root, &[&ca, &next], &leaf), unknown_issuer());
 
+    // A root with name constraints is rejected too.
     let root = Authority::root(params_with("root", |root| {
         root.name_constraints = constraints();
     }));
-    let leaf = root.issue(params_named("own", CA));
+    let leaf = root.issue(params_named("leaf", CA));
     assert_eq!(verify(&root, &[], &leaf), unknown_issuer());
 }
 
 #[test]
 fn the_certificate_itself_is_checked() {
     let root = Authority::root(params_named("root", CA));
-    let expired = root.issue(params_with("own", |leaf| {
+    let expired = root.issue(params_with("leaf", |leaf| {
         leaf.not_after = date_time_ymd(2030, 1, 1);
     }));
     assert!(matches!(
@@ -174,7 +182,7 @@ fn the_certificate_itself_is_checked() {
             CertificateError::ExpiredContext { .. }
         ))
     ));
-    let server_only = root.issue(params_with("own", |leaf| {
+    let server_only = root.issue(params_with("leaf", |leaf| {
         leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     }));
     assert_eq!(
@@ -187,8 +195,8 @@ fn the_certificate_itself_is_checked() {
 fn other_webpki_rejections_are_not_overridden() {
     let root = Authority::root(params_named("root", CA));
     let (leaf, not_a_ca) = (
-        root.issue(params_named("own", CA)),
-        root.issue(params_named("own", IsCa::ExplicitNoCa)),
+        root.issue(params_named("leaf", CA)),
+        root.issue(params_named("leaf", IsCa::ExplicitNoCa)),
     );
     let revoked = || Error::from(CertificateError::Revoked);
     assert_eq!(

@@ -25,11 +25,15 @@ fn params(is_ca: bool) -> CertificateParams {
     params
 }
 
+fn ca_params() -> CertificateParams {
+    params(/* is_ca */ true)
+}
+
 fn key() -> KeyPair {
     KeyPair::generate_for(&PKCS_ED25519).expect("a key")
 }
 
-/// A self-signed certificate.
+/// Returns a self-signed certificate for 127.0.0.1.
 fn certificate(is_ca: bool) -> CertificateDer<'static> {
     let key = key();
     params(is_ca)
@@ -40,13 +44,13 @@ fn certificate(is_ca: bool) -> CertificateDer<'static> {
 }
 
 fn verify(
-    server: &TrustedServerVerifier,
+    verifier: &TrustedServerVerifier,
     certificate: &CertificateDer<'_>,
     host: &str,
     now: UnixTime,
 ) -> Result<(), Error> {
     let name = ServerName::try_from(host).expect("a host");
-    server
+    verifier
         .verify_server_cert(certificate, &[], &name, &[], now)
         .map(drop)
 }
@@ -62,14 +66,15 @@ fn verifier_with(
 
 #[test]
 fn a_pinned_certificate_must_match_exactly() {
-    let (pinned, other) = (certificate(false), certificate(false));
-    let server = verifier_with(&[], &[&pinned]);
+    let is_ca = false;
+    let (pinned, other) = (certificate(is_ca), certificate(is_ca));
+    let verifier = verifier_with(&[], &[&pinned]);
     assert_eq!(
-        verify(&server, &pinned, "localhost", UnixTime::now()),
+        verify(&verifier, &pinned, "localhost", UnixTime::now()),
         Ok(())
     );
     assert_eq!(
-        verify(&server, &other, "127.0.0.1", UnixTime::now()),
+        verify(&verifier, &other, "127.0.0.1", UnixTime::now()),
         Err(CertificateError::UnknownIssuer.into())
     );
 }
@@ -78,10 +83,13 @@ fn a_pinned_certificate_must_match_exactly() {
 fn a_root_as_server_certificate_needs_a_matching_name_and_validity() {
     for is_ca in [true, false] {
         let root = certificate(is_ca);
-        let server = verifier_with(&[&root], &[]);
-        assert_eq!(verify(&server, &root, "127.0.0.1", UnixTime::now()), Ok(()));
+        let verifier = verifier_with(&[&root], &[]);
+        assert_eq!(
+            verify(&verifier, &root, "127.0.0.1", UnixTime::now()),
+            Ok(())
+        );
         assert!(matches!(
-            verify(&server, &root, "127.0.0.2", UnixTime::now()),
+            verify(&verifier, &root, "127.0.0.2", UnixTime::now()),
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForNameContext { .. }
             ))
@@ -90,20 +98,20 @@ fn a_root_as_server_certificate_needs_a_matching_name_and_validity() {
         let unix_time =
             |seconds| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
         assert!(matches!(
-            verify(&server, &root, "127.0.0.1", unix_time(1)),
+            verify(&verifier, &root, "127.0.0.1", unix_time(1)),
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidYetContext { .. }
             ))
         ));
         assert!(matches!(
-            verify(&server, &root, "127.0.0.1", unix_time(1 << 38)),
+            verify(&verifier, &root, "127.0.0.1", unix_time(1 << 38)),
             Err(Error::InvalidCertificate(
                 CertificateError::ExpiredContext { .. }
             ))
         ));
 
         let untrusted = certificate(is_ca);
-        assert!(verify(&server, &untrusted, "127.0.0.1", UnixTime::now()).is_err());
+        assert!(verify(&verifier, &untrusted, "127.0.0.1", UnixTime::now()).is_err());
     }
 }
 
@@ -111,48 +119,59 @@ fn a_root_as_server_certificate_needs_a_matching_name_and_validity() {
 #[test]
 fn a_server_certificate_may_be_marked_as_a_ca() {
     let (ca_key, server_key) = (key(), key());
-    let root = params(true).self_signed(&ca_key).expect("a certificate");
-    let issuer = Issuer::new(params(true), ca_key);
-    let leaf = params(true)
+    let root = ca_params().self_signed(&ca_key).expect("a certificate");
+    let issuer = Issuer::new(ca_params(), ca_key);
+    let leaf = ca_params()
         .signed_by(&server_key, &issuer)
         .expect("a certificate")
         .der()
         .clone();
-    let server = verifier_with(&[root.der()], &[]);
+    let verifier = verifier_with(&[root.der()], &[]);
     let now = UnixTime::now();
-    assert_eq!(verify(&server, &leaf, "127.0.0.1", now), Ok(()));
+    assert_eq!(verify(&verifier, &leaf, "127.0.0.1", now), Ok(()));
     assert!(matches!(
-        verify(&server, &leaf, "127.0.0.2", now),
+        verify(&verifier, &leaf, "127.0.0.2", now),
         Err(Error::InvalidCertificate(
             CertificateError::NotValidForNameContext { .. }
         ))
     ));
     // A root with the same name but a different key.
-    let server = verifier_with(&[&certificate(true)], &[]);
+    let verifier = verifier_with(&[&certificate(/* is_ca */ true)], &[]);
     assert_eq!(
-        verify(&server, &leaf, "127.0.0.1", now),
+        verify(&verifier, &leaf, "127.0.0.1", now),
         Err(CertificateError::UnknownIssuer.into())
     );
 }
 
-/// Issues a certificate from `server` with a new CA from `ca`, and verifies it for `host`. Returns
-/// the text of an error.
+/// Whether the verifier trusts the CA that has issued the server's certificate.
+#[derive(Clone, Copy)]
+enum CaTrust {
+    Trusted,
+    Untrusted,
+}
+
+/// Creates a CA with `issuer_params`, lets it issue a certificate with `server_params`, and
+/// verifies that certificate for `host`. Returns the text of an error.
 fn verify_issued(
-    ca: CertificateParams,
-    server: &CertificateParams,
+    issuer_params: CertificateParams,
+    server_params: &CertificateParams,
     host: &str,
-    is_trusted: bool,
+    trust: CaTrust,
 ) -> Result<(), String> {
     let ca_key = key();
-    let root = ca
+    let ca = issuer_params
         .self_signed(&ca_key)
         .expect("a certificate")
         .der()
         .clone();
-    let issued = server
-        .signed_by(&key(), &Issuer::new(ca, ca_key))
+    let issued = server_params
+        .signed_by(&key(), &Issuer::new(issuer_params, ca_key))
         .expect("a certificate");
-    let root = if is_trusted { root } else { certificate(true) };
+
+    let root = match trust {
+        CaTrust::Trusted => ca,
+        CaTrust::Untrusted => certificate(/* is_ca */ true),
+    };
     verify(
         &verifier_with(&[&root], &[]),
         issued.der(),
@@ -174,7 +193,7 @@ fn constrained_ca(
     permitted: Vec<GeneralSubtree>,
     excluded: Vec<GeneralSubtree>,
 ) -> CertificateParams {
-    let mut ca = params(true);
+    let mut ca = ca_params();
     ca.name_constraints = Some(NameConstraints {
         permitted_subtrees: permitted,
         excluded_subtrees: excluded,
@@ -185,8 +204,11 @@ fn constrained_ca(
 #[test]
 fn a_wildcard_may_precede_a_single_label() {
     let (server, host) = (params_named("*.vault-internal"), "Vault-0.vault-internal");
-    assert_eq!(verify_issued(params(true), &server, host, true), Ok(()));
-    assert!(verify_issued(params(true), &server, host, false).is_err());
+    assert_eq!(
+        verify_issued(ca_params(), &server, host, CaTrust::Trusted),
+        Ok(())
+    );
+    assert!(verify_issued(ca_params(), &server, host, CaTrust::Untrusted).is_err());
     for other in [
         "vault-internal",
         "a.b.vault-internal",
@@ -195,17 +217,19 @@ fn a_wildcard_may_precede_a_single_label() {
         "127.0.0.1",
     ] {
         assert!(
-            verify_issued(params(true), &server, other, true).is_err(),
+            verify_issued(ca_params(), &server, other, CaTrust::Trusted).is_err(),
             "{other}"
         );
     }
+
+    // The name constraints of the CA still apply.
     let subtree = |name: &str| vec![GeneralSubtree::DnsName(name.to_owned())];
     for ca in [
         constrained_ca(subtree("example.org"), Vec::new()),
         constrained_ca(Vec::new(), subtree("vault-internal")),
         constrained_ca(Vec::new(), subtree("vault-0.vault-internal")),
     ] {
-        assert!(verify_issued(ca, &server, host, true).is_err());
+        assert!(verify_issued(ca, &server, host, CaTrust::Trusted).is_err());
     }
 }
 
@@ -229,15 +253,15 @@ fn an_unsupported_certificate_is_rejected_with_a_remedy() {
     )];
 
     for (ca, server, remedy) in [
-        (params(true), any_purpose, "with the usage serverAuth"),
-        (params(true), critical_policy, "certificatePolicies"),
+        (ca_params(), any_purpose, "with the usage serverAuth"),
+        (ca_params(), critical_policy, "certificatePolicies"),
         (
             constrained_ca(directory, Vec::new()),
             plain,
             "directory names",
         ),
     ] {
-        let error = verify_issued(ca, &server, "a.test", true).expect_err(remedy);
+        let error = verify_issued(ca, &server, "a.test", CaTrust::Trusted).expect_err(remedy);
         assert!(error.contains(remedy), "{error}");
     }
 }
