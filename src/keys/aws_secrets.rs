@@ -204,6 +204,8 @@ impl Keys {
         };
 
         let age = last_search.started_at.elapsed();
+        // Take this time before the background search starts. That search then counts as the later
+        // one, so a timeout below can't replace its result.
         let started_at = Instant::now();
         if age >= REFRESH_AGE {
             self.refresh_in_background(clients_key);
@@ -215,8 +217,8 @@ impl Keys {
             return Ok(last_search);
         }
 
-        // The last result is too old to use. Search in this request too, because it can't wait for
-        // the result of the background search.
+        // The last result is too old to use. The background search has no handle to await, so run
+        // a second search in this request.
         let refresh = self.refresh_aws_secrets(clients_key);
         match tokio::time::timeout(REFRESH_WAIT_MAX, refresh).await {
             Ok(result) => result,
@@ -261,24 +263,14 @@ impl Keys {
             .err();
 
         let last_read = LastRecord::of(&entries);
-        let previous_search = self.aws_secrets.get(clients_key);
-        let record = match (&error, previous_search) {
-            // The search is complete. If it hasn't found the last known record again, that record
-            // is lost.
-            (None, _) => last_read.or_lost(last_known_number),
-            // The search was interrupted, so the previous one may have found a newer record.
-            (Some(_), Some(previous)) if previous.record.number > last_read.number => {
-                previous.record
-            }
-            (Some(_), Some(_)) => last_read,
-            // A cluster without a quorum serves the records that it has, and fails only at the
-            // first unused number, because it can't prove that a key is absent.
-            (Some(KeyError::Store(_, cause)), None) if is_cluster_outage(cause) => last_read,
-            // The first search has failed, so there is no result to fall back on.
-            (Some(error), None) => return Err(error.clone()),
+        let record = match &error {
+            // If a complete search hasn't found the last known record again, that record is lost.
+            None => last_read.or_lost(last_known_number),
+            Some(error) => fallback_record(error, last_read, self.aws_secrets.get(clients_key))?,
         };
 
-        let has_completed = last_known_number.is_some() || error.is_none();
+        let had_completed_before = last_known_number.is_some();
+        let has_completed = had_completed_before || error.is_none();
         Ok(self.aws_secrets.set(
             clients_key,
             Search {
@@ -335,20 +327,22 @@ impl Keys {
             None => return Err(lost_record_error(clients_key, last)),
         };
 
-        // Write the new record at the first unused number after the last record. Also write it into
-        // each gap that a lost record has left, because a starting server could otherwise end its
-        // search at the gap and accept revoked secrets. The final `Absent` entry stands for the
-        // number after the last record, and is missing only if all numbers are in use.
-        // `write_record` then returns an error.
-        if entries.last() != Some(&RecordEntry::Absent) {
-            entries.push(RecordEntry::Absent);
-        }
+        // The search ends at the first unused number after the last record, if there is one.
+        let has_unused_number = entries.last() == Some(&RecordEntry::Absent);
+
+        // Write the new record at that number. Also write it into each gap that a lost record has
+        // left, because a starting server could otherwise end its search at the gap and accept
+        // revoked secrets.
         for (number, entry) in (1..).zip(entries) {
             if entry == RecordEntry::Absent {
                 self.write_record(clients_key, number, next).await?;
             }
         }
 
+        if !has_unused_number {
+            let name = name_of(clients_key.as_str(), RECORDS_MAX + 1);
+            return Err(unusable_name_error(&name));
+        }
         Ok(next.old_until)
     }
 
@@ -359,17 +353,8 @@ impl Keys {
         salts: Salts,
     ) -> Result<(), KeyError> {
         let name = name_of(clients_key.as_str(), number);
-        let valid_name = if number <= RECORDS_MAX {
-            KeyName::parse(&name)
-        } else {
-            None
-        };
-        let Some(name) = valid_name else {
-            return Err(KeyError::refused(format!(
-                "the key '{name}' cannot record the change, because its name is too long or its \
-                 number above {RECORDS_MAX}; set another 'aws_kms.clients_key', which replaces all \
-                 secrets at once"
-            )));
+        let Some(name) = KeyName::parse(&name) else {
+            return Err(unusable_name_error(&name));
         };
 
         // A record is an ordinary key whose creator field holds the salts.
@@ -385,6 +370,37 @@ impl Keys {
             Err(error) => Err(KeyError::store(StoreCall::Create, error)),
         }
     }
+}
+
+/// Returns the record to use after a search has failed with `error`. `last_read` is the last record
+/// that the search has read until then. Returns `error` if there is no record to rely on.
+fn fallback_record(
+    error: &KeyError,
+    last_read: LastRecord,
+    previous_search: Option<Search>,
+) -> Result<LastRecord, KeyError> {
+    if let Some(previous) = previous_search {
+        let is_previous_newer = previous.record.number > last_read.number;
+        return Ok(if is_previous_newer {
+            previous.record
+        } else {
+            last_read
+        });
+    }
+
+    match error {
+        // A cluster without a quorum serves the records that it has, and fails only at the first
+        // unused number, because it can't prove that a key is absent.
+        KeyError::Store(_, cause) if is_cluster_outage(cause) => Ok(last_read),
+        _ => Err(error.clone()),
+    }
+}
+
+fn unusable_name_error(name: &str) -> KeyError {
+    KeyError::refused(format!(
+        "the key '{name}' cannot record the change, because its name is too long or its number \
+         above {RECORDS_MAX}; set another 'aws_kms.clients_key', which replaces all secrets at once"
+    ))
 }
 
 fn lost_record_error(clients_key: KeyName<'_>, record: LastRecord) -> KeyError {

@@ -1,5 +1,9 @@
 //! The code path for all key changes: checks the permission, sends the command to the keystore,
 //! updates the cache and writes the audit record.
+//!
+//! Some keys are protected, because the server derives the secrets of AWS KMS clients from them.
+//! Only the admin may change the *clients key*, whose HMACs are those secrets. The *AWS records*
+//! hold the salts of the secrets. They are stored like ordinary keys, but must not be changed.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
@@ -51,30 +55,29 @@ impl Keys {
         let client = permission.identity();
 
         let is_new = matches!(R::OPERATION, Operation::Create | Operation::Import);
-        // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server
-        // then recognizes the key, regardless of its own configuration.
-        let creator = if is_new && self.guard.is_reserved(name.as_str()) {
+        // Give the clients key a fixed creator. Every server then recognizes the key, regardless of
+        // its own configuration.
+        let creates_clients_key = is_new && self.guard.is_reserved(name.as_str());
+        let creator = if creates_clients_key {
             CLIENTS_KEY_CREATOR
         } else {
             client.as_str()
         };
         let mut command = KeyCommand::new(name, request.into_change(creator)?);
-        let (call, _) = StoreCall::of(&command.change);
+        // The kind of keystore call selects the error message if the keystore fails.
+        let (call, _span_name) = StoreCall::of(&command.change);
         if permission.request.is_audited() {
             add_details(permission.request, &command.change);
         }
 
-        // The salts of the AWS KMS client secrets are stored in *records*, which look like ordinary
-        // keys. Reject a change that would alter a record or take its name.
-        self.check_records_stay(client, name.as_str(), &command.change)
+        self.check_aws_records_untouched(client, name.as_str(), &command.change)
             .await?;
-        // Only the admin may change an existing key that has the fixed creator from above.
         if !is_new {
-            self.check_change(client, name, call).await?;
+            self.check_admin_if_clients_key(client, name, call).await?;
         }
 
         for other in other_names(&command.change) {
-            self.check_records_stay(client, other, &command.change)
+            self.check_aws_records_untouched(client, other, &command.change)
                 .await?;
             self.guard
                 .check_second_key(permission.request, R::OPERATION.path(), other)
@@ -153,6 +156,7 @@ async fn execute_with_fallback(
 }
 
 /// Sends `command` to the keystore and updates the cache.
+///
 /// Refuses to create a key if the keystore has lost a key with that name and the cache still has
 /// it. The new key would replace the last copy of the old one, whose data could then never be
 /// decrypted.

@@ -59,15 +59,15 @@ impl Keys {
         }
     }
 
-    /// Checks that `client` may change the key named `name`. Reads the key if it is not cached.
-    /// A keystore failure is reported as a failure of `call`.
+    /// Checks that `client` is the admin if AWS KMS client secrets are derived from the key `name`.
+    /// Reads the key if it is not cached. A keystore failure is reported as a failure of `call`.
     ///
     /// # Errors
     ///
     /// [`KeyError::ClientsKey`] if only the admin may change the key; [`KeyError::Store`] if the
     /// keystore doesn't respond. A key that is unreadable for any other reason passes the check, so
     /// that it can be deleted.
-    pub(crate) async fn check_change(
+    pub(crate) async fn check_admin_if_clients_key(
         &self,
         client: &Identity,
         name: KeyName<'_>,

@@ -184,7 +184,7 @@ impl Keys {
                 let latest = self.describe_latest(name).await?.ok_or(error)?;
                 // After a takeover by a second site, even the latest state may lack changes. The
                 // rejection then becomes a retryable error.
-                read(latest).map_err(|error| self.unless_incomplete(error))
+                read(latest).map_err(|error| self.retryable_if_store_is_incomplete(error))
             }
             result => result,
         }

@@ -23,9 +23,11 @@ impl Keys {
             return Ok(true);
         }
 
+        // If the keystore is another KES server, the *central server*, this server can't load keys.
+        // It requests their description instead.
         let lookup = match self.gateway().central() {
             Some(central) => self
-                .describe_on_central(central, name, false)
+                .describe_on_central(central, name, /* with_versions */ false)
                 .await
                 .map(drop),
             None => self
@@ -68,7 +70,8 @@ impl Keys {
         }
 
         match self.first_removed_keys(prefix).await {
-            // The client of a sidecar may list only current keys.
+            // A sidecar forwards requests to a cluster with its client's identity. If that client
+            // lacks the right to list removed keys, treat that as if there were none.
             Err(error) if error.is_forwarded_denial() => Ok(false),
             removed => Ok(!removed?.is_empty()),
         }

@@ -31,7 +31,7 @@ use keswick_keystore::kes::KesStore;
 use keswick_keystore::versions::StoredKey;
 
 use crate::by_size::{is_small, on_blocking_pool};
-use crate::cache::CachedKey;
+use crate::cache::{CachedKey, LoadError};
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
@@ -71,14 +71,14 @@ pub trait UseRequest: Send + Sync + 'static {
     /// Returns the size of the request's data. Large requests run on the blocking pool.
     fn bytes(&self) -> usize;
 
-    /// Returns the key version that the request needs. The default is the first version, which
-    /// every key has, so that any copy of the key will do.
+    /// Returns the version that a copy of the key must have to serve the request. Unless
+    /// overridden, this is the first version, which every copy has.
     fn version(&self) -> u32 {
         FIRST_VERSION
     }
 
-    /// Returns the default version of `key` for a request that could name a version but doesn't,
-    /// such as an HMAC of the transit API. Returns `None` for all other requests.
+    /// Returns the version whose last use is recorded if the request lets `key` choose one, as an
+    /// HMAC request of the transit API may. Returns `None` for all other requests.
     fn version_chosen_by(&self, _key: &VersionedKey) -> Option<u32> {
         None
     }
@@ -214,6 +214,7 @@ impl Keys {
 
     /// Runs `request` at once if it is small and its key is cached, and otherwise returns a future
     /// that loads the key.
+    ///
     /// `without_quorum` returns this node's own copy of the key if the node has lost its quorum and
     /// is in the phase `decrypt only`. It returns `None` on any other node.
     fn use_cached_or_load<'a, R: UseRequest>(
@@ -313,11 +314,11 @@ impl Keys {
         request: R,
     ) -> Result<R::Output, KeyError> {
         if let Some(central) = self.gateway().central() {
-            // The central server sees this server's identity and not the client's, so check here
-            // whether the key is restricted to the admin. `check_change` does that. Only HMACs need
-            // the check, because no other operation can reveal AWS KMS client secrets.
+            // The secrets of AWS KMS clients are HMACs of the *clients key*, so only the admin may
+            // request its HMACs. The central server can't check that, because it sees this server's
+            // identity and not the client's.
             if let (Some(client), Operation::Hmac) = (key_use.client, key_use.operation) {
-                self.check_change(client, key_use.name, StoreCall::Use)
+                self.check_admin_if_clients_key(client, key_use.name, StoreCall::Use)
                     .await?;
             }
             let call = Box::pin(request.run_on_central(&central, key_use.name.as_str()));
@@ -332,18 +333,25 @@ impl Keys {
             .load_version(key_use.name, key_use.version)
             .await?;
         match self.run_with(&cached, key_use, &request).await {
-            Err(error) if !self.is_definitive(&*request, &error) => {}
-            result => return result,
+            Ok(output) => return Ok(output),
+            Err(error) if self.is_definitive(&*request, &error) => return Err(error),
+            // The cached key may be outdated, so try once more below.
+            Err(_) => {}
         }
 
-        // The cached key may be outdated, so reload it and try once more.
-        let latest = self.cache.load_version(key_use.name, NO_VERSION).await?;
+        let latest = self.reload_key(key_use.name).await?;
         match self.run_with(&latest, key_use, &request).await {
             Err(error) if !self.is_definitive(&*request, &error) => {
-                Err(self.unless_incomplete(error))
+                Err(self.retryable_if_store_is_incomplete(error))
             }
             result => result,
         }
+    }
+
+    /// Reads the latest state of the key `name` from a cluster, bypassing the cache. For any other
+    /// keystore, returns the cached key.
+    pub(crate) async fn reload_key(&self, name: KeyName<'_>) -> Result<Arc<CachedKey>, LoadError> {
+        self.cache.load_version(name, NO_VERSION).await
     }
 
     /// Runs `call`, which forwards `operation` to the central server, and counts the use.
@@ -364,7 +372,7 @@ impl Keys {
 
     /// Returns `error`, or a retryable error if the keystore may lack acknowledged changes, as
     /// after a second site has taken over from the cluster.
-    pub(crate) fn unless_incomplete(&self, error: KeyError) -> KeyError {
+    pub(crate) fn retryable_if_store_is_incomplete(&self, error: KeyError) -> KeyError {
         match self.gateway().store().check_complete() {
             Ok(()) => error,
             Err(incomplete) => KeyError::store(StoreCall::Use, incomplete),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keswick_access::Request;
 use keswick_access::audit::Detail;
 use keswick_base::name::KeyName;
 use keswick_crypto::any_key::AnyKey;
@@ -16,8 +17,7 @@ use keswick_wire::signing::{SignResponse, SignatureRequest};
 use crate::cache::CachedKey;
 use crate::error::KeyError;
 use crate::handle::Keys;
-use crate::key_use::NO_VERSION;
-use crate::operation::{KeyRequest, Sign, Verify};
+use crate::operation::{KeyRequest, Operation, Sign, Verify};
 use crate::permission::Permission;
 
 /// Longest message that a P-256 or Ed25519 key handles on the request's thread. Passing so little
@@ -115,10 +115,7 @@ impl Keys {
         let mut cached = match self.cache.with_cached(name, Arc::clone) {
             Some(cached) => cached,
             None => {
-                // Only the error matters: a node without a quorum (phase `decrypt only`) rejects
-                // signing operations here. Any other node gets `None`.
-                self.key_without_quorum(permission.request, R::OPERATION, name)
-                    .transpose()?;
+                self.ensure_quorum(permission.request, R::OPERATION, name)?;
                 Box::pin(self.cache.load(name)).await?
             }
         };
@@ -128,19 +125,16 @@ impl Keys {
             // A full queue has nothing to do with the key, so a reload wouldn't help.
             Err(KeyError::Overloaded) => return Err(KeyError::Overloaded),
             Err(_) => {
-                // No key has the version `NO_VERSION`, so requesting it bypasses the cache. If the
-                // second attempt fails too, `unless_incomplete` makes the error retryable in a
-                // cluster that may lack changes after a takeover.
-                cached = Box::pin(self.cache.load_version(name, NO_VERSION)).await?;
+                cached = Box::pin(self.reload_key(name)).await?;
                 run(&cached, &request, options, work)
                     .await
-                    .map_err(|error| self.unless_incomplete(error))?
+                    .map_err(|error| self.retryable_if_store_is_incomplete(error))?
             }
         };
 
-        // A version above the highest one belongs to a removed key that was merged into this key.
-        // Uses are only recorded for the key's own versions, so count it as a use of the highest
-        // one.
+        // The merge of a snapshot can add a copy of the key that was rotated further, so `version`
+        // may be above the key's own highest version. Uses are only recorded for the key's own
+        // versions, so count it as a use of the highest one.
         self.record_use(
             R::OPERATION,
             name,
@@ -148,6 +142,20 @@ impl Keys {
             version.min(cached.key().highest_version()),
         );
         Ok((version, output))
+    }
+
+    /// Rejects the signing `operation` if this node has lost its quorum, and is in the phase
+    /// `decrypt only`.
+    fn ensure_quorum(
+        &self,
+        request: &Request<'_>,
+        operation: Operation,
+        name: KeyName<'_>,
+    ) -> Result<(), KeyError> {
+        match self.key_without_quorum(request, operation, name) {
+            Some(Err(error)) => Err(error),
+            Some(Ok(_)) | None => Ok(()),
+        }
     }
 }
 

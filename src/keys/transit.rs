@@ -5,6 +5,8 @@
 //! fields combined into one context. A key that was imported from Vault needs the separate fields,
 //! and a *derived* key from Vault requires a `context`, from which it derives the actual key.
 //!
+//! If the keystore is another KES server, the *central server*, requests are forwarded to it.
+//!
 //! Hot path: for a key that is not from Vault, this costs one additional comparison.
 
 use keswick_base::secret::SecretBytes;
@@ -29,9 +31,15 @@ use crate::permission::Permission;
 /// no client sends it by accident.
 const COMBINED_CONTEXT_PREFIX: &[u8] = b"kes:transit:context+associated_data:";
 
+/// Value of [`TransitQuery::version`] if the request names no version.
+const UNNAMED_VERSION: u32 = 0;
+
+/// Version in an HMAC response of the central server if the requested version gives no HMACs.
+const NO_HMAC_VERSION: u32 = 0;
+
 /// The request `R` as a client of the transit API has sent it. The context in `R` is the result of
 /// [`combine_context`]. The [`TransitQuery`] holds what `R` has no field for: the key version,
-/// which is 0 if the request names none, and the length of the original `context`.
+/// and the length of the original `context`.
 pub struct Transit<R>(pub R, pub TransitQuery);
 
 impl<R: KeyRequest> KeyRequest for Transit<R> {
@@ -110,10 +118,16 @@ impl<R> Transit<R> {
         Ok(key.bound_context(fields))
     }
 
-    /// Returns the version that the request names. In a ciphertext of Vault, 0 stands for the first
-    /// version.
-    fn named_version(&self) -> u32 {
-        self.query().version.max(FIRST_VERSION)
+    /// Returns the version that the request names, or `None` if it names none.
+    fn named_version(&self) -> Option<u32> {
+        let version = self.query().version;
+        (version != UNNAMED_VERSION).then_some(version)
+    }
+
+    /// Returns the version that the request names, or else the first. Vault also reads the
+    /// ciphertext prefix `vault:v0:` as the first version.
+    fn version_or_first(&self) -> u32 {
+        self.named_version().unwrap_or(FIRST_VERSION)
     }
 
     /// Decrypts `ciphertext` with the version that the request names.
@@ -134,7 +148,7 @@ impl<R> Transit<R> {
         }
 
         // A ciphertext from Vault contains no version, so only the request names it.
-        let number = self.named_version();
+        let number = self.version_or_first();
         let fields = split_context(combined, self.query());
         match fields.and_then(|fields| key.open_for_transit(number, ciphertext, fields)) {
             Some(plaintext) => Ok(plaintext),
@@ -194,7 +208,7 @@ impl UseRequest for Transit<Decrypt> {
     delegate_to_inner_request!();
 
     fn version(&self) -> u32 {
-        self.named_version()
+        self.version_or_first()
     }
 
     fn is_malformed(&self) -> bool {
@@ -213,7 +227,7 @@ impl UseRequest for Transit<Rewrap> {
     delegate_to_inner_request!();
 
     fn version(&self) -> u32 {
-        self.named_version()
+        self.version_or_first()
     }
 
     fn is_malformed(&self) -> bool {
@@ -236,7 +250,8 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if AWS secrets are derived from such a message, and as for [`Self::use_key`].
+    /// [`KeyError::ClientsKey`] if `message` has the form from which the secret of an AWS KMS
+    /// client is derived, and the errors of [`Self::use_key`].
     pub async fn transit_hmac(
         &self,
         permission: Permission<'_, Hmac>,
@@ -244,9 +259,9 @@ impl Keys {
         version: u32,
     ) -> Result<Option<(u32, [u8; 32])>, KeyError> {
         // The secret of an AWS KMS client is the HMAC of a certain message. Reject such messages
-        // for every key and client, because another server may derive its secrets from this key. If
-        // the keystore is a central KES server, its check is not enough: it sees only this server's
-        // identity, which may be its admin.
+        // for every key and client, because another server may derive its secrets from this key.
+        // Don't leave this check to a central server: that server lets its admin request these
+        // HMACs, and this server may forward all requests as that admin.
         if requested_secret(&message).is_some() {
             return Err(KeyError::ClientsKey);
         }
@@ -277,15 +292,19 @@ impl UseRequest for Transit<Hmac> {
     }
 
     fn version(&self) -> u32 {
-        self.named_version()
+        self.version_or_first()
     }
 
     fn version_chosen_by(&self, key: &VersionedKey) -> Option<u32> {
-        (self.query().version == 0).then(|| key.transit_hmac_version())
+        self.named_version()
+            .is_none()
+            .then(|| key.transit_hmac_version())
     }
 
     fn run(&self, key: &VersionedKey) -> Result<Self::Output, KeyError> {
-        let number = self.version_chosen_by(key).unwrap_or(self.query().version);
+        let number = self
+            .named_version()
+            .unwrap_or_else(|| key.transit_hmac_version());
         match key.transit_hmac(number) {
             Ok(hmac) => Ok(Some((number, hmac.sum(&self.request().message)))),
             Err(NoHmacKey::OtherVersion) => Err(KeyError::NoHmacVersion),
@@ -303,10 +322,12 @@ impl UseRequest for Transit<Hmac> {
             .for_transit(self.query())
             .hmac(name, &self.request().message)
             .await?;
+        if version == NO_HMAC_VERSION {
+            return Ok(None);
+        }
+
         // An older central server ignores the requested version, so check which one it has used.
-        // In the response, 0 means that the version gives no HMACs. In the request, it means any.
-        let requested = self.query().version;
-        let is_requested_version = version != 0 && (requested == 0 || requested == version);
+        let is_requested_version = self.named_version().is_none_or(|named| named == version);
         Ok(is_requested_version.then_some((version, sum)))
     }
 }
@@ -323,7 +344,7 @@ mod tests {
             let fields = split_context(
                 &combined,
                 TransitQuery {
-                    version: 0,
+                    version: UNNAMED_VERSION,
                     context_bytes,
                 },
             )

@@ -224,6 +224,7 @@ mod tests {
         ))
     }
 
+    /// Returns whether `map` has the key `name`, and marks that key as used.
     fn has(map: &KeyMap, name: &str) -> bool {
         map.with(name, 0, |_| ()).is_some()
     }
@@ -298,8 +299,12 @@ mod tests {
             }
             map.insert(&number.to_string(), Arc::clone(&key));
         }
-        assert!((3000..=5000).contains(&map.len()) && has(&map, "199000"));
+        // An eviction drops only a quarter of the keys, so the map stays well filled.
+        assert!((3000..=5000).contains(&map.len()));
+        let first_after_last_eviction = "199000";
+        assert!(has(&map, first_after_last_eviction));
 
+        // At a quarter each time, shrinking from 5000 keys to 10 takes more than 20 evictions.
         for _ in 0..30 {
             assert!(has(&map, "busy"));
             map.limit_memory(bytes_of(10));
@@ -314,6 +319,8 @@ mod tests {
             map.insert(name, entry(0));
         }
 
+        // New keys count as used, so the first round only clears those marks. In the second round,
+        // `has` marks "a" and "b" again, so another key is evicted.
         for _ in 0..2 {
             map.insert("e", entry(0));
             assert!(!has(&map, "e") && has(&map, "a") && has(&map, "b"));

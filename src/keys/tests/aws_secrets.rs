@@ -2,7 +2,8 @@
 //! unreadable.
 //!
 //! The secrets are derived from the key `key`. Each replacement adds a record, which is a key named
-//! `key--aws-secrets-1`, `key--aws-secrets-2` and so on.
+//! `key--aws-secrets-1`, `key--aws-secrets-2` and so on. The record with the highest number
+//! decides which secrets are valid.
 
 use keswick_crypto::aws_secret_record::name_of;
 use keswick_crypto::signing_secret::SecretAge;
@@ -10,6 +11,7 @@ use keswick_crypto::signing_secret::SecretAge;
 use super::*;
 use crate::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
 
+/// Replaces all secrets. The old ones stay valid for `keep_old_seconds`.
 async fn replace(server: &TestFrontEnd, keep_old_seconds: u32) {
     let change = AwsSecretsChange {
         replaces: true,
@@ -42,8 +44,9 @@ async fn valid_secrets(server: &TestFrontEnd) -> Result<Vec<Vec<u8>>, ClientResp
         .collect())
 }
 
+/// Returns a new server for `store`, which has seen no record yet.
 fn restart(store: &Arc<FaultStore>) -> TestFrontEnd {
-    TestFrontEnd::with_store(store.clone(), 10)
+    TestFrontEnd::with_store(store.clone(), /* audit_capacity */ 10)
 }
 
 #[tokio::test]
@@ -57,7 +60,9 @@ async fn a_damaged_record_stops_aws_logins_until_the_next_replacement() {
         .expect("created");
 
     let server = restart(&store);
-    let (status, message) = valid_secrets(&server).await.expect_err("unknown");
+    let (status, message) = valid_secrets(&server)
+        .await
+        .expect_err("the valid secrets are unknown");
     assert!(
         status == 503 && message.contains("key--aws-secrets-1"),
         "{message}"
@@ -71,6 +76,7 @@ async fn a_damaged_record_stops_aws_logins_until_the_next_replacement() {
         409
     );
 
+    // The old secrets are unknown, so only the new one is valid, despite the request to keep them.
     replace(&server, 3600).await;
     let repaired = valid_secrets(&server).await.expect("secrets");
     assert!(repaired.len() == 1 && repaired != original);
@@ -82,6 +88,8 @@ async fn lost_records_do_not_make_revoked_secrets_valid() {
     replace(&server, 0).await;
     replace(&server, 0).await;
     let current = valid_secrets(&server).await;
+
+    // Losing record 1 changes nothing, because record 2 decides.
     store
         .delete(name("key--aws-secrets-1"))
         .await
@@ -89,16 +97,28 @@ async fn lost_records_do_not_make_revoked_secrets_valid() {
     assert_eq!(valid_secrets(&server).await, current);
     assert_eq!(valid_secrets(&restart(&store)).await, current);
 
+    // The server has seen record 2, so it notices the loss, and accepts no secret at all.
     store
         .delete(name("key--aws-secrets-2"))
         .await
         .expect("deleted");
-    assert_eq!(valid_secrets(&server).await.expect_err("unknown").0, 503);
+    assert_eq!(
+        valid_secrets(&server)
+            .await
+            .expect_err("the valid secrets are unknown")
+            .0,
+        503
+    );
+
+    // Another replacement repairs this, also for a server that starts later.
     replace(&server, 0).await;
     let repaired = valid_secrets(&server).await.expect("secrets");
     assert_eq!(valid_secrets(&restart(&store)).await, Ok(repaired));
 }
 
+/// *Limited credentials* let the server read the key `key` from the keystore, but no records. A new
+/// server with such credentials must still work, so it assumes that there are no records, and uses
+/// the original secrets.
 #[tokio::test]
 async fn an_unreadable_record_counts_as_absent_only_for_limited_credentials() {
     let (store, server) = TestFrontEnd::with_key().await;
@@ -110,6 +130,7 @@ async fn an_unreadable_record_counts_as_absent_only_for_limited_credentials() {
     let records_fail = ("--", 500);
     let all_keys_are_denied = ("", 403);
     let only_records_are_denied = ("--", 403);
+    // `None` means that the restarted server returns an error instead of any secrets.
     for (rule, after_restart) in [
         (records_fail, None),
         (all_keys_are_denied, None),
@@ -122,6 +143,8 @@ async fn an_unreadable_record_counts_as_absent_only_for_limited_credentials() {
             "{rule:?}"
         );
     }
+
+    // The first server has seen the record, so the denial doesn't bring back the original secrets.
     assert_eq!(valid_secrets(&server).await, current);
 }
 

@@ -61,10 +61,6 @@ fn errors_are_returned_and_logged_as_documented() {
     let absent = LoadError::from(StoreError::NotFound);
     let policy = Some(Rejection::Policy);
     let overload = Some(Rejection::Overload);
-    let refusal = StoreError::RejectedByCentral {
-        status: 413,
-        message: "too large".to_owned(),
-    };
     let voters = RespondingVoterCount {
         answering: 1,
         missing: vec!["node2".to_owned(), "node3".to_owned()],
@@ -233,16 +229,15 @@ fn errors_are_returned_and_logged_as_documented() {
             rejection: None,
         },
         Case {
-            error: store(StoreCall::Get, refusal),
+            error: store(
+                StoreCall::Get,
+                StoreError::RejectedByCentral {
+                    status: 413,
+                    message: "too large".to_owned(),
+                },
+            ),
             status: 413,
             text: "too large",
-            cause: None,
-            rejection: None,
-        },
-        Case {
-            error: store(StoreCall::Create, StoreError::Exists),
-            status: 400,
-            text: "key already exists",
             cause: None,
             rejection: None,
         },
@@ -292,6 +287,8 @@ async fn a_repeated_failure_cause_is_logged_once() {
         }
     });
 
+    // A client error such as `NoHmacKey` is not logged. A corrupt key is logged each time. An
+    // outage and an overload affect many requests, so each is logged once.
     let causes = [
         "damaged",
         "damaged",

@@ -123,7 +123,7 @@ fn all_keys_are_evicted_when_the_any_timer_fires() {
         fixture.load_all().await;
         fixture.advance_seconds(39).await;
         assert_eq!(fixture.cache.len(), 2);
-        // The timer has a fixed period, so it also evicts keys that were loaded only 41 s ago.
+        // The timer has a fixed period, so it also evicts keys that were loaded only 40 s ago.
         fixture.advance_seconds(1).await;
         assert_eq!(fixture.cache.len(), 0);
     });

@@ -1,4 +1,7 @@
 //! Tests of the gateway actor: probes, keystore replacement and unexpected stops.
+//!
+//! A *probe* is a status request to the keystore. `hold(true)` makes all calls of a `FaultStore`
+//! block until `hold(false)`.
 
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -11,6 +14,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 use super::*;
+use crate::gateway::failure_log::Summary;
 
 /// Runs `test` in an actor system with a paused clock, which advances whenever all tasks are idle.
 fn run(test: impl Future<Output = ()>) {
@@ -118,19 +122,31 @@ fn the_first_rejected_request_is_logged_and_the_rest_are_counted() {
     run(async {
         let (gateway, _actor) = start(&FaultStore::new());
         let full = StoreError::Overloaded { store: "test" };
+
+        // Both functions return whether the caller should log the rejection.
         assert!(gateway.record_refusal("a queue is full"));
         for _ in 0..1000 {
             assert!(!gateway.record_refusal("a queue is full"));
             assert!(!gateway.record_failure(&full));
         }
-        // The first interval logs the number of rejected requests. A later one logs that the
-        // rejections have ended.
+
+        // The series of rejections continues as long as each interval has one.
         advance_clock(STORE_PROBE_INTERVAL).await;
         assert!(!gateway.record_refusal("a queue is full"));
+
+        // The second of these intervals has no rejection, which ends the series.
         advance_clock(STORE_PROBE_INTERVAL * 2).await;
         assert!(
             gateway.record_failure(&full),
             "a new series is logged again"
+        );
+
+        // The rejections that are not logged are counted for the next summary.
+        assert!(!gateway.record_failure(&full));
+        assert!(!gateway.record_refusal("a queue is full"));
+        assert_eq!(
+            gateway.shared.refusals.summarize(/* is_offline */ false),
+            Summary::More(2, "a queue is full".to_owned())
         );
     });
 }
@@ -158,11 +174,22 @@ fn probes_do_not_overlap_and_do_not_hang() {
         let store = FaultStore::new();
         let (gateway, _actor) = start(&store);
         store.hold(true);
+
+        // The first probe starts after one interval. Its timeout is as long as another interval, so
+        // it is still running here.
         advance_clock(STORE_PROBE_INTERVAL * 2 - Duration::from_secs(1)).await;
         assert_eq!(store.calls(Operation::Status), 1);
         assert_eq!(gateway.status(), StoreStatus::Online);
+
+        // Request another probe, as a failed call does. It must not start.
+        gateway.shared.probe_requested.notify_one();
+        advance_clock(Duration::ZERO).await;
+        assert_eq!(store.calls(Operation::Status), 1);
+
+        // The first probe times out.
         advance_clock(Duration::from_secs(2)).await;
         assert_eq!(gateway.status(), StoreStatus::Offline);
+
         store.hold(false);
         advance_clock(STORE_PROBE_INTERVAL * 2).await;
         assert_eq!(gateway.status(), StoreStatus::Online);
@@ -196,6 +223,8 @@ fn a_replaced_store_is_closed_after_its_last_call() {
         advance_clock(Duration::ZERO).await;
         assert_eq!(old.calls(Operation::Close), 1);
         assert_eq!(new.calls(Operation::Close), 0);
+
+        // Closing the gateway twice and then dropping it closes the keystore only once.
         gateway.close().await;
         gateway.close().await;
         drop((gateway, actor));
