@@ -40,17 +40,18 @@ pub(crate) fn find(explicit_path: Option<&Path>) -> Result<Option<PathBuf>, Fail
 ///
 /// Changes nothing unless the leader confirms their membership. Never changes the Ansible inventory
 /// in the directory, and does nothing on Windows.
-pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
+pub(crate) async fn add_rejoined_to_lists(directory: &Path) -> Vec<NodeConfig> {
     if require_unix(CHANGE).is_err() {
         return Vec::new();
     }
 
-    let returned_nodes = Box::pin(find_returned(directory, credentials_without_prompt))
+    let rejoined_nodes = Box::pin(find_returned(directory, credentials_without_prompt))
         .await
         .unwrap_or_default();
-    for node in &returned_nodes {
+    for node in &rejoined_nodes {
         let name = node.name();
         let path = directory.display();
+        // Write the node into all lists except the Ansible inventory of hosts.
         match with_warnings(|warnings| list_without_host(directory, node, warnings)) {
             Ok(()) => print_note(&format!(
                 "{name} is a member again: updated '{path}'; load its {ADMIN_ENVIRONMENT} again"
@@ -61,14 +62,14 @@ pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
             ),
         }
     }
-    returned_nodes
+    rejoined_nodes
 }
 
 /// Builds a client from `flags` and the environment, for a command that must reach every member.
 ///
 /// An `admin.env` that was loaded earlier lacks the members that have rejoined since. They are
-/// added to the client, and [`list_returned`] also writes them into the directory. Servers that the
-/// user has named with `--server` are never extended.
+/// added to the client, and also to the directory's lists. Servers that the user has named with
+/// `--server` are never extended.
 pub(crate) async fn connect_to_all(flags: &ConnectionFlags) -> Result<Connection, Failure> {
     let mut connection = connect::connect(flags)?;
     let Some(directory) = find(None)? else {
@@ -78,28 +79,31 @@ pub(crate) async fn connect_to_all(flags: &ConnectionFlags) -> Result<Connection
         return Ok(connection);
     }
 
-    let urls_of = |nodes: Vec<NodeConfig>| {
-        nodes
-            .iter()
-            .flat_map(NodeConfig::node)
-            .map(|node| node.url())
-            .collect::<Vec<_>>()
-    };
     let endpoints = connection.client.endpoints();
-    let directory_urls = urls_of(NodeConfig::read_all(&directory).unwrap_or_default());
+    // `read_all` leaves out the nodes that are marked as removed, and so the rejoined ones.
+    let directory_urls = urls_of(&NodeConfig::read_all(&directory).unwrap_or_default());
     // If the client lacks a node of the directory, the user has selected only some nodes or another
     // cluster. Keep that selection.
     if !directory_urls.iter().all(|url| endpoints.contains(url)) {
         return Ok(connection);
     }
 
-    let mut returned_urls = urls_of(list_returned(&directory).await);
-    returned_urls.retain(|url| !endpoints.contains(url));
-    if !returned_urls.is_empty() {
+    let mut rejoined_urls = urls_of(&add_rejoined_to_lists(&directory).await);
+    rejoined_urls.retain(|url| !endpoints.contains(url));
+    if !rejoined_urls.is_empty() {
         connection = connect::connect(&ConnectionFlags {
-            server: Some([endpoints, &returned_urls].concat().join(",")),
+            server: Some([endpoints, &rejoined_urls].concat().join(",")),
             insecure: flags.insecure,
         })?;
     }
     Ok(connection)
+}
+
+/// Returns the URL at which clients reach each node. Skips a configuration without a valid address.
+fn urls_of(configs: &[NodeConfig]) -> Vec<String> {
+    configs
+        .iter()
+        .filter_map(|config| config.node().ok())
+        .map(|placement| placement.url())
+        .collect()
 }

@@ -28,7 +28,7 @@ const CONCURRENT_COPIES: usize = 8;
 const FAILED: &str = "failed";
 
 /// Result of a key or secret that is deleted at the source, or has no value.
-pub(crate) const SKIPPED: &str = "skipped";
+const SKIPPED: &str = "skipped";
 
 /// Maximum number of names in a note.
 const NOTED_NAMES_MAX: usize = 20;
@@ -147,8 +147,26 @@ impl From<ClientError> for CopyError {
     }
 }
 
-/// The result of one copy for the report, and a remark that may be empty.
-pub(crate) type CopyResult = Result<(&'static str, String), CopyError>;
+/// The entry of one key or secret in the report.
+pub(crate) struct CopyOutcome {
+    /// What has happened, such as "copied".
+    pub(crate) status: &'static str,
+    /// Explanation that follows the status, if one is needed.
+    pub(crate) remark: Option<String>,
+}
+
+impl CopyOutcome {
+    /// Returns the outcome for a key or secret that is skipped for `reason`.
+    pub(crate) fn skipped(reason: &str) -> Self {
+        Self {
+            status: SKIPPED,
+            remark: Some(reason.to_owned()),
+        }
+    }
+}
+
+/// The result of copying one key or secret.
+pub(crate) type CopyResult = Result<CopyOutcome, CopyError>;
 
 /// Runs `copies`, each of which comes with the name of its key or secret, and prints the results in
 /// order. `noun` is the capitalized word for what they copy.
@@ -167,7 +185,7 @@ pub(crate) async fn copy_all(
     let mut counts = BTreeMap::<_, usize>::new();
     while let Some((index, (name, copy_result))) = copies.next().await {
         let (result, reason) = match copy_result {
-            Ok(outcome) => outcome,
+            Ok(outcome) => (outcome.status, outcome.remark.unwrap_or_default()),
             Err(CopyError::Single(reason)) => (FAILED, reason),
             Err(CopyError::Server(reason)) => {
                 return Err(Failure::Refused(format!(

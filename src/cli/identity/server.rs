@@ -19,11 +19,14 @@ const POLICY: Style = Style::rgb(0x00d1_bd2e);
 
 /// Runs `kes identity info`.
 pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
+    // Errors of the server are printed without a prefix.
+    const NO_CONTEXT: &str = "";
+
     let identity = match args.rest.as_slice() {
         [] => None,
         [identity] => Some(user_input::trim_input(identity)),
-        // Don't use `Failure::usage` here. For this command, its `--help` hint names `kes policy
-        // ls`, a mistake that is kept in other messages because scripts match them.
+        // `Failure::usage` would point to `kes policy ls --help`. Other errors of this command keep
+        // that wrong hint, because scripts match them. This error gives the right hint.
         _ => {
             let hint = Some("kes identity info".to_owned());
             return Err(Failure::Usage {
@@ -36,9 +39,12 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
     let description = match identity {
         Some(identity) => {
-            let response = client.describe_identity(identity).await.or_failure("")?;
-            // Convert the response, so that both cases are printed alike. It has no rules of the
-            // policy, so these stay empty.
+            let response = client
+                .describe_identity(identity)
+                .await
+                .or_failure(NO_CONTEXT)?;
+            // Convert the response, so that both cases are printed alike. The response lacks the
+            // rules of the policy, so `allow` and `deny` stay empty.
             SelfDescription {
                 identity: identity.to_owned(),
                 admin: response.admin,
@@ -49,12 +55,12 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
                 deny: Patterns::default(),
             }
         }
-        None => client.describe_self().await.or_failure("")?,
+        None => client.describe_self().await.or_failure(NO_CONTEXT)?,
     };
 
     let output = Output::detect().with_color(args.color.color);
     if args.json {
-        output.print_json(&description, true)
+        output.print_json(&description, /* may_indent */ true)
     } else {
         output.print(&text(&output, &description))
     }
@@ -119,7 +125,7 @@ pub(crate) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
         .or_failure(CONTEXT)?;
     let output = Output::detect().with_color(list.color.color);
     if list.json {
-        output.print_json(&entries, false)
+        output.print_json(&entries, /* may_indent */ false)
     } else {
         output.print(&assignments::table(&output, &entries))
     }

@@ -11,6 +11,7 @@
 //! The directory has two kinds of records besides the nodes' files. A *marker* in the folder of a
 //! node shows that it was removed from the cluster. [`Deployed`] tracks what Ansible has installed,
 //! and flags a service as `is_new` until it has joined. The *authority* is the directory's own CA.
+//! The directory's *lists* are the files that enumerate the nodes, such as `admin.env`.
 
 mod node_files;
 mod placement;
@@ -58,25 +59,19 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Runs `kes cluster add`. Returns the client of the cluster, or `None` with `--files-only`.
 pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
-    let mut arguments = Arguments::new(COMMAND, &args.rest);
-    let name = arguments.required("node name")?;
-    arguments.finish()?;
-    if !is_valid_name(name) {
-        return Err(arguments.usage(format!("{} is not a valid name for a node", quote(name))));
-    }
+    let name = parse_node_name(args)?;
 
-    // First update the directory for nodes that it marks as removed, but that are members again.
-    loaded_directory::list_returned(&args.directory).await;
+    loaded_directory::add_rejoined_to_lists(&args.directory).await;
     let mut nodes = NodeConfig::read_all(&args.directory)?;
+    // The configuration of the node to add, if its files exist already.
     let existing = NodeConfig::find(&args.directory, name)?;
     let node = plan(name, args, existing.as_ref(), &nodes)?;
-    // A node listens for other nodes on the port after its port for clients.
     let request = JoinRequest {
         name: existing.as_ref().map_or(name.to_owned(), NodeConfig::name),
         address: existing
             .as_ref()
             .and_then(NodeConfig::cluster_address)
-            .unwrap_or_else(|| node.address(node.port + 1)),
+            .unwrap_or_else(|| cluster_address(&node)),
         learner: args.learner,
     };
 
@@ -101,54 +96,22 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         check_members(status, &request, &nodes)?;
     }
 
-    let member = nodes
-        .iter()
-        .find(|other| !comparison.has(Subject::NotMember, &other.name()));
-    // The node whose files the new node copies, preferably a current member. A node whose files
-    // exist already is its own model.
-    let model = existing.as_ref().or(member).unwrap_or(&nodes[0]);
-    // Fail if the directory differs from the cluster in something that the new node would inherit.
-    comparison.refuse(|subject, node_name| match subject {
-        Subject::Admin | Subject::Secret => node_name == model.name(),
-        // The operator may have adjusted the settings of a node after `--files-only`.
-        Subject::Setting | Subject::ServedName => node_name == model.name() && existing.is_none(),
-        // A running node has a certificate of a later authority than the directory. Refuse to set
-        // up a service from such an outdated directory.
-        Subject::Authority => node.home.is_none(),
-        _ => false,
-    })?;
-    print_warnings(comparison.warnings(&[
-        Subject::MissingMember,
-        Subject::MarkedMember,
-        Subject::Setting,
-    ]));
-    if node.home.is_none() {
-        print_warnings(comparison.warning_if_incomplete());
-    }
-
     if let Some(existing) = &existing {
+        check_differences(&comparison, &node, Model::Itself(existing))?;
         check_rights(existing, &nodes, &comparison)?;
     } else {
+        let member = nodes.iter().find(|other| is_member(other, &comparison));
+        let model = member.unwrap_or(&nodes[0]);
+        check_differences(&comparison, &node, Model::Other(model))?;
         let config = new_config(args, &node, model, status)?;
         write_node(&args.directory, &node, model, config, &nodes)?;
     }
 
     let config = NodeConfig::read(args.directory.join(name))?;
-    nodes.retain(|other| other.directory != config.directory);
-    let names = served_names(&node, &nodes).to_list();
-    // Existing files may have a certificate that clients no longer accept. If so, this replaces the
-    // node's key pair.
-    if existing.is_some()
-        && let Some(renewal_text) = with_warnings(|warnings| {
-            key_pairs::renew_if_rejected(&args.directory, &config, &names, warnings)
-        })?
-    {
-        print_steps(
-            args,
-            &format!("{renewal_text}, because clients would reject its certificate.\n"),
-        )?;
+    if existing.is_some() {
+        renew_rejected_certificate(args, &node, &config, nodes)?;
     }
-    let needs_trust = add_to_lists(args, &config, &node, status)?;
+    let clients_need_certificate = add_to_lists(args, &config, &node, status)?;
     root_key_report::print(&[config]);
 
     let directory = shell_word(args.directory.to_string_lossy().trim_end_matches('/'));
@@ -162,14 +125,112 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     };
 
     join_when_running(&client, &node, &request).await?;
-    if node.home.is_none() {
+    if is_service(&node) {
         Deployed::edit(&args.directory, |deployed| {
             deployed.node(&request.name).is_new = false;
         })?;
     }
-    print_steps(args, &next_steps(&node, &directory, needs_trust))?;
+    print_steps(
+        args,
+        &next_steps(&node, &directory, clients_need_certificate),
+    )?;
     print_result(args, &request)?;
     Ok(Some(client))
+}
+
+fn parse_node_name(args: &AddArgs) -> Result<&str, Failure> {
+    let mut arguments = Arguments::new(COMMAND, &args.rest);
+    let name = arguments.required("node name")?;
+    arguments.finish()?;
+    if !is_valid_name(name) {
+        return Err(arguments.usage(format!("{} is not a valid name for a node", quote(name))));
+    }
+    Ok(name)
+}
+
+fn is_service(node: &PlannedNode) -> bool {
+    node.home.is_none()
+}
+
+/// Returns whether `node` is a member of the cluster. If the members are unknown, every node is.
+fn is_member(node: &NodeConfig, comparison: &Comparison) -> bool {
+    !comparison.has(Subject::NotMember, &node.name())
+}
+
+/// Returns the address at which `node` listens for other nodes, one port above that for clients.
+fn cluster_address(node: &PlannedNode) -> String {
+    node.address(node.port + 1)
+}
+
+/// The node whose files the added node will run with.
+#[derive(Clone, Copy)]
+enum Model<'a> {
+    /// The added node itself, because its files exist already.
+    Itself(&'a NodeConfig),
+    /// Another node, whose files will be copied.
+    Other(&'a NodeConfig),
+}
+
+/// Fails if the directory differs from the running cluster in something that the added `node` would
+/// inherit from its `model`. Warns of other differences. A [`Subject`] is a kind of difference.
+fn check_differences(
+    comparison: &Comparison,
+    node: &PlannedNode,
+    model: Model<'_>,
+) -> Result<(), Failure> {
+    let (model_name, is_copied) = match model {
+        Model::Itself(config) => (config.name(), false),
+        Model::Other(config) => (config.name(), true),
+    };
+    let is_inherited = |difference: Subject, affected_node: &str| match difference {
+        // The admin's identity, the root keys or the join secrets differ.
+        Subject::Admin | Subject::Secret => affected_node == model_name,
+        // Another setting differs, or a name in the certificate. That is accepted in existing
+        // files, which the operator may have adjusted after `--files-only`.
+        Subject::Setting | Subject::ServedName => affected_node == model_name && is_copied,
+        // The cluster's authority was replaced, but not in this copy of the directory. Don't set up
+        // a service from such an outdated copy.
+        Subject::Authority => is_service(node),
+        _ => false,
+    };
+    comparison.refuse(is_inherited)?;
+
+    // Warn of members that the directory lacks or marks as removed, and of different settings.
+    print_warnings(comparison.warnings(&[
+        Subject::MissingMember,
+        Subject::MarkedMember,
+        Subject::Setting,
+    ]));
+    if is_service(node) {
+        print_warnings(comparison.warning_if_incomplete());
+    }
+    Ok(())
+}
+
+/// Replaces the key pair in the existing files of `node`, if clients no longer accept its
+/// certificate. `config` is the configuration in those files.
+fn renew_rejected_certificate(
+    args: &AddArgs,
+    node: &PlannedNode,
+    config: &NodeConfig,
+    all_nodes: Vec<NodeConfig>,
+) -> Result<(), Failure> {
+    let others = all_nodes
+        .into_iter()
+        .filter(|other| other.directory != config.directory)
+        .collect::<Vec<_>>();
+    let names = served_names(node, &others).to_list();
+
+    let renewal_text = with_warnings(|warnings| {
+        key_pairs::renew_if_rejected(&args.directory, config, &names, warnings)
+    })?;
+    if let Some(renewal_text) = renewal_text {
+        print_steps(
+            args,
+            &format!("{renewal_text}, because clients would reject its certificate.\n"),
+        )?;
+    }
+    Ok(())
 }
 
 /// Prints instructions. With `--json`, standard output is kept for the result.
@@ -187,7 +248,7 @@ fn print_result(args: &AddArgs, request: &JoinRequest) -> Result<(), Failure> {
     let JoinRequest { name, address, .. } = request;
     let result = serde_json::json!({ "name": name, "address": address, "added": !args.files_only });
     if args.json {
-        Output::detect().print_json(&result, false)?;
+        Output::detect().print_json(&result, /* may_indent */ false)?;
     }
     Ok(())
 }
@@ -234,9 +295,9 @@ fn check_rights(
     nodes: &[NodeConfig],
     comparison: &Comparison,
 ) -> Result<(), Failure> {
-    let members = nodes.iter().filter(|other| {
-        other.directory != joining.directory && !comparison.has(Subject::NotMember, &other.name())
-    });
+    let members = nodes
+        .iter()
+        .filter(|other| other.directory != joining.directory && is_member(other, comparison));
 
     match extra_rights(joining, &members.collect::<Vec<_>>()) {
         Some(message) if joining.is_marked_as_removed() => return Err(refused(&message)),
@@ -283,31 +344,33 @@ fn start_instructions(node: &PlannedNode, directory: &str, files_only: bool) -> 
     let start = start_command(node, directory);
     let repeat = "Then repeat this command without '--files-only'.\n";
 
-    let steps = match (&node.home, files_only) {
-        (None, true) => format!(
+    let steps = if !files_only {
+        format!("Start the node, unless it runs:\n\n{start}\n")
+    } else if is_service(node) {
+        format!(
             "Install and add the node with Ansible:\n\n    {} -e kes_package=FILE\n\n\
              Or start it by hand:\n\n{start}\n{repeat}",
             deploy_command(directory)
-        ),
-        (_, true) => format!("Start the node, unless it runs:\n\n{start}\n{repeat}"),
-        (_, false) => format!("Start the node, unless it runs:\n\n{start}\n"),
+        )
+    } else {
+        format!("Start the node, unless it runs:\n\n{start}\n{repeat}")
     };
     format!("The files of {name} are in {directory}/{name}. {steps}")
 }
 
 /// Returns what remains to be done after `node` has joined. `directory` is quoted for a shell.
-fn next_steps(node: &PlannedNode, directory: &str, needs_trust: bool) -> String {
+fn next_steps(node: &PlannedNode, directory: &str, clients_need_certificate: bool) -> String {
     let mut text = format!(
         "Added {}. To use it too, load the new list of servers: . {directory}/admin.env\n\
          To give an application that list, repeat 'kes access grant APPLICATION', and restart \
          it.\n",
         node.name
     );
-    if needs_trust {
+    if clients_need_certificate {
         text +=
             &format!("Clients reject the node until they have the new {SERVER_CERTIFICATES}.\n");
     }
-    if node.home.is_none() {
+    if is_service(node) {
         text += "Deploy the other nodes' configurations, whose 'cluster.members' has changed.\n";
     }
     text

@@ -76,11 +76,7 @@ pub(super) fn prepare(
 
     let mut new_directory = NewDirectory {
         kept: kept_directory,
-        lost_hosts: former_nodes
-            .iter()
-            .map(|old| old.host.clone())
-            .filter(|host| nodes.iter().all(|node| node.host != *host))
-            .collect(),
+        lost_hosts: lost_hosts(&former_nodes, &nodes),
         authority: trusted_authority(kept_directory)?,
         trusted: read_certificates(&kept_directory.join(SERVER_CERTIFICATES))?,
         snapshot: chosen_snapshot(args, &configs)?,
@@ -101,64 +97,29 @@ pub(super) fn prepare(
 
     let mut has_postponed_settings = false;
     for (index, node) in nodes.iter().enumerate() {
-        // Copy the former service on the same host. Without one, use the former nodes in turn.
-        let same_host_index = former_nodes
-            .iter()
-            .position(|old| old.home.is_none() && old.host == node.host);
-        let model_index = same_host_index.unwrap_or(index % former_nodes.len());
+        let model_index = model_index(node, index, &former_nodes);
+        let former = &former_nodes[model_index];
         let mut config = configs[model_index].clone();
 
         new_directory.add_root_key(&mut config, node, root_key)?;
-        new_directory.add_key_pair(&mut config, &former_nodes[model_index], node)?;
-        move_data(&mut config, &former_nodes[model_index], node)?;
-        // `--audit` asks for a log file, so replace a section `audit` that names none.
-        if args.audit && config.get("audit.file.path").is_none() {
-            config.comment_out("audit", "# ")?;
-            config.text =
-                SecretString::new([config.text.expose(), "\n", &node.audit_section()].concat());
+        new_directory.add_key_pair(&mut config, former, node)?;
+        move_data(&mut config, former, node)?;
+        if args.audit {
+            ensure_audit_file(&mut config, node)?;
         }
-        new_directory.add_named_files(&mut config, &former_nodes[model_index], node)?;
+        new_directory.add_named_files(&mut config, former, node)?;
 
         if has_moved {
             move_addresses(&mut config, node, &nodes)?;
         }
         config.retain_members(|name| members.iter().any(|member| member == name))?;
-
-        // The new cluster starts empty, which a node with a `cluster.id` refuses to do.
-        config.comment_out("cluster.id", "# ")?;
-        // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
-        config.comment_out("cluster.site", "# ")?;
-        // These sections make a node create keys at its start, but a restore needs an empty
-        // cluster. The operator removes the marker after the restore.
-        config.comment_out("keys", POSTPONED_MARKER)?;
-        config.comment_out("aws_kms", POSTPONED_MARKER)?;
+        allow_empty_start(&mut config)?;
 
         has_postponed_settings |= config.text.expose().contains(POSTPONED_MARKER);
         new_directory.add_text(node, CONFIG_FILE, config.text.expose());
     }
 
-    if former_nodes
-        .iter()
-        .any(|old| nodes.iter().all(|node| node.url() != old.url()))
-    {
-        new_directory.warnings.push(
-            "the nodes have other addresses: point the former names at them, or update each client \
-             after the restore ('kes access grant APPLICATION')"
-                .to_owned(),
-        );
-    }
-
-    if configs
-        .iter()
-        .any(|config| config.get("cluster.site").is_some())
-    {
-        new_directory.warnings.push(
-            "'cluster.site' was commented out, and all nodes will be voters; see 'Restore both \
-             sites' in deploy/two-sites.md"
-                .to_owned(),
-        );
-    }
-
+    new_directory.warn_of_changes(&configs, &former_nodes, &nodes);
     new_directory.check_kept_files(&configs, root_key.is_some());
     new_directory.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
     // The kept Ansible inventory is valid only for the same nodes at the same addresses.
@@ -175,6 +136,48 @@ pub(super) fn prepare(
         has_postponed_settings,
         snapshot,
     })
+}
+
+/// Returns the hosts of the `former_nodes` on which none of the new `nodes` runs.
+fn lost_hosts(former_nodes: &[PlannedNode], nodes: &[PlannedNode]) -> Vec<String> {
+    let is_reused = |host: &str| nodes.iter().any(|node| node.host == host);
+    former_nodes
+        .iter()
+        .filter(|former| !is_reused(&former.host))
+        .map(|former| former.host.clone())
+        .collect()
+}
+
+/// Returns the index of the former node whose configuration the new `node` at `index` gets: that of
+/// the former service on the same host. Without one, the former nodes are used in turn.
+fn model_index(node: &PlannedNode, index: usize, former_nodes: &[PlannedNode]) -> usize {
+    former_nodes
+        .iter()
+        .position(|former| former.home.is_none() && former.host == node.host)
+        .unwrap_or(index % former_nodes.len())
+}
+
+/// Replaces the section `audit` with one that names a log file, unless it names one already.
+fn ensure_audit_file(config: &mut NodeConfig, node: &PlannedNode) -> Result<(), Failure> {
+    if config.get("audit.file.path").is_none() {
+        config.comment_out("audit", "# ")?;
+        config.text =
+            SecretString::new([config.text.expose(), "\n", &node.audit_section()].concat());
+    }
+    Ok(())
+}
+
+/// Comments out the settings that conflict with the empty cluster which a restore needs.
+fn allow_empty_start(config: &mut NodeConfig) -> Result<(), Failure> {
+    // A node with a `cluster.id` refuses to start empty.
+    config.comment_out("cluster.id", "# ")?;
+    // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
+    config.comment_out("cluster.site", "# ")?;
+    // These sections make a node create keys at its start. The operator removes the marker after
+    // the restore.
+    config.comment_out("keys", POSTPONED_MARKER)?;
+    config.comment_out("aws_kms", POSTPONED_MARKER)?;
+    Ok(())
 }
 
 fn chosen_snapshot(
@@ -247,6 +250,7 @@ fn move_addresses(
 ) -> Result<(), Failure> {
     config.set_addresses(node)?;
     for member in members {
+        // A node listens for other nodes one port above that for clients.
         config.set(
             &format!("cluster.members.{}", member.name),
             &member.address(member.port + 1),
@@ -326,39 +330,7 @@ impl NewDirectory<'_> {
             return Ok(());
         }
 
-        let chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
-        // The directory's authority may replace a certificate that this program has issued, or that
-        // clients trust directly, but not one from the operator's own CA.
-        let is_replaceable = has_keswick_issuer(&chain[0]) || self.trusted.contains(&chain[0]);
-        let authority = if is_replaceable {
-            self.authority.as_ref()
-        } else {
-            None
-        };
-
-        // If the node has not used the authority, clients may not trust the authority yet. So keep
-        // the former key pair in that case, provided that it is valid for the new host.
-        let is_in_use = authority.is_some_and(|authority| is_signed_by(authority, &chain[0]));
-        let keeps_key_pair = !is_in_use && verifies(&self.trusted, &chain, Some(host));
-        let (key, chain) = if keeps_key_pair {
-            (files::read_text(&config.directory.join(KEY_FILE))?, chain)
-        } else {
-            if authority.is_some() && !is_in_use {
-                self.warnings.push(format!(
-                    "{name} switches to the new authority, so all clients need the current \
-                     {SERVER_CERTIFICATES}"
-                ));
-            }
-            let names = ServerNames::of(&chain[0]).map_err(IdentityError::from)?;
-            let hosts = self.lost_hosts.iter().chain([host]);
-            with_warnings(|warnings| {
-                new_key_pair(
-                    authority,
-                    &hosts.fold(names, |names, host| names.with(host)),
-                    warnings,
-                )
-            })?
-        };
+        let (key, chain) = self.keep_or_issue_key_pair(config, node)?;
 
         // No trusted certificate verifies the chain, so add the node's own to the new
         // `servers.crt`.
@@ -375,6 +347,50 @@ impl NewDirectory<'_> {
         self.add_text(node, CERTIFICATE_FILE, &encode_certificates(&chain));
         config.set("tls.key", &installed_path(node, KEY_FILE))?;
         Ok(config.set("tls.cert", &installed_path(node, CERTIFICATE_FILE))?)
+    }
+
+    /// Returns the private key and the certificate chain for `node`: the former ones from the
+    /// folder of `config`, or new ones. Without an authority, a new certificate is self-signed.
+    fn keep_or_issue_key_pair(
+        &mut self,
+        config: &NodeConfig,
+        node: &PlannedNode,
+    ) -> Result<(SecretString, Vec<Certificate>), Failure> {
+        let PlannedNode { name, host, .. } = node;
+        let former_chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
+        let former_certificate = &former_chain[0];
+
+        // The directory's authority must not replace a certificate from the operator's own CA.
+        let is_from_operator_ca =
+            !has_keswick_issuer(former_certificate) && !self.trusted.contains(former_certificate);
+        let signer = if is_from_operator_ca {
+            None
+        } else {
+            self.authority.as_ref()
+        };
+
+        // Clients are known to trust the authority only if it has signed the former certificate.
+        // Otherwise, prefer the former key pair, provided that it is valid for the new host.
+        let is_signed_by_authority =
+            signer.is_some_and(|authority| is_signed_by(authority, former_certificate));
+        if !is_signed_by_authority {
+            if verifies(&self.trusted, &former_chain, Some(host)) {
+                let key = files::read_text(&config.directory.join(KEY_FILE))?;
+                return Ok((key, former_chain));
+            }
+            if signer.is_some() {
+                self.warnings.push(format!(
+                    "{name} switches to the new authority, so all clients need the current \
+                     {SERVER_CERTIFICATES}"
+                ));
+            }
+        }
+
+        let former_names = ServerNames::of(former_certificate).map_err(IdentityError::from)?;
+        let hosts = self.lost_hosts.iter().chain([host]);
+        let names = hosts.fold(former_names, |names, host| names.with(host));
+        let key_pair = with_warnings(|warnings| new_key_pair(signer, &names, warnings))?;
+        Ok(key_pair)
     }
 
     /// Copies the other kept files that `config` names, such as join secrets, and adjusts their
@@ -410,6 +426,33 @@ impl NewDirectory<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Warns if a former address has no node anymore, or if the kept `configs` had sites.
+    fn warn_of_changes(
+        &mut self,
+        configs: &[NodeConfig],
+        former_nodes: &[PlannedNode],
+        nodes: &[PlannedNode],
+    ) {
+        let is_url_kept =
+            |former: &PlannedNode| nodes.iter().any(|node| node.url() == former.url());
+        if !former_nodes.iter().all(is_url_kept) {
+            self.warnings.push(
+                "the nodes have other addresses: point the former names at them, or update each \
+                 client after the restore ('kes access grant APPLICATION')"
+                    .to_owned(),
+            );
+        }
+
+        let has_site = |config: &NodeConfig| config.get("cluster.site").is_some();
+        if configs.iter().any(has_site) {
+            self.warnings.push(
+                "'cluster.site' was commented out, and all nodes will be voters; see 'Restore both \
+                 sites' in deploy/two-sites.md"
+                    .to_owned(),
+            );
+        }
     }
 
     /// Warns of kept snapshots, which the new cluster will not see, and of root keys that differ

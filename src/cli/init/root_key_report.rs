@@ -50,6 +50,7 @@ fn lines(node: &NodeConfig) -> Vec<Line> {
             lines.push(Line::Note(key.to_string()));
         }
 
+        // The services that have wrapped the key, but that the configuration lacks.
         let missing = key.unconfigured_services(&services);
         let has_no_configured_service = missing.len() == key.services().count();
         if key.shares().is_some() && has_no_configured_service {
@@ -59,22 +60,30 @@ fn lines(node: &NodeConfig) -> Vec<Line> {
             )));
         }
 
-        let purpose = if key.can_open_with(&services) {
-            "to keep that way to start a node"
-        } else {
-            "before you start a node"
-        };
-        lines.extend(service_list(missing).map(|missing| {
-            Line::Warning(format!(
-                "add {missing} to `cluster.root_key.unseal` {purpose}; see deploy/auto-unseal.md"
-            ))
-        }));
-        lines.extend(key.unable_services(&services).map(|problem| {
-            Line::Warning(format!(
+        if let Some(missing_names) = service_list(missing) {
+            let warning = if key.can_open_with(&services) {
+                // The node can start without the missing services, because shares or another
+                // service open the key.
+                format!(
+                    "add {missing_names} to `cluster.root_key.unseal` to keep that way to start a \
+                     node; see deploy/auto-unseal.md"
+                )
+            } else {
+                format!(
+                    "add {missing_names} to `cluster.root_key.unseal` before you start a node; see \
+                     deploy/auto-unseal.md"
+                )
+            };
+            lines.push(Line::Warning(warning));
+        }
+
+        // Warn of the opposite mismatch too: configured services that have not wrapped the key.
+        if let Some(problem) = key.unable_services(&services) {
+            lines.push(Line::Warning(format!(
                 "{problem}; use the root key file of the cluster's nodes, or run 'kes cluster \
                  root-key wrap'"
-            ))
-        }));
+            )));
+        }
     }
 
     if keys.len() > 1 {

@@ -18,6 +18,7 @@ use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, Resto
 use keswick_wire::routes;
 use serde_json::json;
 
+use super::args::{KeyVersionChangeArgs, KeyVersionPurgeArgs, KeyVersionRestoreArgs};
 use super::removed_keys::{
     RESTART_ADVICE, confirm_or_keep, confirm_purge, format_hours, report_purge,
     resolve_deleted_key_id,
@@ -72,7 +73,10 @@ async fn rotate_one(client: &Client, name: &str, args: &KeyRotateArgs) -> Result
     let Some(hours) = args.every else {
         let version = client.rotate_key(name).await.or_failure(&context)?;
         return if args.keys.json {
-            output.print_json(&json!({ "name": name, "version": version }), false)
+            output.print_json(
+                &json!({ "name": name, "version": version }),
+                /* may_indent */ false,
+            )
         } else {
             output.print(&format!("Key {quoted} has version {version} now\n"))
         };
@@ -83,7 +87,10 @@ async fn rotate_one(client: &Client, name: &str, args: &KeyRotateArgs) -> Result
         .await
         .or_failure(&context)?;
     if args.keys.json {
-        output.print_json(&json!({ "name": name, "every_hours": hours }), false)
+        output.print_json(
+            &json!({ "name": name, "every_hours": hours }),
+            /* may_indent */ false,
+        )
     } else if hours == 0 {
         output.print(&format!("Key {quoted} is not rotated by itself any more\n"))
     } else {
@@ -147,94 +154,28 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
 
 /// Runs `kes key version`.
 pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Failure> {
-    let (verb, args, id) = match command {
-        KeyVersionCommand::Disable(args) => ("disable", &args.keys, None),
-        KeyVersionCommand::Enable(args) => ("enable", args, None),
-        KeyVersionCommand::Rm(args) => ("rm", &args.keys, None),
-        KeyVersionCommand::Restore(args) => ("restore", &args.keys, args.id.as_deref()),
-        KeyVersionCommand::Purge(args) => ("purge", &args.keys, args.id.as_deref()),
-    };
+    match command {
+        KeyVersionCommand::Disable(args) => disable_version(args).await,
+        KeyVersionCommand::Enable(args) => enable_version(args).await,
+        KeyVersionCommand::Rm(args) => remove_version(args).await,
+        KeyVersionCommand::Restore(args) => restore_version(args).await,
+        KeyVersionCommand::Purge(args) => purge_version(args).await,
+    }
+}
 
-    let usage = format!("kes key version {verb}");
-    let mut arguments = Arguments::new(&usage, &args.rest);
-    let name = arguments.required("key name")?;
-    let number = arguments.required("version")?;
-    arguments.finish()?;
-    let Ok(number) = number.trim_start_matches('v').parse::<u32>() else {
-        let problem = format!("invalid version {}: not a number", quote(number));
-        return Err(Failure::usage(&usage, &problem));
-    };
+async fn disable_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version disable", "disable", &args.keys)?;
+    let (name, number, subject) = (version.name, version.number, &version.subject);
+    let client = connect::connect(&args.keys.connection)?.client;
 
-    let client = connect::connect(&args.connection)?.client;
-    let full_verb = match verb {
-        "rm" => "remove",
-        verb => verb,
-    };
-    let context = format!(
-        "failed to {full_verb} version {number} of key {}: ",
-        quote(name)
-    );
+    let may_be_default_key = warn_if_default_key(&client, name).await;
+    let must_ask = may_be_default_key && !args.question.yes && is_interactive_session();
+    if must_ask && !confirm_or_keep(&format!("Disable {subject}?"), subject).await? {
+        return Ok(());
+    }
 
-    // `--id` selects a removed key of this name, even one that `kes key restore --add` has merged
-    // into the current key. The user may give a prefix, so expand it to the full ID.
-    let id = match id {
-        Some(_) => Some(resolve_deleted_key_id(&client, name, id, true, &context).await?),
-        None => None,
-    };
-    let version = RestoreOrPurgeRequest {
-        version: Some(number),
-        id,
-        ..RestoreOrPurgeRequest::default()
-    };
-
-    let subject = format!("version {number} of key {}", quote(name));
-    // The other commands make a version unusable. For a default key, this prints a warning.
-    let may_be_default_key = match command {
-        KeyVersionCommand::Enable(_) | KeyVersionCommand::Restore(_) => false,
-        _ => DefaultKeys::find(&client, &[name])
-            .await
-            .warn_if_needed(name),
-    };
-
-    let change_result = match command {
-        KeyVersionCommand::Disable(args) => {
-            let must_ask = may_be_default_key && !args.question.yes && is_interactive_session();
-            if must_ask && !confirm_or_keep(&format!("Disable {subject}?"), &subject).await? {
-                return Ok(());
-            }
-            client.disable_key(name, Some(number)).await
-        }
-        KeyVersionCommand::Enable(_) => client.enable_key(name, Some(number)).await,
-        KeyVersionCommand::Rm(args) => {
-            if !args.question.yes
-                && !confirm_version_removal(&client, name, &subject, may_be_default_key).await?
-            {
-                return Ok(());
-            }
-            client.remove_version(name, number).await
-        }
-        KeyVersionCommand::Restore(_) => client.restore_key(name, &version).await,
-        KeyVersionCommand::Purge(args) => {
-            warn_of_recent_requests(&client, name, number).await;
-            if !args.question.yes && !confirm_purge(&subject).await? {
-                return Ok(());
-            }
-            let purge = RestoreOrPurgeRequest {
-                skip_member_check: args.members.skip_member_check,
-                ..version
-            };
-            let pending = client.purge_key(name, &purge).await;
-            let result = json!({ "name": name, "version": number });
-            return report_purge(
-                args.keys.json,
-                &subject,
-                result,
-                &pending.or_failure(&context)?,
-            );
-        }
-    };
-
-    if matches!(command, KeyVersionCommand::Disable(_)) && change_result.is_ok() {
+    let result = client.disable_key(name, Some(number)).await;
+    if result.is_ok() {
         // A member that has not confirmed the change may still use the version.
         unconfirmed::warn_of_members(&client).await;
         if number == FIRST_VERSION && is_signing_key(&client, name).await {
@@ -244,37 +185,176 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
             );
         }
     }
+    version.report(result, "disabled", &format!("Disabled {subject}"))
+}
 
-    match change_result {
+async fn enable_version(args: &NamesArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version enable", "enable", args)?;
+    let client = connect::connect(&args.connection)?.client;
+
+    let result = client.enable_key(version.name, Some(version.number)).await;
+    let line = format!("Enabled {}. {RESTART_ADVICE}", version.subject);
+    version.report(result, "enabled", &line)
+}
+
+async fn remove_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version rm", "remove", &args.keys)?;
+    let (name, subject) = (version.name, &version.subject);
+    let client = connect::connect(&args.keys.connection)?.client;
+
+    let may_be_default_key = warn_if_default_key(&client, name).await;
+    if !args.question.yes
+        && !confirm_version_removal(&client, name, subject, may_be_default_key).await?
+    {
+        return Ok(());
+    }
+
+    let result = client.remove_version(name, version.number).await;
+    version.report(result, "removed", &format!("Removed {subject}"))
+}
+
+async fn restore_version(args: &KeyVersionRestoreArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version restore", "restore", &args.keys)?;
+    let client = connect::connect(&args.keys.connection)?.client;
+
+    let request = version.request(&client, args.id.as_deref()).await?;
+    let result = client.restore_key(version.name, &request).await;
+    let line = format!("Restored {}, which is still disabled", version.subject);
+    version.report(result, "disabled", &line)
+}
+
+async fn purge_version(args: &KeyVersionPurgeArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version purge", "purge", &args.keys)?;
+    let (name, number, subject) = (version.name, version.number, &version.subject);
+    let client = connect::connect(&args.keys.connection)?.client;
+    let mut request = version.request(&client, args.id.as_deref()).await?;
+    request.skip_member_check = args.members.skip_member_check;
+
+    warn_if_default_key(&client, name).await;
+    warn_of_recent_requests(&client, name, number).await;
+    if !args.question.yes && !confirm_purge(subject).await? {
+        return Ok(());
+    }
+
+    let pending_nodes = client
+        .purge_key(name, &request)
+        .await
+        .or_failure(&version.context)?;
+    let result = json!({ "name": name, "version": number });
+    report_purge(args.keys.json, subject, result, &pending_nodes)
+}
+
+/// The key version that the arguments of a `kes key version` command name.
+struct SelectedVersion<'a> {
+    /// Name of the key.
+    name: &'a str,
+    number: u32,
+    /// Name of the version in messages: "version 2 of key …".
+    subject: String,
+    /// Start of each error message.
+    context: String,
+    /// Whether to print the result as JSON.
+    json: bool,
+}
+
+impl<'a> SelectedVersion<'a> {
+    /// Parses the arguments of `command`. `verb` names the change in error messages.
+    fn parse(command: &str, verb: &str, args: &'a NamesArgs) -> Result<Self, Failure> {
+        let mut arguments = Arguments::new(command, &args.rest);
+        let name = arguments.required("key name")?;
+        let number = arguments.required("version")?;
+        arguments.finish()?;
+        let Ok(number) = number.trim_start_matches('v').parse::<u32>() else {
+            let problem = format!("invalid version {}: not a number", quote(number));
+            return Err(Failure::usage(command, problem));
+        };
+
+        let subject = format!("version {number} of key {}", quote(name));
+        let context = format!("failed to {verb} {subject}: ");
+        Ok(Self {
+            name,
+            number,
+            subject,
+            context,
+            json: args.json,
+        })
+    }
+
+    /// Builds the request to restore or purge this version. With `id_prefix`, the version belongs
+    /// to the removed key that has this name and such an ID.
+    async fn request(
+        &self,
+        client: &Client,
+        id_prefix: Option<&str>,
+    ) -> Result<RestoreOrPurgeRequest, Failure> {
+        let mut request = RestoreOrPurgeRequest {
+            version: Some(self.number),
+            ..RestoreOrPurgeRequest::default()
+        };
+        if id_prefix.is_some() {
+            // Also accept a key that `kes key restore --add` has merged into the current key.
+            let with_added = true;
+            let id =
+                resolve_deleted_key_id(client, self.name, id_prefix, with_added, &self.context)
+                    .await?;
+            request.id = Some(id);
+        }
+        Ok(request)
+    }
+
+    /// Reports the `result` of a change. On success, prints `line`, or the new `state` as JSON.
+    fn report(
+        &self,
+        result: Result<(), ClientError>,
+        state: &str,
+        line: &str,
+    ) -> Result<(), Failure> {
         // The server reports a missing version like a missing key. Keep its own message if the
         // change may have been made anyway.
-        Err(error) if error.is_api(404, KEY_NOT_FOUND) && !error.is_result_unknown() => {
-            Err(Failure::Refused(format!(
-                "{context}there is no such key, or it has no such version"
-            )))
+        if let Err(error) = &result
+            && error.is_api(404, KEY_NOT_FOUND)
+            && !error.is_result_unknown()
+        {
+            return Err(Failure::Refused(format!(
+                "{}there is no such key, or it has no such version",
+                self.context
+            )));
         }
-        change_result => {
-            change_result.or_failure(&context)?;
-            let (state, line) = version_outcome(command, &subject);
-            report_change(
-                args.json,
-                &line,
-                &json!({ "name": name, "version": number, "state": state }),
-            )
-        }
+
+        result.or_failure(&self.context)?;
+        report_change(
+            self.json,
+            line,
+            &json!({ "name": self.name, "version": self.number, "state": state }),
+        )
     }
 }
 
-/// Returns the diagnostic reports of the nodes, and why some are missing, if any are. Fails if the
-/// client lacks the right to request them, or if its rights are unknown.
-async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchecked>), Unchecked> {
+/// Prints a warning if `name` is the default key of an object store. Returns whether it may be one.
+async fn warn_if_default_key(client: &Client, name: &str) -> bool {
+    DefaultKeys::find(client, &[name])
+        .await
+        .warn_if_needed(name)
+}
+
+/// The diagnostic reports that the nodes have provided.
+struct NodeReports {
+    reports: Vec<NodeReport>,
+    /// Why some reports are missing, or `None` if none is.
+    why_incomplete: Option<Unchecked>,
+}
+
+/// Requests a *survey* from each server: its own diagnostic report, and those of the other members.
+/// Fails if the client lacks the right to do so, or if its rights are unknown. [`Unchecked`] is the
+/// reason why a check has no complete result.
+async fn node_reports(client: &Client) -> Result<NodeReports, Unchecked> {
     Rights::of(client).await?.require(routes::DIAGNOSE, "")?;
 
     let mut reports = Vec::new();
     // Starts with all members. Those that have a report are removed after the loop.
     let mut silent_members = BTreeSet::new();
     let mut error = None;
-    for survey in client.survey_all(false).await {
+    for survey in client.survey_all(/* with_files */ false).await {
         match survey {
             Ok(survey) => {
                 reports.push(survey.server);
@@ -289,10 +369,14 @@ async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchec
     }
 
     silent_members.retain(|name| reports.iter().all(|report| report.name != *name));
-    let gap = silent_members
+    let why_incomplete = silent_members
         .first()
-        .map(|name| Unchecked::Unfinished(format!("{name} has not responded")));
-    Ok((reports, gap.or(error)))
+        .map(|name| Unchecked::Unfinished(format!("{name} has not responded")))
+        .or(error);
+    Ok(NodeReports {
+        reports,
+        why_incomplete,
+    })
 }
 
 /// Prints a warning if a node has rejected requests for version `number` of the key `name` in the
@@ -300,14 +384,15 @@ async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchec
 async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
     const QUESTION: &str = "whether clients still request this version";
 
-    let Some((reports, gap)) = node_reports(client).await.or_report(QUESTION) else {
+    let Some(nodes) = node_reports(client).await.or_report(QUESTION) else {
         return;
     };
-    if let Some(gap) = gap {
-        gap.report(QUESTION);
+    if let Some(reason) = &nodes.why_incomplete {
+        reason.report(QUESTION);
     }
 
-    let clients = reports
+    let clients = nodes
+        .reports
         .iter()
         .flat_map(|report| &report.clients)
         .filter(|problem| problem.version == Some(number) && problem.keys.contains(name))
@@ -324,23 +409,6 @@ async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
         clients.into_iter().collect::<Vec<_>>().join(", ")
     );
     print_labeled_error("WARNING:", &warning);
-}
-
-/// Returns the state of a version after `command`, and the line that confirms the change. `subject`
-/// names the version.
-fn version_outcome(command: &KeyVersionCommand, subject: &str) -> (&'static str, String) {
-    match command {
-        KeyVersionCommand::Disable(_) => ("disabled", format!("Disabled {subject}")),
-        KeyVersionCommand::Enable(_) => ("enabled", format!("Enabled {subject}. {RESTART_ADVICE}")),
-        KeyVersionCommand::Restore(_) => (
-            "disabled",
-            format!("Restored {subject}, which is still disabled"),
-        ),
-        // `Purge` never gets here, because it reports its own result.
-        KeyVersionCommand::Rm(_) | KeyVersionCommand::Purge(_) => {
-            ("removed", format!("Removed {subject}"))
-        }
-    }
 }
 
 pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
@@ -385,7 +453,8 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
 }
 
 /// Returns whether the key `name` may be removed. Prompts the user if the key was used recently or
-/// may be the default key of an object store, if the removal may be final, or if a check failed.
+/// may be the default key of an object store, if the removal may be final, or if a check failed
+/// that may succeed when repeated.
 async fn confirm_removal(
     client: &Client,
     name: &str,
@@ -400,9 +469,11 @@ async fn confirm_removal(
         Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(true),
         // The removal may still succeed.
         Err(error) => {
-            let gap = Unchecked::from(error);
-            gap.report("when the key was last used");
-            must_ask |= gap.is_unfinished();
+            let reason = Unchecked::from(error);
+            reason.report("when the key was last used");
+            // Prompt if the request has failed or timed out, but not if this identity or server can
+            // never run the check.
+            must_ask |= reason.is_unfinished();
             None
         }
     };

@@ -59,16 +59,15 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
         // so caused one of the errors below. Their advice would then be wrong.
         Err(error) if error.is_result_unknown() => Err(error).or_failure(&context),
         Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
-            let advice = if is_signing_key(&client, name).await {
-                "Remove that one, and restore the other with --id, or use"
+            let message = if is_signing_key(&client, name).await {
+                "there is another key of this name. Remove that one, and restore the other with \
+                 --id, or use --as to restore the removed key under another name"
             } else {
-                "Use --add to have that one decrypt what the removed key has encrypted, --add \
-                     --hmac to also get the former HMACs back (AWS KMS clients need them), or"
+                "there is another key of this name. Use --add to have that one decrypt what the \
+                 removed key has encrypted, --add --hmac to also get the former HMACs back (AWS \
+                 KMS clients need them), or --as to restore the removed key under another name"
             };
-            Err(Failure::Refused(format!(
-                "{context}there is another key of this name. {advice} --as to restore the removed \
-                 key under another name"
-            )))
+            Err(Failure::Refused(format!("{context}{message}")))
         }
         Err(error) if error.is_api(404, KEY_NOT_FOUND) && args.add => {
             Err(Failure::Refused(format!(
@@ -117,7 +116,14 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.keys.connection)?.client;
     let context = format!("failed to purge key {}: ", quote(name));
-    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await;
+    let id = resolve_deleted_key_id(
+        &client,
+        name,
+        args.id.as_deref(),
+        /* with_added */ false,
+        &context,
+    )
+    .await;
     if id.is_err() {
         erase_if_already_deleted(&client, name).await;
     }
@@ -181,10 +187,11 @@ pub(crate) fn report_purge(
 
 /// Starts the erasure of deleted keys from the disks, unless a removed key has the name `name`.
 ///
-/// A key is not listed as removed if its time for a restore has expired, or if it was deleted
-/// without such a time. It still stays on the nodes' disks until a scheduled erasure, so a purge of
-/// its name starts that erasure early. The purge fails nevertheless, because the name may also be
-/// mistyped. Errors are ignored here, because the caller already has one to report.
+/// A key is not listed as removed if its retention period has expired, or if it was deleted without
+/// a retention period ("at once" in the message). It still stays on the nodes' disks until a
+/// scheduled erasure, so a purge of its name starts that erasure early. The purge fails
+/// nevertheless, because the name may also be mistyped. Errors are ignored here, because the caller
+/// already has one to report.
 async fn erase_if_already_deleted(client: &Client, name: &str) {
     let Ok(removed) = client.deleted_keys(name).await else {
         return;
@@ -314,14 +321,14 @@ pub(crate) async fn list_deleted(
 
     let output = Output::detect();
     if args.json {
-        return output.print_json(&deleted, false);
+        return output.print_json(&deleted, /* may_indent */ false);
     }
 
     if args.quiet {
         let mut names = deleted.into_iter().map(|key| key.name).collect::<Vec<_>>();
         // Removed keys with the same name are adjacent in the listing.
         names.dedup();
-        return ls::print("", names, args);
+        return ls::print(/* header */ "", names, args);
     }
 
     let time_width = time::column_width();

@@ -24,7 +24,7 @@ use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, print_note};
 use crate::unchecked::Unchecked;
-use crate::vault_source::{CopyError, CopyResult, SKIPPED, copy_all, note_only_in_cluster};
+use crate::vault_source::{CopyError, CopyOutcome, CopyResult, copy_all, note_only_in_cluster};
 
 const COMMAND: &str = "kes kv import-vault";
 
@@ -153,7 +153,7 @@ impl Copier<'_> {
         let metadata = self.source.metadata(path).await?;
         warn_of_settings(&target.to_string(), &metadata.settings);
         if metadata.current_version == 0 {
-            return Ok((SKIPPED, "it has no version".to_owned()));
+            return Ok(CopyOutcome::skipped("it has no version"));
         }
 
         let SourceVersions {
@@ -169,7 +169,7 @@ impl Copier<'_> {
             // failure.
             if versions.iter().all(|(_, json)| json.is_none()) {
                 let reason = "it is deleted at the source; an earlier copy stays readable here";
-                return Ok((SKIPPED, reason.to_owned()));
+                return Ok(CopyOutcome::skipped(reason));
             }
             return Err(CopyError::Single(format!(
                 "version {number} is deleted; undelete it at the source, or give it up with \
@@ -187,7 +187,7 @@ impl Copier<'_> {
             .cluster
             .import_secret(&target, &versions, is_dry_run)
             .await?;
-        let result = if existed {
+        let status = if existed {
             "already copied"
         } else if is_dry_run {
             "would be copied"
@@ -197,10 +197,12 @@ impl Copier<'_> {
 
         let version_count = versions.len();
         let remark = match versions.iter().filter(|(_, json)| json.is_none()).count() {
-            0 => String::new(),
-            count => format!("{count} of {version_count} versions are not readable at the source"),
+            0 => None,
+            count => Some(format!(
+                "{count} of {version_count} versions are not readable at the source"
+            )),
         };
-        Ok((result, remark))
+        Ok(CopyOutcome { status, remark })
     }
 
     /// Reads all versions of the secret at `path` from the source.

@@ -141,11 +141,11 @@ pub(crate) fn commands_after_restore(snapshot: &Path) -> String {
 
 /// Returns the newest non-empty `list` in `history`, which is sorted newest first, with its time.
 ///
-/// If later records have an empty list, the oldest of them shows why:
+/// If newer records have an empty list, the list was emptied at some point, for one of two reasons:
 ///
-/// * It shares a node with the record before it, so this is still the same cluster, and an admin
-///   has emptied the list on purpose. The result is `None`.
-/// * All its nodes are new, so a restore has dropped the list. The list is returned.
+/// * An admin has emptied it on purpose. The records on both sides of the change then share a node,
+///   because they are from the same cluster. The result is `None`.
+/// * A restore has dropped it. All nodes are then new, and the list is returned.
 fn last_list(
     history: &[(i64, UnsavedNames)],
     list: fn(&UnsavedNames) -> &Vec<String>,
@@ -155,10 +155,16 @@ fn last_list(
         .position(|(_, names)| !list(names).is_empty())?;
     let (time, names) = &history[position];
 
-    // The newest record comes first, so the last of the later records directly follows `names`.
-    let later_records = &history[..position];
-    let was_emptied_by_admin = later_records
-        .last()
-        .is_some_and(|(_, next)| next.node_ids.iter().any(|id| names.node_ids.contains(id)));
-    (!was_emptied_by_admin).then(|| (Timestamp::from_seconds(*time), &list(names)[..]))
+    if position > 0 {
+        // The next newer record is the one in which the list became empty.
+        let (_, emptied) = &history[position - 1];
+        let is_same_cluster = emptied
+            .node_ids
+            .iter()
+            .any(|id| names.node_ids.contains(id));
+        if is_same_cluster {
+            return None;
+        }
+    }
+    Some((Timestamp::from_seconds(*time), list(names).as_slice()))
 }

@@ -1,5 +1,9 @@
 //! Writes the files of the node that `kes cluster add` adds, as a copy of those of an existing
-//! *model* node, and adds the node to the directory's lists.
+//! *model* node, and adds the node to the directory's lists of members, servers and hosts.
+//!
+//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
+//! the directory, whose path is its `home`. A service is installed on a host of its own, where its
+//! files are in [`SERVICE_HOME`]. The *authority* is the directory's own CA.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,6 +21,7 @@ use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::{CONFIG_FILE, SERVICE_HOME, members};
 use keswick_wire::cluster::ClusterStatus;
 
+use super::{cluster_address, is_service};
 use crate::failure::Failure;
 use crate::init::args::AddArgs;
 use crate::terminal::output::{print_labeled_error, with_warnings};
@@ -41,13 +46,14 @@ pub(super) fn new_config(
 
     config.set(
         &format!("cluster.members.{}", node.name),
-        &node.address(node.port + 1),
+        &cluster_address(node),
     )?;
     config.set_addresses(node)?;
     if let Some(site) = &args.site {
         config.set("cluster.site", site)?;
     }
 
+    // A local node has its own folder, so redirect the paths that lead into that of the model.
     if let (Some(old), Some(new)) = (model.node()?.home, &node.home) {
         config.replace_path(&format!("{old}/"), &format!("{new}/"));
         config.set("cluster.path", &format!("{new}/data"))?;
@@ -66,42 +72,30 @@ pub(super) fn write_node(
     config: NodeConfig,
     others: &[NodeConfig],
 ) -> Result<(), Failure> {
-    let home = directory.join(&node.name);
-    let installed_home = Path::new(node.home.as_deref().unwrap_or(SERVICE_HOME));
+    let folder = directory.join(&node.name);
 
-    // Without an authority, the nodes on one machine share a certificate, so that clients need no
-    // new one.
+    // Unless the authority signs for them, local nodes share one certificate, so that clients need
+    // no new one.
     let authority = trusted_authority(directory)?;
-    let shares_certificate = node.home.is_some()
-        && !authority
-            .as_ref()
-            .is_some_and(|authority| uses_certificate_of(model, authority));
+    let model_uses_authority = authority
+        .as_ref()
+        .is_some_and(|authority| uses_certificate_of(model, authority));
+    let shares_certificate = !is_service(node) && !model_uses_authority;
 
     let mut contents = BTreeMap::<PathBuf, _>::new();
-    let mut folders = vec![home.clone()];
-    // Copy the files that the configuration names from the folder of the model.
+    let mut folders = vec![folder.clone()];
     for (setting, path) in config.named_files()? {
         let file = path.file_name().unwrap_or_default();
-        let is_in_home = path.parent() == Some(installed_home);
-        match &*setting {
-            "cluster.snapshots.directory" if is_in_home && node.home.is_some() => {
-                folders.push(home.join(file));
+        match action_for(&setting, &path, node, model, shares_certificate) {
+            PathAction::CreateFolder => folders.push(folder.join(file)),
+            PathAction::CopyFromModel => {
+                contents.insert(folder.join(file), files::read(&model.directory.join(file))?);
             }
-            // The node gets a key pair of its own below.
-            "tls.key" | "tls.cert" if !shares_certificate => {}
-            // Each node has its own data and its own key for the audit log.
-            _ if setting == "cluster.path" || setting.starts_with("audit.file.") => {}
-            // Nodes on one machine share the files outside of their folders.
-            _ if node.home.is_some() && !is_in_home => {}
-            _ if model.directory.join(file).is_file() => {
-                contents.insert(home.join(file), files::read(&model.directory.join(file))?);
-            }
-            // The model's folder lacks a file that the node needs, so the operator must copy it.
-            _ if is_in_home || setting.contains("secret") || setting.contains("root_key") => {
+            PathAction::AskOperatorToCopy => {
                 let warning = format!("copy {} from another node, for '{setting}'", path.display());
                 print_labeled_error("WARNING:", &warning);
             }
-            _ => {}
+            PathAction::Skip => {}
         }
     }
 
@@ -109,15 +103,15 @@ pub(super) fn write_node(
         let (key, chain) = with_warnings(|warnings| {
             new_key_pair(authority.as_ref(), &served_names(node, others), warnings)
         })?;
-        contents.insert(home.join(KEY_FILE), SecretBytes::new(key.expose().into()));
+        contents.insert(folder.join(KEY_FILE), SecretBytes::new(key.expose().into()));
         contents.insert(
-            home.join(CERTIFICATE_FILE),
+            folder.join(CERTIFICATE_FILE),
             SecretBytes::new(encode_certificates(&chain).into()),
         );
     }
 
     // Write the configuration last, because it marks the folder as complete.
-    let config_file = home.join(CONFIG_FILE);
+    let config_file = folder.join(CONFIG_FILE);
     let contents = contents
         .iter()
         .map(|(path, content)| (&**path, content.expose()))
@@ -126,7 +120,49 @@ pub(super) fn write_node(
     Ok(files::create_tree_of_bytes(&folders, &contents)?)
 }
 
-/// Returns whether the local `node` uses the key pair that `authority` has put into its folder.
+/// What to do about a path that the configuration of the new node names.
+enum PathAction {
+    CreateFolder,
+    CopyFromModel,
+    AskOperatorToCopy,
+    Skip,
+}
+
+/// Decides how the new `node` gets the `path` that its `setting` names.
+fn action_for(
+    setting: &str,
+    path: &Path,
+    node: &PlannedNode,
+    model: &NodeConfig,
+    shares_certificate: bool,
+) -> PathAction {
+    let is_local = !is_service(node);
+    let runtime_folder = Path::new(node.home.as_deref().unwrap_or(SERVICE_HOME));
+    let is_in_own_folder = path.parent() == Some(runtime_folder);
+    if setting == "cluster.snapshots.directory" && is_local && is_in_own_folder {
+        return PathAction::CreateFolder;
+    }
+
+    let gets_new_key_pair = matches!(setting, "tls.key" | "tls.cert") && !shares_certificate;
+    // Each node has its own data and its own key for the audit log.
+    let is_per_node = setting == "cluster.path" || setting.starts_with("audit.file.");
+    let is_shared_on_machine = is_local && !is_in_own_folder;
+    if gets_new_key_pair || is_per_node || is_shared_on_machine {
+        return PathAction::Skip;
+    }
+
+    let file = path.file_name().unwrap_or_default();
+    let is_secret = setting.contains("secret") || setting.contains("root_key");
+    if model.directory.join(file).is_file() {
+        PathAction::CopyFromModel
+    } else if is_in_own_folder || is_secret {
+        PathAction::AskOperatorToCopy
+    } else {
+        PathAction::Skip
+    }
+}
+
+/// Returns whether `node` reads the key pair in its folder, and `authority` has signed that pair.
 fn uses_certificate_of(node: &NodeConfig, authority: &Authority) -> bool {
     let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE));
     node.reads_own_key_pair() && chain.is_ok_and(|chain| is_signed_by(authority, &chain[0]))
@@ -135,52 +171,56 @@ fn uses_certificate_of(node: &NodeConfig, authority: &Authority) -> bool {
 /// Returns the names for the certificate of `node`: its host, and the names that the certificates
 /// of all `others` share, such as that of a load balancer.
 pub(super) fn served_names(node: &PlannedNode, others: &[NodeConfig]) -> ServerNames {
-    let lists = others
-        .iter()
-        .filter_map(|other| {
-            let host = other.node().ok()?.host;
-            let mut names =
-                names_of(&read_certificates(&other.directory.join(CERTIFICATE_FILE)).ok()?[0]);
-            names.retain(|name| *name != host);
-            Some(names)
-        })
-        .collect::<Vec<_>>();
-
-    let shared_names = lists
+    let aliases_per_node = others.iter().filter_map(aliases).collect::<Vec<_>>();
+    let shared_names = aliases_per_node
         .iter()
         .flatten()
-        .filter(|name| lists.iter().all(|list| list.contains(name)));
+        .filter(|name| aliases_per_node.iter().all(|list| list.contains(name)));
     shared_names.fold(names_for(&node.host), |names, name| names.with(name))
+}
+
+/// Returns the names in the certificate of `node` besides its host, or `None` if they are unknown.
+fn aliases(node: &NodeConfig) -> Option<Vec<String>> {
+    let host = node.node().ok()?.host;
+    let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE)).ok()?;
+    let mut names = names_of(&chain[0]);
+    names.retain(|name| *name != host);
+    Some(names)
 }
 
 /// Adds `node` to the directory's lists of members, servers and hosts. For a service, also records
 /// it in [`Deployed`].
 ///
-/// Returns whether `node` is a service whose certificate no authority of this program has signed.
-/// Such a certificate is added to `servers.crt`, which clients then need again.
+/// Returns whether clients need a new copy of `servers.crt`, the certificates that they trust. The
+/// certificate of a service is added to that file, unless an authority of this program is its
+/// issuer.
 pub(super) fn add_to_lists(
     args: &AddArgs,
     config: &NodeConfig,
     node: &PlannedNode,
     status: Option<&ClusterStatus>,
 ) -> Result<bool, Failure> {
+    // Write the node into `cluster.members`, `admin.env` and the Ansible inventory.
     with_warnings(|warnings| members::list(&args.directory, config, warnings))?;
-    if node.home.is_some() {
+    if !is_service(node) {
         return Ok(false);
     }
 
+    let has_joined = status.is_some_and(|status| status.member(&config.name()).is_some());
     Deployed::edit(&args.directory, |deployed| {
         let record = deployed.node(&config.name());
-        record.is_new |= status.is_none_or(|status| status.member(&config.name()).is_none());
+        if !has_joined {
+            record.is_new = true;
+        }
         record.is_learner = args.learner;
     })?;
 
     let chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
-    let needs_trust = !has_keswick_issuer(&chain[0]);
-    if needs_trust {
+    let clients_need_certificate = !has_keswick_issuer(&chain[0]);
+    if clients_need_certificate {
         for certificate in &chain {
             add_trusted(&args.directory, certificate)?;
         }
     }
-    Ok(needs_trust)
+    Ok(clients_need_certificate)
 }

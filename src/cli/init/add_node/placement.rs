@@ -1,4 +1,8 @@
 //! Chooses the host, port and folder of the node that `kes cluster add` adds, and checks its site.
+//!
+//! The nodes of a directory are either all *local*, which means that they run on this machine from
+//! their folders in the directory, or all *services*, each installed on a host of its own. Only a
+//! local node has a `home`, the absolute path of its folder.
 
 use std::path::Path;
 
@@ -13,68 +17,95 @@ use super::COMMAND;
 use crate::failure::{Failure, refused};
 use crate::init::args::AddArgs;
 
-/// Returns the host, port and directory of the node `name`.
+/// Returns the host, port and folder of the node `name`.
+///
+/// `existing` is the configuration in the folder `name`, if there is one, and its placement is
+/// kept. Otherwise, the first of the directory's `nodes` is the *model* for the placement.
 pub(super) fn plan(
     name: &str,
     args: &AddArgs,
     existing: Option<&NodeConfig>,
     nodes: &[NodeConfig],
 ) -> Result<PlannedNode, Failure> {
-    let usage = |message: String| Failure::usage(COMMAND, message);
     let model = existing.unwrap_or(&nodes[0]);
     if let Some(site) = &args.site {
         check_site(site, existing, model).map_err(usage)?;
     }
 
-    // `node` describes the model. If the node `name` exists, that is the node itself.
-    let node = model.node()?;
-    let others: Vec<_> = nodes
+    let model_placement = model.node()?;
+    let all_placements: Vec<_> = nodes
         .iter()
         .map(NodeConfig::node)
         .collect::<Result<_, _>>()?;
 
     if existing.is_some() {
-        return match &args.host {
-            Some(host) if !host.eq_ignore_ascii_case(&node.host) => Err(usage(format!(
+        if let Some(host) = &args.host
+            && !host.eq_ignore_ascii_case(&model_placement.host)
+        {
+            return Err(usage(format!(
                 "the directory already has {name}, on host {}",
-                quote(&node.host)
-            ))),
-            _ => Ok(node),
-        };
+                quote(&model_placement.host)
+            )));
+        }
+        return Ok(model_placement);
     }
+    // No folder has this name, but a node in another folder may have it as its `cluster.name`.
     if nodes.iter().any(|other| other.name() == name) {
         return Err(usage(format!(
             "another node in the directory has the name {name}"
         )));
     }
 
-    // A local node gets a folder beside that of the model, and ports of its own.
-    if let Some(home) = &node.home {
-        if !model.is_local() {
-            return Err(usage(format!(
-                "this is a copy: {} runs from {}; use that directory",
-                node.name,
-                quote(home)
-            )));
-        }
-        if args.host.is_some() {
-            return Err(usage(
-                "the nodes of this directory run on one machine, so '--host' cannot be used; to \
-                 move them with 'kes init --from', see 'Move to three hosts' in operate/restore.md"
-                    .to_owned(),
-            ));
-        }
+    let Some(model_home) = &model_placement.home else {
+        return plan_service(name, args, model_placement.port, &all_placements);
+    };
+    // In a copy of the directory, the model's `home` still points into the original.
+    let runs_from_this_directory = model.is_local();
+    if !runs_from_this_directory {
+        return Err(usage(format!(
+            "this is a copy: {} runs from {}; use that directory",
+            model_placement.name,
+            quote(model_home)
+        )));
+    }
+    plan_local(name, args, &model_placement.host, model_home)
+}
 
-        let new_home = Path::new(home).with_file_name(name);
-        return Ok(PlannedNode {
-            name: name.to_owned(),
-            host: node.host,
-            port: next_port(&args.directory)?,
-            home: Some(new_home.to_string_lossy().into_owned()),
-        });
+fn usage(message: String) -> Failure {
+    Failure::usage(COMMAND, message)
+}
+
+/// Places a local node in a folder beside `model_home`, with ports of its own.
+fn plan_local(
+    name: &str,
+    args: &AddArgs,
+    host: &str,
+    model_home: &str,
+) -> Result<PlannedNode, Failure> {
+    if args.host.is_some() {
+        return Err(usage(
+            "the nodes of this directory run on one machine, so '--host' cannot be used; to move \
+             them with 'kes init --from', see 'Move to three hosts' in operate/restore.md"
+                .to_owned(),
+        ));
     }
 
-    // A service gets a host of its own, and keeps the ports of the model.
+    let home = Path::new(model_home).with_file_name(name);
+    Ok(PlannedNode {
+        name: name.to_owned(),
+        host: host.to_owned(),
+        port: next_port(&args.directory)?,
+        home: Some(home.to_string_lossy().into_owned()),
+    })
+}
+
+/// Places a service at `port` of the host in `--host`, which none of the `others` may use.
+fn plan_service(
+    name: &str,
+    args: &AddArgs,
+    port: u16,
+    others: &[PlannedNode],
+) -> Result<PlannedNode, Failure> {
     let Some(host) = &args.host else {
         return Err(usage("no host specified; use '--host'".to_owned()));
     };
@@ -89,10 +120,12 @@ pub(super) fn plan(
         )));
     }
     check_host(host).map_err(usage)?;
+
     Ok(PlannedNode {
         name: name.to_owned(),
         host: host.clone(),
-        ..node
+        port,
+        home: None,
     })
 }
 
@@ -101,9 +134,11 @@ fn next_port(directory: &Path) -> Result<u16, Failure> {
     let entries = directory
         .read_dir()
         .map_err(files::failed("open", directory))?;
+    // Skip the entries that are not the readable folder of a node.
     let client_port = entries
         .flatten()
-        .flat_map(|entry| NodeConfig::read(entry.path())?.node())
+        .filter_map(|entry| NodeConfig::read(entry.path()).ok())
+        .filter_map(|config| config.node().ok())
         .map(|node| node.port)
         .fold(0, u16::max)
         .checked_add(PORT_STEP);
@@ -116,17 +151,23 @@ fn next_port(directory: &Path) -> Result<u16, Failure> {
 /// Checks that the node can get `site`, the location of a node in a cluster with two sites. An
 /// `existing` node must have that site already. A new node needs a `model` that has any site.
 fn check_site(site: &str, existing: Option<&NodeConfig>, model: &NodeConfig) -> Result<(), String> {
-    match (existing, model.get("cluster.site")) {
-        _ if !is_valid_name(site) => Err(format!("{} is not a valid name for a site", quote(site))),
-        (Some(node), configured_site) if configured_site.as_deref() != Some(site) => Err(format!(
-            "the directory already has {}; set 'cluster.site' in its configuration",
-            node.name()
-        )),
-        (None, None) => Err(format!(
+    if !is_valid_name(site) {
+        return Err(format!("{} is not a valid name for a site", quote(site)));
+    }
+
+    if let Some(existing) = existing {
+        if existing.get("cluster.site").as_deref() != Some(site) {
+            return Err(format!(
+                "the directory already has {}; set 'cluster.site' in its configuration",
+                existing.name()
+            ));
+        }
+    } else if model.get("cluster.site").is_none() {
+        return Err(format!(
             "{} has no 'cluster.site'; give the existing nodes their site first, as in \
              deploy/two-sites.md",
             model.directory.join(CONFIG_FILE).display()
-        )),
-        _ => Ok(()),
+        ));
     }
+    Ok(())
 }

@@ -24,8 +24,8 @@ use keswick_deployment::directory::certificates::{
 use keswick_deployment::directory::comparison::Comparison;
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
-use super::Directory;
 use super::clocks::check_is_valid_for_nodes;
+use super::{Directory, Renewal};
 use crate::failure::{Failure, refused};
 
 impl Directory<'_> {
@@ -36,7 +36,11 @@ impl Directory<'_> {
             Some(next) => next,
             None => {
                 let next = new_authority()?;
-                files::write_private(&path, next.to_pem().expose().as_bytes(), false)?;
+                files::write_private(
+                    &path,
+                    next.to_pem().expose().as_bytes(),
+                    /* replace */ false,
+                )?;
                 next
             }
         };
@@ -75,7 +79,7 @@ impl Directory<'_> {
             .any(|der| self.is_outdated(authority, der))
     }
 
-    /// Returns whether the file for clients has a later authority than `authority`.
+    /// Returns whether the file for clients has an authority that is newer than `authority`.
     pub(super) fn has_successor(&self, authority: &Authority) -> bool {
         self.trusted
             .iter()
@@ -96,7 +100,7 @@ impl Directory<'_> {
         fs::rename(&next_path, &current_path).map_err(files::failed("rename", &next_path))?;
         files::sync_parent(&current_path)?;
 
-        let renewal_text = self.renew(&next, true)?;
+        let renewal_text = self.renew(&next, Renewal::Switch)?;
         Ok(format!(
             "{renewal_text}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe \
              place.\n"
@@ -115,25 +119,31 @@ impl Directory<'_> {
         Ok(())
     }
 
-    /// Returns whether the `trusted` certificate is a former authority, or that of a server which
-    /// `authority` has not signed. A CA of the operator is never outdated, unless a node has used
-    /// that very certificate as its own.
+    /// Returns whether clients can stop trusting the certificate `trusted` once all nodes use
+    /// `authority`. That applies to former authorities and to self-signed certificates of nodes.
     fn is_outdated(&self, authority: &Authority, trusted: &Certificate) -> bool {
-        let was_used = self.nodes.iter().any(|node| node.former.contains(trusted));
-        let is_foreign_ca =
-            is_ca(trusted).unwrap_or(false) && !has_keswick_issuer(trusted) && !was_used;
-        !is_foreign_ca && trusted != authority.certificate() && !is_signed_by(authority, trusted)
+        if trusted == authority.certificate() || is_signed_by(authority, trusted) {
+            return false;
+        }
+
+        // A node's former certificate is outdated even if it is marked as a CA.
+        if self.nodes.iter().any(|node| node.former.contains(trusted)) {
+            return true;
+        }
+
+        let is_operator_ca = is_ca(trusted).unwrap_or(false) && !has_keswick_issuer(trusted);
+        !is_operator_ca
     }
 
-    /// Removes the outdated certificates from the file for clients. With `force`, nodes need not be
-    /// reachable.
+    /// Removes the outdated certificates from the file for clients. Fails if a node may still need
+    /// one. With `force`, nodes need not be reachable.
     pub(super) fn drop_old(&self, authority: &Authority, force: bool) -> Result<String, Failure> {
         self.check_trusted(authority)?;
         for node in &self.nodes {
             let problem = match &node.presented {
                 _ if !is_signed_by(authority, &node.certificate) => {
-                    // `--switch` is refused unless clients still trust a former certificate, so the
-                    // advice differs.
+                    // Advise `--switch` only while it would be accepted, which is as long as
+                    // clients trust an outdated certificate.
                     if self.trusts_nothing_outdated(authority) {
                         "has no certificate of the current authority; run 'kes cert renew' first"
                     } else {

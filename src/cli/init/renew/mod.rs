@@ -46,8 +46,7 @@ use crate::terminal::output::{
 /// Runs `kes cert renew`.
 pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     let path = &args.directory;
-    // First update the directory for nodes that it marks as removed, but that are members again.
-    loaded_directory::list_returned(path).await;
+    loaded_directory::add_rejoined_to_lists(path).await;
     let all_configs = NodeConfig::read_all(path)?;
     // Don't verify the nodes' certificates: they may have expired, which this command repairs.
     let cluster = RunningCluster::of_directory(
@@ -107,42 +106,67 @@ fn run_step(
         ));
     }
 
-    // Without an authority, either its file was lost, or the directory has never had one and now
-    // gets its first.
     let Some(authority) = &directory.authority else {
-        let has_lost_authority =
-            !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der));
-        if has_lost_authority {
-            return Err(refused(&format!(
-                "{} is missing; put it back, or replace the authority with '--new-authority'",
-                directory.quoted_path(AUTHORITY_FILE)
-            )));
-        }
-        if args.switch || args.drop_old || !args.add_name.is_empty() {
-            return Err(refused(
-                "there is no authority yet; run the command without this flag first",
-            ));
-        }
-        return directory.introduce_authority();
+        return introduce_first_authority(args, directory, has_next);
     };
+    if args.drop_old {
+        check_next_authority_not_lost(directory, authority)?;
+        return directory.drop_old(authority, args.force);
+    }
+    if args.switch {
+        return resume_switch(directory, authority);
+    }
+    directory.renew(authority, Renewal::Routine)
+}
 
-    // Refuse if clients trust a later authority whose private key is missing. If that key existed,
-    // `--switch` and `--drop-old` would have been handled above.
-    if (args.switch || args.drop_old) && directory.has_successor(authority) {
+/// Gives a directory without an authority its first one. Fails if the directory had an authority
+/// whose file was lost, or if a flag needs an authority.
+fn introduce_first_authority(
+    args: &RenewArgs,
+    directory: &Directory<'_>,
+    has_next: bool,
+) -> Result<String, Failure> {
+    let has_lost_authority =
+        !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der));
+    if has_lost_authority {
+        return Err(refused(&format!(
+            "{} is missing; put it back, or replace the authority with '--new-authority'",
+            directory.quoted_path(AUTHORITY_FILE)
+        )));
+    }
+    if args.switch || args.drop_old || !args.add_name.is_empty() {
+        return Err(refused(
+            "there is no authority yet; run the command without this flag first",
+        ));
+    }
+    directory.introduce_authority()
+}
+
+/// Performs `--switch` when no next authority waits. An earlier `--switch` has made `authority` the
+/// current one, but may not have renewed all nodes.
+fn resume_switch(directory: &Directory<'_>, authority: &Authority) -> Result<String, Failure> {
+    check_next_authority_not_lost(directory, authority)?;
+    if directory.trusts_nothing_outdated(authority) {
+        return Err(refused(
+            "there is no new authority to switch to; begin with '--new-authority'",
+        ));
+    }
+    directory.renew(authority, Renewal::Switch)
+}
+
+/// Checks a directory that has no file of a next authority. If clients trust a newer authority than
+/// the `current` one, that file was lost.
+fn check_next_authority_not_lost(
+    directory: &Directory<'_>,
+    current: &Authority,
+) -> Result<(), Failure> {
+    if directory.has_successor(current) {
         return Err(refused(&format!(
             "{} is missing; put it back, or begin again with '--new-authority'",
             directory.quoted_path(NEXT_AUTHORITY_FILE)
         )));
     }
-    if args.drop_old {
-        return directory.drop_old(authority, args.force);
-    }
-    if args.switch && directory.trusts_nothing_outdated(authority) {
-        return Err(refused(
-            "there is no new authority to switch to; begin with '--new-authority'",
-        ));
-    }
-    directory.renew(authority, args.switch)
+    Ok(())
 }
 
 /// Returns the nodes that `args` names. Without names, returns all `configs` except those of remote
@@ -184,7 +208,8 @@ fn select(
 }
 
 /// Fails if the directory is outdated in a way that the selected step would spread to nodes or
-/// clients. Warns of other differences from the running cluster.
+/// clients. Warns of other differences from the running cluster. A [`Subject`] is a kind of
+/// difference.
 fn check_differences(
     args: &RenewArgs,
     nodes: &[NodeConfig],
@@ -195,26 +220,29 @@ fn check_differences(
         let names_in_directory = read_certificates(&node.directory.join(CERTIFICATE_FILE))
             .map(|chain| names_of(&chain[0]))
             .unwrap_or_default();
-        let chain = comparison.presented.get(&node.name()).into_iter().flatten();
-        chain
-            .flat_map(|chain| names_of(&chain[0]))
-            .any(|name| !names_in_directory.contains(&name) && !args.add_name.contains(&name))
+        let Some(Ok(presented_chain)) = comparison.presented.get(&node.name()) else {
+            return false;
+        };
+        names_of(&presented_chain[0])
+            .iter()
+            .any(|name| !names_in_directory.contains(name) && !args.add_name.contains(name))
     };
 
-    comparison.refuse(|subject, name| match subject {
-        // A node presents a certificate of a later authority than the directory has.
+    let would_spread = |difference: Subject, affected_node: &str| match difference {
+        // The cluster's authority was replaced, but not in this copy of the directory.
         Subject::Authority => true,
         Subject::ServedName => nodes
             .iter()
-            .any(|node| node.name() == name && loses_name(node)),
+            .any(|node| node.name() == affected_node && loses_name(node)),
         // The directory lacks a member, or marks it as removed. That member may still use a
         // certificate that `--drop-old` would make clients reject.
         Subject::MissingMember | Subject::MarkedMember => args.drop_old && !args.force,
-        // A cluster that rejects the admin doesn't list its members, so such a member can't be
-        // ruled out.
+        // The admin's identity differs. If the cluster therefore hasn't listed its members, the
+        // directory may lack one of them.
         Subject::Admin => args.drop_old && !args.force && comparison.cluster.is_err(),
         _ => false,
-    })?;
+    };
+    comparison.refuse(would_spread)?;
 
     print_warnings(comparison.warnings(&[Subject::MissingMember, Subject::MarkedMember]));
     if args.drop_old {
@@ -232,6 +260,15 @@ fn check_differences(
         }
     }
     Ok(())
+}
+
+/// Why the certificates of the nodes are renewed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Renewal {
+    /// Every node gets a new certificate from the authority that it uses already.
+    Routine,
+    /// The nodes move to a new authority. Those that have its certificate already are skipped.
+    Switch,
 }
 
 /// A node whose certificate this command may replace.
@@ -285,15 +322,17 @@ impl Directory<'_> {
         let mut chain = read_certificates(&file)?;
 
         let is_local = config.reads_own_key_pair();
-        if planned.home.is_some() && !is_local {
+        // Nothing installs files for a node on this machine, so it must read those in its folder.
+        let runs_on_this_machine = planned.home.is_some();
+        if runs_on_this_machine && !is_local {
             return Err(refused(&format!(
                 "'tls.key' and 'tls.cert' of {name} do not name the files in {}",
                 self.quoted_path(name)
             )));
         }
 
-        // Accept an untrusted chain only if the node was not a member while the authority was
-        // replaced.
+        // A node that was not a member while the authority was replaced still has a certificate of
+        // the dropped authority. Accept no other chain that clients don't trust.
         if !verifies(&self.trusted, &chain, None)
             && !key_pairs::is_from_dropped_authority(self.path, &config, &chain)
         {
@@ -373,22 +412,16 @@ impl Directory<'_> {
         Ok(Some(presented))
     }
 
-    /// Renews all nodes with the `authority` that they use. With `switch`, renews only those that
-    /// don't use it yet.
-    fn renew(&self, authority: &Authority, switch: bool) -> Result<String, Failure> {
+    /// Renews the certificates of the nodes with `authority`, and prints a line for each node.
+    /// Returns the instructions for the user.
+    fn renew(&self, authority: &Authority, renewal: Renewal) -> Result<String, Failure> {
         self.check_trusted(authority)?;
-        // Without `switch`, refuse to move a node to this authority: clients may not trust it yet.
-        let would_switch = |node: &&Node| {
-            // No client depends on a removed member, or on an authority that was dropped.
-            let is_dropped = |der: &Certificate| {
-                has_keswick_issuer(der) && !verifies(&self.trusted, slice::from_ref(der), None)
-            };
-            let mut certificates = node.presented.iter().chain([&node.certificate]);
-            !node.config.is_marked_as_removed()
-                && certificates.any(|der| !is_signed_by(authority, der) && !is_dropped(der))
-        };
-        if let Some(node) = self.nodes.iter().find(would_switch)
-            && !switch
+        // A routine renewal must not move a node to this authority: clients may not trust it yet.
+        if renewal == Renewal::Routine
+            && let Some(node) = self
+                .nodes
+                .iter()
+                .find(|node| self.needs_switch(node, authority))
         {
             return Err(refused(&format!(
                 "{} does not use the current authority yet. Once all clients have {}, use \
@@ -399,7 +432,9 @@ impl Directory<'_> {
         }
 
         for node in &self.nodes {
-            let result = if switch && is_signed_by(authority, &node.certificate) {
+            let has_switched =
+                renewal == Renewal::Switch && is_signed_by(authority, &node.certificate);
+            let result = if has_switched {
                 format!(
                     "{} already has a certificate of the new authority",
                     node.planned.name
@@ -418,6 +453,28 @@ impl Directory<'_> {
             Output::detect().print(&format!("{result}{}", self.installation(node)))?;
         }
 
+        self.instructions_after_renewal(authority)
+    }
+
+    /// Returns whether clients may rely on a certificate of `node` that `authority` has not signed.
+    fn needs_switch(&self, node: &Node, authority: &Authority) -> bool {
+        // No client relies on a removed member.
+        if node.config.is_marked_as_removed() {
+            return false;
+        }
+
+        let mut certificates = node.presented.iter().chain([&node.certificate]);
+        certificates.any(|der| !is_signed_by(authority, der) && !self.has_dropped_issuer(der))
+    }
+
+    /// Returns whether `certificate` is from a former authority that clients no longer trust.
+    fn has_dropped_issuer(&self, certificate: &Certificate) -> bool {
+        has_keswick_issuer(certificate)
+            && !verifies(&self.trusted, slice::from_ref(certificate), None)
+    }
+
+    /// Returns how to install the renewed certificates, and which step comes next.
+    fn instructions_after_renewal(&self, authority: &Authority) -> Result<String, Failure> {
         let next_step = if files::exists(&self.path.join(NEXT_AUTHORITY_FILE))? {
             format!(
                 "The former authority has signed. Once clients trust the new one, run:\n\n    {}\n",

@@ -24,7 +24,7 @@ use keswick_wire::transit::BackupRequest;
 
 use super::args::ImportVaultArgs;
 use crate::terminal::output::print_note;
-use crate::vault_source::{CopyError, CopyResult, SKIPPED};
+use crate::vault_source::{CopyError, CopyOutcome, CopyResult};
 
 /// Plaintext and context of the ciphertexts that prove a copy.
 const TEST_MESSAGE: &[u8] = b"kes key import-vault";
@@ -43,9 +43,8 @@ pub(super) struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Copies the key `name`, or compares it with its earlier copy. Returns the result for the
-    /// report, and a remark that may be empty: why the key was skipped, or which of its uses the
-    /// copy doesn't support.
+    /// Copies the key `name`, or compares it with its earlier copy. The remark of the outcome says
+    /// why the key was skipped, or which of its uses the copy doesn't support.
     pub(super) async fn copy(&self, name: &str) -> CopyResult {
         if !is_valid_key_name(name) {
             return Err(CopyError::Single(
@@ -56,19 +55,22 @@ impl Copier<'_> {
         let info = self.source.info(name).await?;
         if info.soft_deleted {
             let reason = "it is soft-deleted at the source; an earlier copy stays usable here";
-            return Ok((SKIPPED, reason.to_owned()));
+            return Ok(CopyOutcome::skipped(reason));
         }
         self.check_settings(&info)?;
         print_differences(name, &info);
 
         let losses = match SigningKeyType::parse(&info.kind) {
             Some(key_type) if key_type.is_rsa() => {
-                "it only signs and verifies here; its ciphertexts and HMACs do not move"
+                Some("it only signs and verifies here; its ciphertexts and HMACs do not move")
             }
-            Some(_) => "it only signs and verifies here; its HMACs do not move",
-            None => "",
+            Some(_) => Some("it only signs and verifies here; its HMACs do not move"),
+            None => None,
         };
-        Ok((self.copy_checked(name, info).await?, losses.to_owned()))
+        Ok(CopyOutcome {
+            status: self.copy_checked(name, info).await?,
+            remark: losses.map(str::to_owned),
+        })
     }
 
     /// Returns the features that the user has agreed to lose in a copy.
@@ -79,41 +81,27 @@ impl Copier<'_> {
         }
     }
 
-    /// Copies a key whose settings were checked, and proves the copy. Returns the result for the
-    /// report.
+    /// Copies a key whose settings were checked, and proves the copy. Returns the status for the
+    /// report, such as "copied".
     async fn copy_checked(
         &self,
         name: &str,
         info: TransitKeyInfo,
     ) -> Result<&'static str, CopyError> {
         let is_signing_key = SigningKeyType::parse(&info.kind).is_some();
-        let check_copied =
-            async |request: &BackupRequest| self.is_copied(name, request, is_signing_key).await;
 
         if !info.allows_backup() {
-            // Look for obstacles in the cluster before the step that can't be undone. Without a
-            // backup, the cluster only checks the name and these two settings. An earlier copy
-            // would have left the key exportable, so an imported key with this name must be another
-            // key.
-            let settings = BackupRequest {
-                is_protected: !info.deletion_allowed,
-                has_retired_versions: info.has_retired_versions(),
-                ..BackupRequest::default()
-            };
-            if check_copied(&settings).await? {
-                return Err(CopyError::Single(
-                    "cluster: another imported key has this name".to_owned(),
-                ));
-            }
+            // Allowing a backup can't be undone, so look for obstacles first.
+            self.check_name_is_free(name, &info, is_signing_key).await?;
             if !self.args.make_exportable {
                 return Err(CopyError::Single(
                     "the key allows no backup; --make-exportable changes that permanently"
                         .to_owned(),
                 ));
             }
-
             self.source.check_rights(name, &info).await?;
             self.check_private_keys(name, &info).await?;
+
             if self.args.dry_run {
                 return Ok("would be made exportable and copied");
             }
@@ -130,9 +118,10 @@ impl Copier<'_> {
             allow_sign_only: self.args.allow_sign_only,
             ..BackupRequest::default()
         };
-        let exists = check_copied(&request).await?;
+        let cluster_has_copy = async || self.is_copied(name, &request, is_signing_key).await;
+        let was_copied_before = cluster_has_copy().await?;
         if self.args.dry_run {
-            return Ok(if exists {
+            return Ok(if was_copied_before {
                 "already copied"
             } else {
                 "would be copied"
@@ -140,24 +129,52 @@ impl Copier<'_> {
         }
 
         let ciphertexts = self.test_ciphertexts(name, &key, &info).await?;
-        if !exists {
+        if !was_copied_before {
             match self.cluster.import_backup(name, &request).await {
                 // A retry of this request, or an interrupted run, may have created the key in the
                 // meantime.
-                Err(error) if error.is_api(400, KEY_EXISTS) && check_copied(&request).await? => {}
+                Err(error) if error.is_api(400, KEY_EXISTS) && cluster_has_copy().await? => {}
                 import_result => import_result?,
             }
         }
 
         // A signing key has no test ciphertexts, so compare it with the backup instead.
-        if is_signing_key && !check_copied(&request).await? {
+        if is_signing_key && !cluster_has_copy().await? {
             return Err(CopyError::Single(
                 "the key was removed from the cluster during the copy".to_owned(),
             ));
         }
 
         self.check_decrypts(name, ciphertexts).await?;
-        Ok(if exists { "already copied" } else { "copied" })
+        Ok(if was_copied_before {
+            "already copied"
+        } else {
+            "copied"
+        })
+    }
+
+    /// Checks that the cluster could import the key `name`, which allows no backup yet.
+    async fn check_name_is_free(
+        &self,
+        name: &str,
+        info: &TransitKeyInfo,
+        is_signing_key: bool,
+    ) -> Result<(), CopyError> {
+        // In a request without a backup, the cluster checks only the name and these two settings.
+        let settings = BackupRequest {
+            is_protected: !info.deletion_allowed,
+            has_retired_versions: info.has_retired_versions(),
+            ..BackupRequest::default()
+        };
+
+        // A key that allows no backup has never been copied, so a match must be another key.
+        let is_name_taken = self.is_copied(name, &settings, is_signing_key).await?;
+        if is_name_taken {
+            return Err(CopyError::Single(
+                "cluster: another imported key has this name".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     /// Returns whether the cluster has the key `name`. Fails if that key differs from `request`, or

@@ -12,6 +12,8 @@ use crate::terminal::output::print_note;
 /// Maximum number of keys with unknown uses that are named.
 const NAMED_KEYS_MAX: usize = 10;
 
+const SECONDS_PER_HOUR: i64 = 3600;
+
 /// Accepts the keys that are known to be unused, and remembers those whose uses are unknown.
 pub(super) struct UnusedFilter {
     /// Length of the period without a use.
@@ -32,8 +34,7 @@ impl UnusedFilter {
     }
 
     pub(super) fn accepts(&mut self, key: &KeyDescription) -> bool {
-        // The server needs its reserved keys whether or not a client uses them.
-        if key.created_by == CLIENTS_KEY_CREATOR || Salts::parse(&key.created_by).is_some() {
+        if is_reserved(key) {
             return false;
         }
         if let Some(is_unused) = is_unused(key, self.hours) {
@@ -69,27 +70,43 @@ impl UnusedFilter {
     }
 }
 
-/// Returns whether `key` has not been used for `hours`, or `None` if that is unknown.
+/// Returns whether the server itself needs `key`, whether or not a client uses it. The server marks
+/// such keys in the field for the creator.
+fn is_reserved(key: &KeyDescription) -> bool {
+    let derives_aws_client_secrets = key.created_by == CLIENTS_KEY_CREATOR;
+    // The salts of those secrets are stored as keys too, with the salts in place of the creator.
+    let stores_aws_salts = Salts::parse(&key.created_by).is_some();
+    derives_aws_client_secrets || stores_aws_salts
+}
+
+/// Returns whether `key` has not been used in the last `hours`, or `None` if that is unknown.
 fn is_unused(key: &KeyDescription, hours: u32) -> Option<bool> {
     let seconds = |time: &str| Some(Timestamp::parse_rfc3339(time)?.seconds);
     let recorded_since = key.uses_recorded_since.as_deref().and_then(seconds);
-    let server_time = recorded_since
+    // The server counts the hours from the start of the recording until now, by its own clock.
+    let server_now = recorded_since
         .zip(key.uses_recorded_hours)
-        .map(|(start, hours)| start + i64::from(hours) * 3600);
+        .map(|(start, recorded_hours)| start + i64::from(recorded_hours) * SECONDS_PER_HOUR);
 
     // Use the earlier of the two clocks, so that neither alone can make a key look unused.
-    let since = Timestamp::now()
-        .seconds
-        .min(server_time.unwrap_or(i64::MAX))
-        - i64::from(hours) * 3600;
+    let local_now = Timestamp::now().seconds;
+    let now = server_now.map_or(local_now, |server_now| server_now.min(local_now));
+    let period_start = now - i64::from(hours) * SECONDS_PER_HOUR;
 
     // The time of a use is rounded down to its hour.
     if let Some(last) = &key.last_use
-        && seconds(&last.at)? + 3600 > since
+        && seconds(&last.at)? + SECONDS_PER_HOUR > period_start
     {
         return Some(false);
     }
 
-    (server_time.and(recorded_since)? <= since && seconds(&key.created_at) <= Some(since))
-        .then_some(true)
+    // No use is known in the period. That proves something only if all of it was recorded.
+    let is_recorded_for_whole_period =
+        server_now.is_some() && recorded_since.is_some_and(|start| start <= period_start);
+    let is_created_in_period = seconds(&key.created_at).is_some_and(|time| time > period_start);
+    if is_recorded_for_whole_period && !is_created_in_period {
+        Some(true)
+    } else {
+        None
+    }
 }
