@@ -37,7 +37,8 @@ pub struct KeptSnapshot {
 enum Verdict {
     /// The file is missing or empty, or the new snapshot has everything that matters.
     Replace,
-    /// The file can't be compared with the cluster. It gets another name, and the command succeeds.
+    /// The file may still be needed, or can't be compared with the cluster. It gets another name,
+    /// and the command succeeds.
     Keep(String),
     /// The file is probably better than the new snapshot. It stays, and the command fails.
     Refuse(String),
@@ -153,29 +154,17 @@ impl Client {
             return Verdict::Replace;
         }
 
-        // The prefix keeps a file named `-` from being taken for standard input.
-        let path = Path::new(".").join(path);
-        let mut comparison = self.merge_snapshot(&path, true).await;
-        for _ in 1..COMPARISON_ATTEMPTS_MAX {
-            // A server compares one file at a time. It responds with 404 or 409 if another job has
-            // interfered.
-            let status = comparison.as_ref().err().and_then(ClientError::status);
-            let has_interfered = matches!(status, Some(404 | 409));
-            // Without a summary, the server can't decrypt the file or is too old to inspect it.
-            let is_worth_retrying = has_interfered && summary.is_some();
-            if !is_worth_retrying {
-                break;
-            }
-            (self.pause)(retry::delay()).await;
-            comparison = self.merge_snapshot(&path, true).await;
-        }
-
-        match comparison {
+        // A missing summary means that the server can't decrypt the file, or is too old to inspect
+        // it. A retry would not help then.
+        let may_retry = summary.is_some();
+        match self.dry_run_merge(path, may_retry).await {
+            // `lost` means that the cluster lacks keys which were never deleted.
             Ok(comparison) if comparison.lost => Verdict::Refuse(
                 "the old snapshot has keys or versions that the cluster has lost; add them with \
                  'kes cluster snapshot merge'"
                     .to_owned(),
             ),
+            // No such loss is proven, but the file may have the only copy of a key or a setting.
             Ok(comparison) if may_be_needed(&comparison) => Verdict::Keep(
                 "it has keys or settings that the cluster lacks; see 'kes cluster snapshot merge \
                  --dry-run'"
@@ -185,6 +174,8 @@ impl Client {
             Err(error) => {
                 let reason =
                     format!("failed to compare the old snapshot with the cluster: {error}");
+                // An unavailable server can compare the file in a later run, so leave a file with
+                // keys in place. Other errors may persist, and would then block every backup.
                 let is_unavailable = error.status().is_none_or(|status| status == 503);
                 let has_keys = summary.is_some_and(|old| old.keys > 0 && !old.keys_elsewhere);
                 if is_unavailable && has_keys {
@@ -194,6 +185,30 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Reports what a merge of the file at `path` would change. With `may_retry`, repeats the
+    /// request if another job has interfered.
+    async fn dry_run_merge(
+        &self,
+        path: &Path,
+        may_retry: bool,
+    ) -> Result<MergeSummary, ClientError> {
+        // The prefix keeps a file named `-` from being taken for standard input.
+        let path = Path::new(".").join(path);
+        let mut comparison = self.merge_snapshot(&path, /* is_trial */ true).await;
+        for _ in 1..COMPARISON_ATTEMPTS_MAX {
+            // A server compares one file at a time. It responds with 404 or 409 if another job has
+            // interfered.
+            let status = comparison.as_ref().err().and_then(ClientError::status);
+            let has_interfered = matches!(status, Some(404 | 409));
+            if !has_interfered || !may_retry {
+                break;
+            }
+            (self.pause)(retry::delay()).await;
+            comparison = self.merge_snapshot(&path, /* is_trial */ true).await;
+        }
+        comparison
     }
 }
 

@@ -181,6 +181,8 @@ impl Transport {
 
         for attempt in 0..=REDIRECTS_MAX {
             let response = self.send_to(url.clone(), endpoint, call).await?;
+            // A server closes an idle connection with a 408 response. If that was sent before the
+            // request arrived, the request had no effect, and can be repeated.
             if is_connection_expiry(&response) && attempt < REDIRECTS_MAX {
                 continue;
             }
@@ -326,7 +328,9 @@ impl ServerResponse {
 
         let (body, _) = self.read_up_to(ERROR_BYTES_MAX).await?;
         let message = match error_message(status, self.content_type(), &body) {
-            // Only MinIO needs the longer text, and scripts may match the usual one.
+            // The server has a special text for a denied key creation, because the object store
+            // MinIO ignores the standard denial. Map it back, because scripts may match the
+            // standard text.
             message if message == NOT_ALLOWED_TO_CREATE => NOT_ALLOWED.to_owned(),
             message => message,
         };
