@@ -29,16 +29,17 @@ pub const CHECK_DATES: &str = "check the clock of this machine. If it is right, 
                                certificate; see 'What expires' in operate/certificates.md";
 
 pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
-    let mut members = unreachable_members(observations);
-    let servers = failed_servers(observations, &mut members);
+    let mut member_findings = unreachable_members(observations);
+    let are_addresses_appended = append_unreachable_addresses(observations, &mut member_findings);
+    let server_findings = failed_servers(observations, are_addresses_appended);
     quorum(observations)
         .into_iter()
-        .chain(members)
+        .chain(member_findings)
         .chain(one_way_links(observations))
         .chain(lookups(observations))
         .chain(copied_members(observations))
         .chain(paused_members(observations))
-        .chain(servers)
+        .chain(server_findings)
         .collect()
 }
 
@@ -91,13 +92,16 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
     }
 }
 
-/// Returns the findings about the given addresses that have provided no survey.
+/// Appends the addresses that this command can't reach to the findings about silent members, if
+/// they probably belong to those members. Returns whether it has done so.
 ///
 /// An unreachable client address can't be matched to a member, because members don't know each
-/// other's client addresses. If at least as many members are silent as addresses are unreachable,
-/// the addresses probably belong to those members. They then get no findings of their own, and are
-/// appended to the messages of the `members` findings instead.
-fn failed_servers(observations: &Observations<'_>, members: &mut [Finding]) -> Vec<Finding> {
+/// other's client addresses. The addresses are therefore attributed to the silent members if there
+/// are at least as many such members as addresses.
+fn append_unreachable_addresses(
+    observations: &Observations<'_>,
+    member_findings: &mut [Finding],
+) -> bool {
     // A node with another data directory runs at the member's address, so it can't explain an
     // unreachable client address. Don't count that member as silent.
     let mut silent_names = observations.silent_members();
@@ -106,15 +110,18 @@ fn failed_servers(observations: &Observations<'_>, members: &mut [Finding]) -> V
             silent_names.remove(&*member.name);
         }
     }
-    let is_silent = |finding: &&mut Finding| {
+    let is_about_silent_member = |finding: &&mut Finding| {
         finding
             .nodes
             .iter()
             .all(|name| silent_names.contains(&**name))
     };
-    let silent_members = members.iter_mut().filter(is_silent).collect::<Vec<_>>();
+    let findings_to_extend = member_findings
+        .iter_mut()
+        .filter(is_about_silent_member)
+        .collect::<Vec<_>>();
 
-    let unreachable = observations
+    let addresses = observations
         .failures
         .iter()
         .filter_map(|(address, failure)| match failure {
@@ -123,20 +130,29 @@ fn failed_servers(observations: &Observations<'_>, members: &mut [Finding]) -> V
         })
         .collect::<Vec<_>>();
 
-    let is_explained = !unreachable.is_empty() && unreachable.len() <= silent_members.len();
-    if is_explained {
-        for finding in silent_members {
-            finding.message += &format!(
-                "; this command cannot reach {} either",
-                unreachable.join(", ")
-            );
-        }
+    if addresses.is_empty() || addresses.len() > findings_to_extend.len() {
+        return false;
     }
 
+    for finding in findings_to_extend {
+        finding.message += &format!(
+            "; this command cannot reach {} either",
+            addresses.join(", ")
+        );
+    }
+    true
+}
+
+/// Returns one finding for each given address that has provided no survey. With `skip_unreachable`,
+/// leaves out the addresses that could not be reached.
+fn failed_servers(observations: &Observations<'_>, skip_unreachable: bool) -> Vec<Finding> {
     observations
         .failures
         .iter()
-        .filter(|(_, failure)| !(is_explained && matches!(failure, SurveyFailure::Unreachable(_))))
+        .filter(|(_, failure)| match failure {
+            SurveyFailure::Unreachable(_) => !skip_unreachable,
+            _ => true,
+        })
         .map(|(address, failure)| failed_server(failure, observations).on([*address]))
         .collect()
 }
@@ -258,7 +274,7 @@ fn unreachable_member(
         }
     };
 
-    let callers = Vec::from_iter(callers).join(", ");
+    let callers = callers.into_iter().collect::<Vec<_>>().join(", ");
     let address = &member.address;
     let message = format!(
         "cannot be reached at {address} from {callers}: {}",
@@ -311,7 +327,7 @@ fn lookups(observations: &Observations<'_>) -> Option<Finding> {
         .filter(|(_, problem)| !is_reported(*problem))
         .unzip();
 
-    let message = Vec::from_iter(problems).join("; ");
+    let message = problems.into_iter().collect::<Vec<_>>().join("; ");
     let action = "repair the name servers before you restart anything, because the last addresses \
                   are only in memory; see 'Name servers' in repair/dependencies.md";
     (!nodes.is_empty()).then(|| Finding::new(Warning, "name_lookup", message, action).on(nodes))
@@ -439,11 +455,8 @@ fn no_quorum_action(observations: &Observations<'_>) -> &'static str {
 /// Returns the number of voters that can accept changes, and the names of the other voters.
 fn voters(survey: &Survey) -> (usize, Vec<&str>) {
     let server = &survey.server;
-    let own = server
-        .cluster
-        .iter()
-        .filter(|facts| facts.voter)
-        .map(|_| (&server.name, Some(server)));
+    let is_voter = server.cluster.as_ref().is_some_and(|facts| facts.voter);
+    let own = is_voter.then_some((&server.name, Some(server)));
     let others = survey
         .members
         .iter()
@@ -451,6 +464,7 @@ fn voters(survey: &Survey) -> (usize, Vec<&str>) {
         .map(|member| (&member.name, member.report.as_ref()));
 
     let (available, missing): (Vec<_>, Vec<_>) = own
+        .into_iter()
         .chain(others)
         .partition(|(_, report)| report.is_some_and(accepts_changes));
     (

@@ -1,6 +1,6 @@
 //! Findings about why a running server can't serve requests.
 //!
-//! A server reports each reason as a *phase*, with optional details. [`advice`] has the standard
+//! A server reports each reason as a *phase*, with optional details. [`standard_advice`] has the
 //! text for each phase, [`not_ready`] adapts it to the server's own report, and [`with_root_cause`]
 //! adapts it to the reports of the other nodes.
 
@@ -142,18 +142,25 @@ fn with_silent_leader(observations: &Observations<'_>, name: &str, finding: Find
             .leader
             .as_deref()
     };
-    // Find a contact of `name` such that neither of the two is the leader.
-    let witness = observations.contacts_of(name).find_map(|other| {
-        let leader = leader_of(other).or(leader_of(name))?;
-        (leader != name && leader != other).then_some((other, leader))
-    });
-    let Some((other, leader)) = witness else {
-        return finding;
-    };
 
+    for contact in observations.contacts_of(name) {
+        // Prefer the contact's view: without a quorum, `name` may know no leader, or a former one.
+        let Some(leader) = leader_of(contact).or(leader_of(name)) else {
+            continue;
+        };
+        let are_both_followers = leader != name && leader != contact;
+        if are_both_followers {
+            return blame_link_to_leader(&finding, name, leader, contact);
+        }
+    }
+    finding
+}
+
+/// Rewrites the `finding` about the follower `name`, which reaches `contact` but not its `leader`.
+fn blame_link_to_leader(finding: &Finding, name: &str, leader: &str, contact: &str) -> Finding {
     let message = format!(
         "the connection between the leader {leader} and {name} fails, although {name} reaches \
-         {other}; {name} {}",
+         {contact}; {name} {}",
         finding.message
     );
     let action = "check the network and the load of the leader first, and the firewall between the \
@@ -161,61 +168,99 @@ fn with_silent_leader(observations: &Observations<'_>, name: &str, finding: Find
     Finding::new(finding.severity, finding.code, message, action).on([leader, name])
 }
 
-/// Returns the finding for a node in the phase `name`, or `None` if another rule reports the cause
-/// in more detail.
-fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> {
-    let phase = Phase::parse(name);
+/// The texts of a finding.
+struct Advice<'a> {
+    code: &'static str,
+    message: &'a str,
+    action: &'static str,
+}
+
+/// Returns the finding for a node in the phase `phase_name`, or `None` if another rule reports the
+/// cause in more detail.
+fn not_ready(report: &NodeReport, phase_name: &str, details: &str) -> Option<Finding> {
+    let phase = Phase::parse(phase_name);
+    if is_reported_elsewhere(report, phase) {
+        return None;
+    }
+
     let facts = report.cluster.as_ref();
-
-    let (code, message, action) = match phase {
-        // The rules in `node` report a failed audit log, a failed keystore and a lost data
-        // directory.
-        Some(Phase::Unrecorded) if report.audit.is_some() => return None,
-        Some(Phase::StoreUnreachable | Phase::StoreUnavailable) if report.keystore.is_some() => {
-            return None;
-        }
-        Some(Phase::DiskFull) if facts.is_some_and(|facts| facts.directory_lost) => return None,
-        Some(Phase::Stale) if facts.is_some_and(|facts| facts.rejects_leader) => (
-            "rejects_leader",
-            "rejects the leader, and may have the only copy of the newest keys",
-            "keep its disk, and follow 'An old disk' in repair/recovery.md",
-        ),
+    let advice = match phase {
+        Some(Phase::Stale) if facts.is_some_and(|facts| facts.rejects_leader) => Advice {
+            code: "rejects_leader",
+            message: "rejects the leader, and may have the only copy of the newest keys",
+            action: "keep its disk, and follow 'An old disk' in repair/recovery.md",
+        },
         // The details say why the node is not a member yet. That is often not a network problem.
-        Some(Phase::Starting) if !details.is_empty() => (
-            "starting",
-            details,
-            "resolve the cause that this finding names; see 'Members' in repair/messages.md",
-        ),
+        Some(Phase::Starting) if !details.is_empty() => Advice {
+            code: "starting",
+            message: details,
+            action: "resolve the cause that this finding names; see 'Members' in \
+                     repair/messages.md",
+        },
         // A phase without standard advice, or unknown to this release, is reported by its name.
-        _ => phase.and_then(advice).unwrap_or((
-            "not_ready",
-            name,
-            "read the node's log; see repair/messages.md",
-        )),
+        _ => phase.and_then(standard_advice).unwrap_or(Advice {
+            code: "not_ready",
+            message: phase_name,
+            action: "read the node's log; see repair/messages.md",
+        }),
     };
-
-    // A more specific cause overrides the standard action of the phase.
-    let action = match phase {
-        _ if must_rejoin(report) => REJOIN,
-        Some(Phase::NoQuorum) if waits_for_disk(report) => CHECK_DISK,
-        _ if details.ends_with("waiting for disk space") => {
-            "see 'A full disk' in repair/recovery.md"
-        }
-        Some(Phase::Starting | Phase::Stale | Phase::DecryptOnly) if has_hung_disk(report) => {
-            REPAIR_DISK
-        }
-        _ => action,
-    };
+    let action = specific_action(report, phase, details).unwrap_or(advice.action);
 
     // The node's own details replace the standard message.
-    let mut parts = vec![if details.is_empty() { message } else { details }.to_owned()];
+    let message = if details.is_empty() {
+        advice.message
+    } else {
+        details
+    };
+    let mut parts = vec![message.to_owned()];
     if let Some(facts) = facts {
         parts.extend(further_facts(facts, phase));
     }
 
     // A draining server is shutting down on purpose, so it is only a warning.
     let severity = Severity::critical_if(phase != Some(Phase::Draining));
-    Some(Finding::new(severity, code, parts.join("; "), action))
+    Some(Finding::new(
+        severity,
+        advice.code,
+        parts.join("; "),
+        action,
+    ))
+}
+
+/// Returns whether a rule in the module `node` reports the cause of `phase`: a failed audit log, a
+/// failed keystore, or a lost data directory.
+fn is_reported_elsewhere(report: &NodeReport, phase: Option<Phase>) -> bool {
+    let facts = report.cluster.as_ref();
+    match phase {
+        Some(Phase::Unrecorded) => report.audit.is_some(),
+        Some(Phase::StoreUnreachable | Phase::StoreUnavailable) => report.keystore.is_some(),
+        Some(Phase::DiskFull) => facts.is_some_and(|facts| facts.directory_lost),
+        _ => false,
+    }
+}
+
+/// Returns the action for a cause that is more specific than `phase`, or `None` if none is known.
+fn specific_action(
+    report: &NodeReport,
+    phase: Option<Phase>,
+    details: &str,
+) -> Option<&'static str> {
+    let is_behind = matches!(
+        phase,
+        Some(Phase::Starting | Phase::Stale | Phase::DecryptOnly)
+    );
+
+    if must_rejoin(report) {
+        Some(REJOIN)
+    } else if phase == Some(Phase::NoQuorum) && waits_for_disk(report) {
+        Some(CHECK_DISK)
+    } else if details.ends_with("waiting for disk space") {
+        Some("see 'A full disk' in repair/recovery.md")
+    } else if is_behind && has_hung_disk(report) {
+        Some(REPAIR_DISK)
+    } else {
+        None
+    }
 }
 
 /// Describes what else the operator should know about a cluster node in `phase`.
@@ -251,72 +296,72 @@ fn further_facts(facts: &MemberFacts, phase: Option<Phase>) -> Vec<String> {
     parts
 }
 
-/// Returns the code, message and action for a node in `phase`, or `None` if the name of the phase
-/// is all that is known.
-fn advice(phase: Phase) -> Option<(&'static str, &'static str, &'static str)> {
+/// Returns the texts for a node in `phase`, or `None` if the phase has no texts of its own.
+fn standard_advice(phase: Phase) -> Option<Advice<'static>> {
     const RECONNECT: &str = "start the other members, or repair the network; see 'Without a \
                              quorum' in deploy/cluster.md";
     Some(match phase {
-        Phase::Draining => (
-            "stopping",
-            "is shutting down",
-            "start the server again when it has stopped",
-        ),
-        Phase::Starting => (
-            "starting",
-            "serves nothing: it has had no quorum since its start, or is not a member yet",
-            "restore its contact with the other members, or see operate/members.md",
-        ),
-        Phase::Restoring => (
-            "restoring",
-            "serves nothing while a snapshot is being restored",
-            "wait, or repeat an interrupted restore; see operate/restore.md",
-        ),
-        Phase::Outdated => (
-            "outdated",
-            "serves nothing: the cluster uses features of a newer release",
-            "update the node; its log names the release",
-        ),
-        Phase::Excluded => (
-            "excluded",
-            "serves nothing: the cluster was recovered without it",
-            "keep its disk; see 'An excluded node' in repair/recovery.md",
-        ),
-        Phase::Removed => (
-            "removed",
-            "serves nothing: it was removed from the cluster",
-            "stop the node; see 'Remove a member' in operate/members.md",
-        ),
-        Phase::Sealed => (
-            "sealed",
-            "serves nothing: a root key is missing or wrong",
-            "its log has the details; see 'KesSealed' in repair/alerts.md",
-        ),
-        Phase::NoQuorum => (
-            "node_without_quorum",
-            "has no contact with a quorum",
-            RECONNECT,
-        ),
-        Phase::Stale => (
-            "reads_stopped",
-            "serves no keys: it has had no quorum for longer than `cluster.stale_reads`",
-            RECONNECT,
-        ),
-        Phase::DecryptOnly => (
-            "decrypt_only",
-            "only decrypts: it has no quorum, and misses changes to keys and rights",
-            RECONNECT,
-        ),
-        Phase::DiskFull => (
-            "disk_full",
-            "rejects changes because its disk is nearly full",
-            "free space, and the node resumes by itself; see 'A full disk' in repair/recovery.md",
-        ),
-        Phase::DiskHung => (
-            "disk_not_responding",
-            "rejects changes because its disk is not responding",
-            REPAIR_DISK,
-        ),
+        Phase::Draining => Advice {
+            code: "stopping",
+            message: "is shutting down",
+            action: "start the server again when it has stopped",
+        },
+        Phase::Starting => Advice {
+            code: "starting",
+            message: "serves nothing: it has had no quorum since its start, or is not a member yet",
+            action: "restore its contact with the other members, or see operate/members.md",
+        },
+        Phase::Restoring => Advice {
+            code: "restoring",
+            message: "serves nothing while a snapshot is being restored",
+            action: "wait, or repeat an interrupted restore; see operate/restore.md",
+        },
+        Phase::Outdated => Advice {
+            code: "outdated",
+            message: "serves nothing: the cluster uses features of a newer release",
+            action: "update the node; its log names the release",
+        },
+        Phase::Excluded => Advice {
+            code: "excluded",
+            message: "serves nothing: the cluster was recovered without it",
+            action: "keep its disk; see 'An excluded node' in repair/recovery.md",
+        },
+        Phase::Removed => Advice {
+            code: "removed",
+            message: "serves nothing: it was removed from the cluster",
+            action: "stop the node; see 'Remove a member' in operate/members.md",
+        },
+        Phase::Sealed => Advice {
+            code: "sealed",
+            message: "serves nothing: a root key is missing or wrong",
+            action: "its log has the details; see 'KesSealed' in repair/alerts.md",
+        },
+        Phase::NoQuorum => Advice {
+            code: "node_without_quorum",
+            message: "has no contact with a quorum",
+            action: RECONNECT,
+        },
+        Phase::Stale => Advice {
+            code: "reads_stopped",
+            message: "serves no keys: it has had no quorum for longer than `cluster.stale_reads`",
+            action: RECONNECT,
+        },
+        Phase::DecryptOnly => Advice {
+            code: "decrypt_only",
+            message: "only decrypts: it has no quorum, and misses changes to keys and rights",
+            action: RECONNECT,
+        },
+        Phase::DiskFull => Advice {
+            code: "disk_full",
+            message: "rejects changes because its disk is nearly full",
+            action: "free space, and the node resumes by itself; see 'A full disk' in \
+                     repair/recovery.md",
+        },
+        Phase::DiskHung => Advice {
+            code: "disk_not_responding",
+            message: "rejects changes because its disk is not responding",
+            action: REPAIR_DISK,
+        },
         Phase::Ready
         | Phase::Unrecorded
         | Phase::StoreUnreachable

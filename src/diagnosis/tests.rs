@@ -151,6 +151,8 @@ fn each_fact_about_a_node_yields_its_finding_and_no_other() {
         facts(node).certificate_expires = Some(NOW + DAY);
     });
 
+    // Three recent crashes are a loop. The first two cases have only two, because a restart doesn't
+    // count if it is a day old, or if it has followed a shutdown.
     assert_findings(&[(Note, "restarted")], |node| {
         node.restarts.times = vec![NOW - DAY, NOW, NOW];
     });
@@ -226,24 +228,6 @@ fn differences_between_members_are_found() {
         facts(node).supported_level = 3;
     });
 
-    assert_findings(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
-    for (severity, needed) in [(Warning, 80), (Critical, 101)] {
-        assert_findings(&[(severity, "memory_limit")], |node| {
-            facts(node).needed_memory = Some(needed);
-            facts(node).memory_limits = [("absent".to_owned(), 100), ("c".to_owned(), 200)].into();
-        });
-    }
-    assert_findings(&[(Warning, "memory_limit")], |node| {
-        facts(node).needed_memory = Some(11);
-        node.memory = Usage {
-            used: 1,
-            limit: Some(10),
-        };
-    });
-    assert_findings(&[(Warning, "kv_limit")], |node| {
-        facts(node).kv_limit = Some("full".to_owned());
-    });
-
     assert_findings(&[(Warning, "member_lags")], |node| {
         facts(node).lags = [("a".to_owned(), 1001)].into();
     });
@@ -255,6 +239,33 @@ fn differences_between_members_are_found() {
             facts(node).former_leaders = vec!["a".to_owned(); changes];
         });
     }
+}
+
+#[test]
+fn the_limits_of_keys_memory_and_secrets_are_announced() {
+    // The warning begins at 80% of the maximum of one million keys.
+    assert_findings(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
+
+    // The cluster enforces the smallest of the `memory_limits`, even if that member has sent no
+    // report. Above that limit, it refuses new keys, which is critical.
+    for (severity, needed) in [(Warning, 80), (Critical, 101)] {
+        assert_findings(&[(severity, "memory_limit")], |node| {
+            facts(node).needed_memory = Some(needed);
+            facts(node).memory_limits = [("absent".to_owned(), 100), ("c".to_owned(), 200)].into();
+        });
+    }
+    // A limit that is not among the `memory_limits` is not enforced, so exceeding it only warns.
+    assert_findings(&[(Warning, "memory_limit")], |node| {
+        facts(node).needed_memory = Some(11);
+        node.memory = Usage {
+            used: 1,
+            limit: Some(10),
+        };
+    });
+
+    assert_findings(&[(Warning, "kv_limit")], |node| {
+        facts(node).kv_limit = Some("full".to_owned());
+    });
 }
 
 #[test]
@@ -288,6 +299,9 @@ fn the_wrong_clock_is_named_even_if_its_node_responds() {
 
 #[test]
 fn wrong_clocks_replace_the_advice_to_renew_certificates() {
+    // The clocks of all nodes are ahead by `offset`. Only `a` has a certificate, which is valid for
+    // another 3000 days, and so seems expired with the larger offset. The rules for clocks need no
+    // cluster facts.
     for (offset, expected) in [
         (60, &[(Note, "clock")][..]),
         (
@@ -351,7 +365,8 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
         files_with_lost_keys: 1,
         ..on_time()
     };
-    let dependent = ScheduledSnapshots {
+    // The bucket encrypts the snapshots with a key of this cluster, which they are meant to save.
+    let encrypted_by_cluster = ScheduledSnapshots {
         bucket_encryption: Some(keswick_wire::diagnosis::BucketEncryption {
             key: Some("minio-default".to_owned()),
         }),
@@ -359,7 +374,7 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
     };
 
     for (snapshots, expected) in [
-        (dependent, Some((Warning, "snapshot_bucket"))),
+        (encrypted_by_cluster, Some((Warning, "snapshot_bucket"))),
         (on_time(), None),
         (
             ScheduledSnapshots {
@@ -381,20 +396,25 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
 #[test]
 fn a_silent_member_is_reported_as_paused_or_as_stopped() {
     let findings = |error: &str| {
-        let mut first_survey = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
-        facts(&mut first_survey.server).required_release = Some("0.2.0".to_owned());
-        let silent_member = &mut first_survey.members[0];
+        let mut survey_of_a = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
+        facts(&mut survey_of_a.server).required_release = Some("0.2.0".to_owned());
+        let silent_member = &mut survey_of_a.members[0];
         silent_member.error = error.to_owned();
         silent_member.paused_seconds = 60;
-        findings_of([first_survey.clone(), first_survey])
+        // Two surveys that report the same member must not duplicate its findings.
+        findings_of([survey_of_a.clone(), survey_of_a])
     };
+
     let paused = findings("no response within 1s");
     assert_eq!(
         codes(&paused),
         [(Warning, "member_unreachable"), (Warning, "process_paused")]
     );
+
+    // The word "clock" in the host name must not be taken for a problem with a clock.
     let stopped = findings("node3.clockwork.test: Connection refused (os error 111)");
     assert_eq!(codes(&stopped), [(Warning, "member_stopped")]);
+    // The cluster has a `required_release`, but nothing shows that the member is too old for it.
     assert!(!stopped[0].message.contains("release"));
 }
 
@@ -438,10 +458,15 @@ fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
     // `downloaded`. `c` responds if `all_respond` is set. `expected` is the number of keys without
     // a backup, or `None` if it is unknown.
     for (saved, downloaded, all_respond, expected) in [
+        // The download has no more keys than the snapshot of `a`, so it can't change the result.
         (Some(0), Some(1), true, Some(2)),
+        // The most complete snapshot counts, which is that of `b`.
         (Some(2), Some(0), true, Some(1)),
+        // `b` has saved all keys, so the silent `c` doesn't matter.
         (Some(3), Some(0), false, Some(0)),
+        // The silent `c` may have saved the third key.
         (Some(2), Some(0), false, None),
+        // The download has more keys than any snapshot, but it is unknown whether it was stored.
         (Some(0), Some(3), true, None),
         // Older releases include downloads in their count, or count nothing.
         (Some(3), None, true, None),
@@ -474,13 +499,15 @@ fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
 
 #[test]
 fn kept_snapshots_are_a_note_until_space_is_short() {
+    // A node keeps the snapshots that it can't compare with the cluster, and reports them as
+    // unverified. Space is short below `low_bytes`.
     for (free_bytes, expected) in [
         (2, &[(Note, "snapshots_kept")][..]),
         (1, &[(Warning, "folder_space"), (Warning, "snapshots_kept")]),
     ] {
         assert_findings(expected, |node| {
             facts(node).snapshots = Some(ScheduledSnapshots {
-                unverified_files: 33,
+                unverified_files: 1,
                 latest: Some(NOW),
                 ..ScheduledSnapshots::default()
             });
@@ -523,24 +550,26 @@ fn an_interrupted_rotation_is_a_warning() {
 
 #[test]
 fn the_next_step_follows_from_the_root_keys_of_all_members() {
-    // `files` has the root keys of each member in their order, one letter for each key: `a` is the
-    // active key, `n` a new one, and `f` a former one. `step` is a part of the expected action.
-    for (files, step) in [
-        (["an", "a", "a"], "step 2"),
-        (["an", "an", "an"], "step 3"),
-        (["an", "na", "an"], "put it first on the other nodes"),
-        (["na", "na", "na"], "one, run 'kes cluster root-key rotate"),
-        (["af", "a", "a"], "step 6"),
-        (["fa", "fa", "fa"], "a rotation has replaced the first key"),
+    // `files` has the root keys of each member in their order, one letter for each key: `A` is the
+    // active key, `N` a new one, and `F` a former one. `advice` is a part of the expected action.
+    // Its steps are those of 'Rotate the root key' in operate/root-key.md.
+    for (files, advice) in [
+        (["AN", "A", "A"], "step 2"),
+        (["AN", "AN", "AN"], "step 3"),
+        (["AN", "NA", "AN"], "put it first on the other nodes"),
+        // The new key is first everywhere, so only the rotation itself is left.
+        (["NA", "NA", "NA"], "one, run 'kes cluster root-key rotate"),
+        (["AF", "A", "A"], "step 6"),
+        (["FA", "FA", "FA"], "a rotation has replaced the first key"),
     ] {
         let [a, b, c] = [0, 1, 2].map(|index| {
             let mut node = healthy(["a", "b", "c"][index]);
             let root_keys = LoadedSecrets {
                 loaded: files[index].chars().map(String::from).collect(),
-                former: vec!["f".to_owned()],
+                former: vec!["F".to_owned()],
             };
             facts(&mut node).secrets = Some(SecretFacts {
-                active_root_key: "a".to_owned(),
+                active_root_key: "A".to_owned(),
                 root_keys,
                 ..SecretFacts::default()
             });
@@ -549,7 +578,7 @@ fn the_next_step_follows_from_the_root_keys_of_all_members() {
 
         let findings = findings_of([survey(a, [("b", Some(b)), ("c", Some(c))])]);
         assert!(
-            matches!(&findings[..], [finding] if finding.action.contains(step)),
+            matches!(&findings[..], [finding] if finding.action.contains(advice)),
             "{files:?}: {findings:?}"
         );
     }
@@ -615,6 +644,7 @@ fn the_leader_is_named_too_if_a_follower_reaches_another_follower() {
     set_phase(&mut follower, "no quorum");
     facts(&mut follower).leader = Some("a".to_owned());
 
+    // If `c` reaches the follower `b`, its own network works, so the leader `a` is a suspect too.
     for (other, expected_nodes) in [(Some(healthy("b")), &["a", "c"][..]), (None, &["c"])] {
         let findings = findings_of([survey(
             follower.clone(),
@@ -643,9 +673,8 @@ fn a_voter_without_a_quorum_because_of_its_slow_disk_counts_as_failed() {
 
 #[test]
 fn stopped_reads_name_the_disks_to_free() {
-    // Returns the message about each node, if all have stopped reads and the disks of `full` are
-    // full. Two full disks also cost the quorum.
-    let messages = |full: &[&str]| {
+    // All nodes have stopped reads, and the disks of the nodes in `full` are full.
+    let findings_with_full_disks = |full: &[&str]| {
         let [a, b, c] = ["a", "b", "c"].map(|name| {
             let mut report = healthy(name);
             facts(&mut report).leader = Some("a".to_owned());
@@ -655,12 +684,11 @@ fn stopped_reads_name_the_disks_to_free() {
             }
             report
         });
-        let findings = findings_of([survey(a, [("b", Some(b)), ("c", Some(c))])]);
-        let frees_space = |finding: &Finding| {
-            finding.code == "no_quorum" && finding.action.starts_with("free space")
-        };
-        assert_eq!(findings.iter().any(frees_space), full.len() == 2);
-
+        findings_of([survey(a, [("b", Some(b)), ("c", Some(c))])])
+    };
+    let blames_disks_for_quorum =
+        |finding: &Finding| finding.code == "no_quorum" && finding.action.starts_with("free space");
+    let messages_about_reads = |findings: Vec<Finding>| {
         findings
             .into_iter()
             .filter(|finding| finding.code == "reads_stopped")
@@ -668,10 +696,18 @@ fn stopped_reads_name_the_disks_to_free() {
             .collect::<Vec<_>>()
     };
 
-    let blocked = messages(&["b", "c"]);
-    assert_eq!(blocked.len(), 3);
-    assert!(blocked.iter().all(|text| text.ends_with("full on b, c")));
+    // Two full disks cost the quorum, so they explain the stopped reads of every node.
+    let findings = findings_with_full_disks(&["b", "c"]);
+    assert!(findings.iter().any(blames_disks_for_quorum));
+    let messages = messages_about_reads(findings);
+    assert_eq!(messages.len(), 3);
+    assert!(messages.iter().all(|text| text.ends_with("full on b, c")));
 
-    let lagging = messages(&["c"]);
-    assert!(lagging[0].contains("no quorum") && lagging[2].ends_with("full on c"));
+    // One full disk explains only its own node. `a` keeps the standard message for stopped reads.
+    let findings = findings_with_full_disks(&["c"]);
+    assert!(!findings.iter().any(blames_disks_for_quorum));
+    let messages = messages_about_reads(findings);
+    let (about_a, about_c) = (&messages[0], &messages[2]);
+    assert!(about_a.contains("no quorum"));
+    assert!(about_c.ends_with("full on c"));
 }
