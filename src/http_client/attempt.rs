@@ -18,6 +18,7 @@ use zeroize::Zeroizing;
 
 use crate::addresses::origin;
 use crate::client::{HttpClient, Redirects};
+use crate::connections::Connection;
 use crate::error::{Cause, RemoteError};
 use crate::http_proxy;
 use crate::request::Request;
@@ -28,12 +29,12 @@ use crate::retry;
 const CAPACITY: usize = 4096;
 
 impl HttpClient {
-    /// Sends `request` to `address` once. If `is_fresh` is set, uses a new connection.
+    /// Sends `request` to `address` once.
     pub(crate) async fn attempt(
         &self,
         request: &Request,
         address: &Url,
-        is_fresh: bool,
+        connection: Connection,
         deadline: Instant,
     ) -> Result<RemoteResponse, RemoteError> {
         let limit = if request.takes_long {
@@ -44,9 +45,10 @@ impl HttpClient {
         let began = Instant::now();
         let attempt_deadline = deadline.min(began + limit);
 
-        // Track a change, so that the caller can tell later whether it may have taken effect.
+        // Record a write in the task-local `Effects`, from which the caller learns whether a failed
+        // change may have taken effect. The write counts as unknown until `settle` is called.
         let write = (!request.is_read()).then(Write::begin);
-        let client = self.connections.client(is_fresh);
+        let client = self.connections.client(connection);
         let result = timeout_at(attempt_deadline, self.exchange(request, address, &client))
             .await
             .unwrap_or_else(|_elapsed| {
@@ -54,13 +56,13 @@ impl HttpClient {
                 Err(RemoteError::TimedOut { origin, limit })
             });
 
-        // Settle the write if its effect is known. Otherwise it stays recorded as unknown. 501 and
-        // 507 are server errors, but a service sends them before it begins a change.
+        // 501 and 507 are server errors, but a service sends them before it begins a change.
         let status = result.as_ref().map(|response| response.status);
         let is_effect_known =
             matches!(status, Ok(501 | 507)) || !retry::may_have_been_done(&result);
         if is_effect_known && let Some(write) = write {
-            write.settle(matches!(status, Ok(200..300)));
+            let took_effect = matches!(status, Ok(200..300));
+            write.settle(took_effect);
         }
 
         if let Err(RemoteError::TimedOut { .. } | RemoteError::Broken { .. }) = result {
@@ -88,9 +90,8 @@ impl HttpClient {
 
         let mut response = self.send_to(&url, request, client).await?;
         if is_connection_expiry(&response) {
-            response = self
-                .send_to(&url, request, &self.connections.client(true))
-                .await?;
+            let fresh_client = self.connections.client(Connection::Fresh);
+            response = self.send_to(&url, request, &fresh_client).await?;
         }
         if let Some(next) = self.redirection(&response, &url) {
             response = self.send_to(&next, request, client).await?;
@@ -99,6 +100,7 @@ impl HttpClient {
         let remote_response = read(response, request).await?;
         Ok(RemoteResponse {
             status: (self.settings.status_of)(&remote_response),
+            // The method and path of the request, for error messages.
             asked: request.label(),
             ..remote_response
         })

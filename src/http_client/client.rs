@@ -5,6 +5,9 @@
 //! then tries the service's addresses in turn, starting with the *preferred* one. A *failover*
 //! makes another address the preferred one, and a *fail-back* returns to an earlier one. A slow
 //! read is also sent to the next address, which is called a *hedge*.
+//!
+//! A *change* is any request that is not a read. An address index wraps around, so it may exceed
+//! the number of addresses.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::addresses::Addresses;
 use crate::circuit::{Circuit, CircuitView};
-use crate::connections::Connections;
+use crate::connections::{Connection, Connections};
 use crate::error::RemoteError;
 use crate::hedge::Hedging;
 use crate::limits::{REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX};
@@ -204,10 +207,11 @@ impl HttpClient {
         match (&result, self.failure_of(&result)) {
             // Any result shows that the service works, even if it rejects the request.
             (Ok(_), None) => permit.succeed(),
-            // A service that can't change keys, for example because its disks are full, may still
-            // read them.
+            // An error response counts toward opening the circuit only for a read. A service that
+            // can't change keys, for example because its disks are full, may still read them.
             (Ok(response), Some(FailureScope::Service)) if request.is_read() => {
-                permit.fail(&response.refused(&request.label(), |_| None));
+                let error = response.refused(&request.label(), /* explain */ |_| None);
+                permit.fail(&error);
             }
             (Err(error), Some(_)) => permit.fail(error),
             (Ok(_), Some(_)) | (Err(_), None) => drop(permit),
@@ -278,12 +282,14 @@ impl HttpClient {
         address: &Url,
     ) -> Result<RemoteResponse, RemoteError> {
         let deadline = Instant::now() + self.settings.request_timeout;
-        self.attempt(request, address, true, deadline).await
+        self.attempt(request, address, Connection::Fresh, deadline)
+            .await
     }
 
     /// Returns whether the caller should run [`Self::fail_back`] now, because requests have not
-    /// used the first address for `interval`.
-    pub fn is_fail_back_due(&self, interval: Duration) -> bool {
+    /// used the first address for `interval`. If so, restarts the interval, so that only one caller
+    /// gets `true`.
+    pub fn claim_due_fail_back(&self, interval: Duration) -> bool {
         self.addresses.begin_fail_back(interval)
     }
 
@@ -295,12 +301,17 @@ impl HttpClient {
 
         for earlier in 0..current {
             let result = self
-                .attempt(request, self.addresses.get(earlier), true, deadline)
+                .attempt(
+                    request,
+                    self.addresses.get(earlier),
+                    Connection::Fresh,
+                    deadline,
+                )
                 .await;
             if result.as_ref().is_ok_and(&is_healthy) {
                 // Connections from before the failure may be dead.
                 self.connections
-                    .discard_pool(&self.connections.client(false), &self.settings);
+                    .discard_pool(&self.connections.client(Connection::Pooled), &self.settings);
                 return self.addresses.fail_back(current, earlier);
             }
         }
@@ -320,7 +331,8 @@ impl HttpClient {
         self.prefetch(std::slice::from_ref(address)).await;
 
         let (_slots, deadline) = self.acquire_slot().await?;
-        self.attempt(request, address, true, deadline).await
+        self.attempt(request, address, Connection::Fresh, deadline)
+            .await
     }
 
     /// Returns the state of the circuit breaker and the number of retries.
@@ -360,6 +372,7 @@ impl HttpClient {
             address_count.max(REMOTE_ATTEMPTS_MAX)
         };
 
+        // A change starts after the address at which the previous change has failed, if it has.
         let mut index = if request.is_read() {
             first
         } else {
@@ -371,47 +384,35 @@ impl HttpClient {
         let mut rejection: Option<RemoteResponse> = None;
         for attempt in 1.. {
             // Once all addresses have been tried, use new connections.
-            let is_fresh = attempt > address_count;
+            let connection = if attempt > address_count {
+                Connection::Fresh
+            } else {
+                Connection::Pooled
+            };
             // With a rejection to fall back on, don't wait long for an address that gave no
             // response last time.
             let (responder, result) = if rejection.is_some() && self.addresses.is_silent(index) {
                 Box::pin(self.brief_attempt(request, index, deadline)).await
             } else {
-                self.hedged_attempt(request, index, is_fresh, deadline)
+                self.hedged_attempt(request, index, connection, deadline)
                     .await
             };
-            index = responder;
 
             let failure = self.failure_of(&result);
             if let (Ok(response), Some(_)) = (&result, failure) {
-                on_failure(index % address_count, response);
+                on_failure(responder % address_count, response);
             }
+            self.update_preferred_address(request, first, responder, &result, failure);
+            index = if failure.is_some() {
+                responder + 1
+            } else {
+                responder
+            };
 
-            let may_retry = retry::is_retry_allowed(request.retry_policy, &result);
-            match failure {
-                None if result.is_ok() => {
-                    // Prefer the address that has responded, if it is not the preferred one yet.
-                    self.addresses.fail_over(first, index);
-                    self.addresses.record_success(request.is_read());
-                }
-                None => {}
-                // Keep the preferred address until another one has done better, because all of them
-                // may fail this request.
-                Some(FailureScope::Request) if may_retry => {}
-                Some(FailureScope::Request) => self.addresses.record_failed_change(index),
-                Some(FailureScope::Service) => self.addresses.fail_over(index, index + 1),
-            }
-            if failure.is_some() {
-                index += 1;
-            }
-
-            let backoff = if attempt >= attempts_max || !may_retry {
-                None
-            } else if failure.is_some() && attempt < address_count {
-                // No backoff is needed, because the next address has not been tried yet.
-                Some(Duration::ZERO)
-            } else if retry::is_retryable(&result) {
-                retry::pause(attempt, &result)
+            let may_retry =
+                attempt < attempts_max && retry::is_retry_allowed(request.retry_policy, &result);
+            let backoff = if may_retry {
+                self.next_backoff(attempt, &result, failure)
             } else {
                 None
             };
@@ -435,6 +436,51 @@ impl HttpClient {
         Err(RemoteError::Unusable("no attempt".to_owned()))
     }
 
+    /// Decides where later requests start, after an attempt at the address `responder`. `first` is
+    /// the address that was preferred when `request` began.
+    fn update_preferred_address(
+        &self,
+        request: &Request,
+        first: usize,
+        responder: usize,
+        result: &Result<RemoteResponse, RemoteError>,
+        failure: Option<FailureScope>,
+    ) {
+        match failure {
+            None if result.is_ok() => {
+                // Prefer the address that has responded, if it is not the preferred one yet.
+                self.addresses.fail_over(first, responder);
+                self.addresses.record_success(request.is_read());
+            }
+            None => {}
+            // Keep the preferred address until another one has done better, because all of them may
+            // fail this request.
+            Some(FailureScope::Request)
+                if retry::is_retry_allowed(request.retry_policy, result) => {}
+            // A request that must not be retried is a change that may have taken effect. It can't
+            // try another address itself, so make the next change start there.
+            Some(FailureScope::Request) => self.addresses.record_failed_change(responder),
+            Some(FailureScope::Service) => self.addresses.fail_over(responder, responder + 1),
+        }
+    }
+
+    /// Returns the pause before the next attempt, or `None` if a retry would not help.
+    fn next_backoff(
+        &self,
+        attempts_made: usize,
+        result: &Result<RemoteResponse, RemoteError>,
+        failure: Option<FailureScope>,
+    ) -> Option<Duration> {
+        if failure.is_some() && attempts_made < self.addresses.count() {
+            // No backoff is needed, because the next address has not been tried yet.
+            Some(Duration::ZERO)
+        } else if retry::is_retryable(result) {
+            retry::pause(attempts_made, result)
+        } else {
+            None
+        }
+    }
+
     /// Classifies a failed attempt. Returns `None` if no other address would change the result.
     fn failure_of(&self, result: &Result<RemoteResponse, RemoteError>) -> Option<FailureScope> {
         match result {
@@ -453,16 +499,18 @@ impl HttpClient {
             .try_acquire()
             .map_err(|_| RemoteError::Overloaded)?;
 
-        // Stop waiting early enough that an attempt still ends before the gateway's timeout. The
-        // semaphore is never closed.
-        let Ok(Ok(slot)) = timeout_at(began + timeout * 9 / 10, self.slots.acquire()).await else {
+        // Stop waiting early enough that an attempt still ends before the caller gives up, which it
+        // does after `STORE_CALL_TIMEOUT`. The semaphore is never closed.
+        let queue_deadline = began + timeout * 9 / 10;
+        let Ok(Ok(slot)) = timeout_at(queue_deadline, self.slots.acquire()).await else {
             return Err(RemoteError::Overloaded);
         };
 
-        // Leave time for a whole attempt. Otherwise a long wait would look like a timeout of the
-        // service.
-        let after_attempt = Instant::now() + self.settings.attempt_timeout.min(timeout);
-        Ok(([place, slot], after_attempt.max(began + timeout)))
+        // After a long wait, extend the deadline so that one whole attempt fits. Otherwise the wait
+        // would look like a timeout of the service.
+        let usual_deadline = began + timeout;
+        let end_of_first_attempt = Instant::now() + self.settings.attempt_timeout.min(timeout);
+        Ok(([place, slot], usual_deadline.max(end_of_first_attempt)))
     }
 }
 

@@ -15,6 +15,15 @@ use crate::tls::options::SetUpError;
 /// How long an idle connection to an external keystore is kept.
 const REMOTE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The kind of connection on which a request is sent.
+#[derive(Clone, Copy)]
+pub(crate) enum Connection {
+    /// An idle connection from the pool, if there is one.
+    Pooled,
+    /// A newly opened connection.
+    Fresh,
+}
+
 /// The HTTP clients for one service.
 pub(crate) struct Connections {
     tls: rustls::ClientConfig,
@@ -37,12 +46,11 @@ impl Connections {
         })
     }
 
-    /// Returns the client that reuses connections, or the one that doesn't if `is_fresh` is set.
-    pub(crate) fn client(&self, is_fresh: bool) -> Arc<Client> {
-        if is_fresh {
-            Arc::clone(&self.fresh)
-        } else {
-            self.pooled.load_full()
+    /// Returns the client that sends requests on this kind of `connection`.
+    pub(crate) fn client(&self, connection: Connection) -> Arc<Client> {
+        match connection {
+            Connection::Pooled => self.pooled.load_full(),
+            Connection::Fresh => Arc::clone(&self.fresh),
         }
     }
 

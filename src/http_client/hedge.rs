@@ -3,6 +3,9 @@
 //! missing response reveals it. Its address then counts as *silent*.
 //!
 //! Also staggers health checks over the addresses, and tests whether a silent one has recovered.
+//! Such a test is a *brief attempt*, which gives up as soon as the response is overdue.
+//!
+//! An address index wraps around, so counting up from any index visits all addresses.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -16,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::addresses::origin;
 use crate::client::HttpClient;
+use crate::connections::Connection;
 use crate::error::RemoteError;
 use crate::request::Request;
 use crate::response::RemoteResponse;
@@ -44,10 +48,11 @@ pub(crate) struct Hedging {
     /// Token bucket for hedges. Each read adds one, and each hedge takes [`READS_PER_HEDGE`].
     credit: AtomicUsize,
     credit_max: usize,
-    /// Limits the hedges in flight. A silent server may occupy all slots of the other requests.
+    /// Limits the hedges in flight. They don't share the client's limit on concurrent requests,
+    /// because requests that wait for a silent server may have used it up.
     slots: Semaphore,
-    /// Limits the attempts at silent addresses. Otherwise, requests that have failed at all other
-    /// addresses would wait there, and occupy the slots of requests that can succeed.
+    /// Limits the brief attempts in flight. Otherwise, requests that wait at a silent address could
+    /// use up the client's limit on concurrent requests.
     brief_slots: Semaphore,
     sent: AtomicU64,
 }
@@ -130,29 +135,12 @@ impl HttpClient {
         &self,
         request: &Request,
         first: usize,
-        is_fresh: bool,
+        connection: Connection,
         deadline: Instant,
     ) -> AddressResult {
         let hedging = &self.hedging;
-        let may_hedge = request.is_read() && !request.takes_long && self.addresses.count() > 1;
-        let is_good = |response: &RemoteResponse| {
-            response.status < 500
-                && response.status != 429
-                && (self.settings.failure_of)(response).is_none()
-        };
-        let attempt = |index| async move {
-            let began = Instant::now();
-            let result = self
-                .attempt(request, self.addresses.get(index), is_fresh, deadline)
-                .await;
-            if may_hedge && result.as_ref().is_ok_and(is_good) {
-                hedging.record_read(began.elapsed());
-            }
-            (index, result)
-        };
-
-        let mut original = pin!(attempt(first));
-        if !may_hedge {
+        let mut original = pin!(self.measured_attempt(request, first, connection, deadline));
+        if !self.may_hedge(request) {
             return original.await;
         }
 
@@ -162,34 +150,38 @@ impl HttpClient {
             return completed;
         }
 
-        // Decides whether a response ends the wait for all other attempts.
-        let is_final = |index, response: &RemoteResponse| match response.status {
-            // The caller retries these at the same address, so a silent hedge must not delay them.
-            429 | 500 => index == first,
-            // The other server may be configured wrongly, while the first one is only slow.
-            401 | 403 if index != first => false,
-            _ => is_good(response),
-        };
+        self.race_with_hedges(original, request, first, connection, deadline)
+            .await
+    }
 
-        // Race the original attempt against hedges to the following addresses, which start one by
-        // one. `Either` only gives the two kinds of futures a common type.
+    /// Races the overdue `original` attempt, which went to the address at `first`, against hedges
+    /// to the following addresses. The hedges start one by one.
+    async fn race_with_hedges(
+        &self,
+        original: impl Future<Output = AddressResult>,
+        request: &Request,
+        first: usize,
+        connection: Connection,
+        deadline: Instant,
+    ) -> AddressResult {
+        let hedging = &self.hedging;
+        // `Either` only gives the two kinds of futures a common type.
         let mut in_flight = FuturesUnordered::from_iter([Either::Left(original)]);
         let mut next = first + 1;
         let mut next_hedge_delay = Duration::ZERO;
-        // Result of the original attempt. The error is a placeholder until that attempt completes.
-        let mut first_result = Err(RemoteError::Overloaded);
+        // Set if the original attempt completes without winning the race.
+        let mut original_failure: Option<Result<RemoteResponse, RemoteError>> = None;
         // Addresses whose hedges are still in flight.
         let mut hedged_indexes = Vec::new();
         loop {
-            // A response in `first_result` was not final, so the first address has rejected the
-            // request. Return it rather than wait for silent addresses.
-            let is_rejected = first_result.is_ok();
-            if is_rejected
+            // Return an error response of the first address rather than wait for silent addresses.
+            let has_error_response = matches!(original_failure, Some(Ok(_)));
+            if has_error_response
                 && hedged_indexes
                     .iter()
                     .all(|index| self.addresses.is_silent(*index))
             {
-                return (first, first_result);
+                break;
             }
 
             let hedge_permit = async move {
@@ -200,11 +192,11 @@ impl HttpClient {
                 biased;
                 completed = in_flight.next() => match completed {
                     // All attempts have failed.
-                    None => return (first, first_result),
-                    Some((index, Ok(response))) if is_final(index, &response) => {
+                    None => break,
+                    Some((index, Ok(response))) if self.wins_race(&response, index == first) => {
                         return (index, Ok(response));
                     }
-                    Some((index, result)) if index == first => first_result = result,
+                    Some((index, result)) if index == first => original_failure = Some(result),
                     // A hedge has failed, so start the next one without a delay.
                     Some((index, _)) => {
                         hedged_indexes.retain(|other| *other != index);
@@ -214,13 +206,66 @@ impl HttpClient {
                 slot = hedge_permit, if next < first + self.addresses.count() => {
                     in_flight.push(Either::Right(async move {
                         let _slot = slot;
-                        attempt(next).await
+                        self.measured_attempt(request, next, connection, deadline).await
                     }));
                     hedged_indexes.push(next);
                     next += 1;
                     next_hedge_delay = hedging.delay();
                 }
             }
+        }
+
+        // The loop only ends after the original attempt has failed, so the default is never used.
+        (
+            first,
+            original_failure.unwrap_or(Err(RemoteError::Overloaded)),
+        )
+    }
+
+    /// Makes one attempt at the address at `index`. If the request may be hedged and succeeds,
+    /// records its response time.
+    async fn measured_attempt(
+        &self,
+        request: &Request,
+        index: usize,
+        connection: Connection,
+        deadline: Instant,
+    ) -> AddressResult {
+        let began = Instant::now();
+        let result = self
+            .attempt(request, self.addresses.get(index), connection, deadline)
+            .await;
+        if self.may_hedge(request)
+            && result
+                .as_ref()
+                .is_ok_and(|response| self.is_definitive(response))
+        {
+            self.hedging.record_read(began.elapsed());
+        }
+        (index, result)
+    }
+
+    fn may_hedge(&self, request: &Request) -> bool {
+        request.is_read() && !request.takes_long && self.addresses.count() > 1
+    }
+
+    /// Returns whether neither a retry nor another address would improve on `response`.
+    fn is_definitive(&self, response: &RemoteResponse) -> bool {
+        response.status < 500
+            && response.status != 429
+            && (self.settings.failure_of)(response).is_none()
+    }
+
+    /// Returns whether `response` ends the wait for all other attempts. It belongs to the original
+    /// attempt if `is_original` is set, and to a hedge otherwise.
+    fn wins_race(&self, response: &RemoteResponse, is_original: bool) -> bool {
+        match response.status {
+            // The caller will retry at the first address. Waiting for a hedge that may never get a
+            // response would delay that retry.
+            429 | 500 => is_original,
+            // The other server may be configured wrongly, while the first one is only slow.
+            401 | 403 if !is_original => false,
+            _ => self.is_definitive(response),
         }
     }
 
@@ -233,7 +278,7 @@ impl HttpClient {
         deadline: Instant,
     ) -> AddressResult {
         let address = self.addresses.get(index);
-        let attempt = self.attempt(request, address, true, deadline);
+        let attempt = self.attempt(request, address, Connection::Fresh, deadline);
         if request.is_read()
             && let Ok(_slot) = self.hedging.brief_slots.try_acquire()
             && let Ok(result) = timeout(self.hedging.delay(), attempt).await
@@ -258,17 +303,20 @@ impl HttpClient {
         deadline: Instant,
     ) -> AddressResult {
         let mut probes = (first..first + self.addresses.count()).map(|index| async move {
+            let connection = if index == first {
+                Connection::Pooled
+            } else {
+                Connection::Fresh
+            };
             let began = Instant::now();
             let result = self
-                .attempt(request, self.addresses.get(index), index != first, deadline)
+                .attempt(request, self.addresses.get(index), connection, deadline)
                 .await;
             (index, result, began.elapsed())
         });
 
         let mut in_flight = FuturesUnordered::new();
-        // The error is a placeholder until the first probe completes.
-        let mut last_result = Err(RemoteError::Overloaded);
-        let mut last_index = first;
+        let mut last_failure: Option<AddressResult> = None;
         loop {
             // Start the next probe whenever one has failed, or none has completed within the delay.
             in_flight.extend(probes.next());
@@ -276,7 +324,8 @@ impl HttpClient {
                 continue;
             };
             let Some((index, result, time)) = completed else {
-                return (last_index, last_result);
+                // All probes have failed. There was at least one, so the default is never used.
+                return last_failure.unwrap_or((first, Err(RemoteError::Overloaded)));
             };
 
             if result.as_ref().is_ok_and(is_good) {
@@ -284,9 +333,9 @@ impl HttpClient {
                 return (index, result);
             }
             // Never replace a response with an error.
-            if result.is_ok() || last_result.is_err() {
-                last_index = index;
-                last_result = result;
+            let has_response = matches!(last_failure, Some((_, Ok(_))));
+            if result.is_ok() || !has_response {
+                last_failure = Some((index, result));
             }
         }
     }

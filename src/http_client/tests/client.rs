@@ -167,13 +167,14 @@ async fn a_request_ends_within_its_timeout() {
     let server = FakeServer::start(respond_ok);
     let mut settings = settings(&[&server]);
     settings.request_timeout = Duration::from_secs(1);
-    let limit = settings.attempt_timeout;
+    let attempt_timeout = settings.attempt_timeout;
     let client = HttpClient::new(settings).expect("a client");
     server.inject(&Fault::Hang, 10);
     let (result, duration) = with_paused_clock(client.send(&get("/"))).await;
     let error = result.err().expect("no response");
     assert!(matches!(error, RemoteError::TimedOut { .. }), "{error}");
-    assert!(duration < limit, "{duration:?}");
+    // The request timeout has cut the attempt short, whose own timeout is much longer.
+    assert!(duration < attempt_timeout, "{duration:?}");
 }
 
 #[tokio::test]
@@ -359,7 +360,9 @@ async fn rejected_changes_do_not_stop_reads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_has_waited_for_its_turn_does_not_time_out() {
     let server = FakeServer::start(respond_ok);
-    // The fourth request gets its turn after 3.3 s, and ends after its request timeout.
+    // Six requests of 1.1 s each run one at a time. The fourth gets its turn after 3.3 s, and
+    // succeeds after 4.4 s, although the request timeout is 4 s. The fifth and sixth wait too long
+    // in the queue, and fail with `Overloaded`.
     let client = HttpClient::new(ClientSettings {
         requests_max: 1,
         request_timeout: Duration::from_secs(4),

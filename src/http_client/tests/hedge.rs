@@ -1,4 +1,8 @@
 //! Tests of reads and health checks while one of several addresses is silent or slow.
+//!
+//! A *hedge* is a copy of a read that goes to the next address when the response is overdue. The
+//! delay before a hedge grows with the response time of successful reads. An address is *silent* if
+//! it keeps requests waiting and never responds.
 
 use std::time::Duration;
 
@@ -7,6 +11,7 @@ use http::Method;
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 
 use super::{client, get, respond_ok, settings};
+use crate::connections::Connection;
 use crate::hedge::READS_PER_HEDGE;
 use crate::{ClientSettings, FailureScope, HttpClient, REMOTE_REQUESTS_MAX, Request};
 
@@ -55,6 +60,7 @@ async fn a_failed_hedge_does_not_replace_a_slower_success() {
 #[tokio::test]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_a_silent_hedge_does_not_delay_the_retry_at_a_busy_server() {
+    // The first attempt gets a slow 429, so a hedge starts, and hangs. The retry then gets a 200.
     let busy = FakeServer::start(|_| FakeResponse::empty(429));
     busy.inject(&SLOW, 1);
     busy.inject(&Fault::Answer(FakeResponse::empty(200)), 1);
@@ -84,21 +90,26 @@ async fn changes_and_long_reads_are_not_hedged() {
 
 #[tokio::test]
 async fn hedges_add_little_to_an_overload() {
-    // The slow responses of the first server are errors, so that they don't lengthen the delay.
+    const REQUESTS_MAX: usize = 8;
+    const READS: usize = 40;
+
+    // The first server responds with errors, because slow successes would delay the hedges.
     let slow = FakeServer::start(|_| FakeResponse::empty(501));
     slow.inject(&SLOW, 1000);
     let other = server_with(&Fault::Answer(FakeResponse::empty(503)));
     let settings = ClientSettings {
-        requests_max: 8,
+        requests_max: REQUESTS_MAX,
         ..settings(&[&slow, &other])
     };
     let client = HttpClient::new(settings).expect("a client");
 
     let request = get("/");
-    join_all((0..40).map(|_| client.send(&request))).await;
+    join_all((0..READS).map(|_| client.send(&request))).await;
 
     let hedges = other.log().len();
-    assert!((1..=8 + 40 / READS_PER_HEDGE).contains(&hedges), "{hedges}");
+    // The client starts with credit for `requests_max` hedges, and earns more with each read.
+    let budget = REQUESTS_MAX + READS / READS_PER_HEDGE;
+    assert!((1..=budget).contains(&hedges), "{hedges}");
 }
 
 #[tokio::test]
@@ -120,22 +131,23 @@ async fn rejected_requests_do_not_wait_for_addresses_that_are_known_to_be_silent
     let rejecting = FakeServer::start(|_| FakeResponse::empty(403));
     let silent = server_with(&Fault::Hang);
     let settings = ClientSettings {
+        // Make the client try the other addresses after a 403.
         failure_of: |response| (response.status == 403).then_some(FailureScope::Request),
         ..settings(&[&rejecting, &silent, &silent])
     };
-    let limit = settings.attempt_timeout;
+    let attempt_timeout = settings.attempt_timeout;
     let client = HttpClient::new(settings).expect("a client");
 
     let read = get("/");
     // Let one attempt time out, so that the address counts as silent.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(1);
-    let first_attempt = client.attempt(&read, &client.addresses()[1], false, deadline);
+    let first_attempt = client.attempt(&read, &client.addresses()[1], Connection::Pooled, deadline);
     assert!(first_attempt.await.is_err());
 
     let change = Request::new(Method::POST, "/");
     let requests = [&read, &change].repeat(REMOTE_REQUESTS_MAX);
     let responses = join_all(requests.into_iter().map(|request| client.send(request)));
-    for response in tokio::time::timeout(limit, responses)
+    for response in tokio::time::timeout(attempt_timeout, responses)
         .await
         .expect("in time")
     {
@@ -143,9 +155,10 @@ async fn rejected_requests_do_not_wait_for_addresses_that_are_known_to_be_silent
     }
     assert_eq!(silent.count("POST"), 0);
 
+    // Reads still test the silent addresses, and so notice when the server has recovered.
     silent.clear_faults();
     let recovery = async { while client.send(&read).await.expect("a response").status != 200 {} };
-    tokio::time::timeout(limit, recovery)
+    tokio::time::timeout(attempt_timeout, recovery)
         .await
         .expect("in time");
 }

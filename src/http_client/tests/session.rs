@@ -1,4 +1,8 @@
 //! Tests of when and how often a session logs in.
+//!
+//! Most tokens here have a lifetime of 100 s. The session refreshes such a token after about 75 s
+//! (between 67 s and 83 s, because of jitter). It stops using the token after 95 s, as a safety
+//! margin. All backoffs have jitter too, so the tests accept a range of login counts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -185,6 +189,7 @@ async fn a_failed_log_in_is_shared_and_followed_by_a_pause() {
         advance(Duration::from_millis(10)).await;
         assert!(session.token().await.is_err());
     }
+    // The backoff grows to 1 s, which allows about 60 logins.
     assert!(
         (40..200).contains(&service.log_ins()),
         "{}",
@@ -237,6 +242,7 @@ async fn rejected_credentials_are_retried_with_a_long_backoff() {
         assert!(session.token().await.is_err());
         advance(Duration::from_millis(100)).await;
     }
+    // The backoff grows to 30 s, which allows about 25 logins.
     assert!(
         (10..60).contains(&service.log_ins()),
         "{}",
@@ -263,10 +269,11 @@ async fn a_token_is_refreshed_early_and_used_until_it_is_replaced() {
     let (service, session) = session(Service::new(Some(Duration::from_secs(100))));
     assert_eq!(token(&session).await, "token-1");
     run_background_tasks().await;
+    // After 60 s, no refresh is due yet.
     advance(Duration::from_secs(60)).await;
     run_background_tasks().await;
     assert_eq!(token(&session).await, "token-1");
-    // While the next login hangs, the old token stays in use.
+    // After 85 s, the next login has begun. While it hangs, the old token stays in use.
     service.permits.forget_permits(usize::MAX);
     advance(Duration::from_secs(25)).await;
     run_background_tasks().await;
@@ -296,6 +303,7 @@ async fn an_expired_token_is_not_used() {
     assert_eq!(token(&session).await, "token-1");
     run_background_tasks().await;
     service.fail_from_now_on(true);
+    // The token is still used after 94 s, but not after 96 s.
     advance(Duration::from_secs(94)).await;
     run_background_tasks().await;
     assert_eq!(token(&session).await, "token-1");
@@ -320,6 +328,7 @@ async fn a_login_replaces_a_token_before_its_maximum_age() {
     // The second renewal granted so little time that the next refresh was a login.
     assert_eq!(service.renewals.load(Ordering::SeqCst), 2);
     assert_eq!(token(&session).await, "token-2");
+    // Each of the two renewals came after at least 67 s, and the login at least 20 s later.
     assert!(began.elapsed() > Duration::from_secs(150));
 }
 
@@ -333,6 +342,7 @@ async fn a_refused_renewal_is_followed_by_a_log_in_at_once() {
         let (service, session) = session(service);
         token(&session).await;
         run_background_tasks().await;
+        // After 85 s, the refresh is due, but the token has not expired.
         advance(Duration::from_secs(85)).await;
         run_background_tasks().await;
         assert_eq!(token(&session).await, "token-2", "{status}");
@@ -350,12 +360,14 @@ async fn a_renewal_without_a_response_is_retried() {
         let (service, session) = session(service);
         token(&session).await;
         run_background_tasks().await;
+        // Advance to 94 s, just before the session stops using the token.
         for _ in 0..940 {
             advance(Duration::from_millis(100)).await;
             run_background_tasks().await;
             assert_eq!(token(&session).await, "token-1");
         }
         let renewals = service.renewals.load(Ordering::SeqCst);
+        // Since the refresh became due, the renewal was retried about once per second.
         assert!((5..60).contains(&renewals), "{renewals}");
         assert_eq!(service.log_ins(), 1);
         // After the token has expired, the next request logs in.
@@ -401,6 +413,7 @@ async fn persistent_rejections_cause_no_login_flood() {
         advance(Duration::from_millis(10)).await;
     }
     assert!(calls > 5000);
+    // The backoff grows to 5 s, which allows about 15 logins.
     assert!(
         (10..40).contains(&service.log_ins()),
         "{}",
