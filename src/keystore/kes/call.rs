@@ -186,9 +186,10 @@ impl KesStore {
         parse_response(&response, key::parse_deleted_keys)
     }
 
-    /// Computes the HMAC of `message`, and returns the number of the key version together with the
-    /// HMAC. A handle from [`Self::for_transit`] can request a version. The returned number is 0 if
-    /// that version can't compute HMACs.
+    /// Computes the HMAC of `message`, and returns `(key_version, hmac)`.
+    ///
+    /// A handle from [`Self::for_transit`] can request a version. If that version can't compute
+    /// HMACs, `key_version` is 0, and `hmac` is a filler that the caller must ignore.
     ///
     /// # Errors
     ///
@@ -218,9 +219,10 @@ impl KesStore {
     /// Sends `request` to the central cluster, and returns a response with any status. May also
     /// start a background check of whether a preferred central server has recovered.
     ///
-    /// A sidecar sends requests with the identity of its application, so a denial concerns that
-    /// application. If [`DenialEvidence`] proves that the right cluster has denied the request, a
-    /// sidecar returns an error that is passed on to the application.
+    /// This server may run as a *sidecar*, which forwards the requests of one application with the
+    /// identity of that application. A sidecar turns a denial (403) into an error for the
+    /// application, but only if [`DenialEvidence`] shows it to be genuine: an endpoint may also
+    /// lead to a server of another cluster, which denies every identity that it doesn't know.
     pub(super) async fn send(&self, request: &Request) -> Result<RemoteResponse, StoreError> {
         self.start_fail_back_if_due();
 

@@ -5,36 +5,47 @@
 //! node of another cluster doesn't know the identity, and its denial looks like a genuine one.
 
 use keswick_http_client::{RemoteResponse, Request};
-use keswick_wire::error::DENIALS;
+use keswick_wire::error::{DENIALS, NOT_ALLOWED_TO_CREATE};
 
 use super::error_mapping::{failure_of, message};
+
+/// What the latest health check has shown about a server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readiness {
+    /// The server is a member of the sidecar's cluster, and ready.
+    Ready,
+    /// The server is a member of the sidecar's cluster, but not ready.
+    NotReady,
+    /// The server belongs to another cluster, or its cluster is unknown.
+    NoKnownMember,
+}
 
 /// What the failed attempts of one request have shown.
 #[derive(Default)]
 pub(super) struct DenialEvidence {
-    /// Message with which a member of the known cluster has denied the request, if one has.
+    /// Message with which a member of the sidecar's cluster has denied the request, if one has.
     denial: Option<&'static str>,
     /// Whether a ready member has failed for another reason, so that it may allow the request.
     may_be_allowed: bool,
 }
 
 impl DenialEvidence {
-    /// Records a failed `response`. `is_ready` says whether the responding server is ready. It is
-    /// `None` if that server is not known to be a member of the cluster.
-    pub(super) fn record(&mut self, is_ready: Option<bool>, response: &RemoteResponse) {
-        let Some(is_ready) = is_ready else {
+    /// Records a failed `response` from a server with the given `readiness`.
+    pub(super) fn record(&mut self, readiness: Readiness, response: &RemoteResponse) {
+        if readiness == Readiness::NoKnownMember {
             return;
-        };
+        }
 
         let message = message(response);
         let denial = DENIALS.into_iter().find(|text| *text == message);
 
         if response.status == 403 && denial.is_some() {
-            // If members send different messages, keep `NOT_ALLOWED_TO_CREATE`, on which a starting
-            // MinIO exits. It is the maximum, because it extends the other message, and because any
-            // `Some` is greater than `None`.
-            self.denial = self.denial.max(denial);
-        } else if is_ready {
+            // If members send different messages, keep `NOT_ALLOWED_TO_CREATE`, because a starting
+            // MinIO exits on that message and ignores the other one.
+            if self.denial != Some(NOT_ALLOWED_TO_CREATE) {
+                self.denial = denial;
+            }
+        } else if readiness == Readiness::Ready {
             self.may_be_allowed = true;
         }
     }
@@ -53,8 +64,9 @@ impl DenialEvidence {
             return None;
         }
 
-        // A result that every node would give, such as "not found", overrides an earlier denial.
-        let has_result = failure_of(last_response).is_none();
-        if has_result { None } else { self.denial }
+        // `failure_of` counts only responses that another node might not give, such as denials and
+        // server errors. Any other response, even "not found", overrides an earlier denial.
+        let is_definitive = failure_of(last_response).is_none();
+        if is_definitive { None } else { self.denial }
     }
 }

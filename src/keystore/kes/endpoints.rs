@@ -86,7 +86,7 @@ impl KesStore {
         if self
             .shared
             .client
-            .is_fail_back_due(self.shared.fail_back_interval)
+            .claim_due_fail_back(self.shared.fail_back_interval)
             && let Ok(request) = self.readiness_request()
         {
             let shared = Arc::clone(&self.shared);

@@ -14,6 +14,7 @@ use keswick_http_client::{RemoteError, RemoteResponse, origin};
 use tokio::time::Instant;
 
 use super::KesStore;
+use super::denial::Readiness;
 use super::endpoints::{cluster_id_in, is_ready, unready_phase};
 use super::error_mapping::message;
 
@@ -197,13 +198,23 @@ impl KesStore {
         self.server_states().into_values().flatten().collect()
     }
 
-    /// Returns whether the server at `index` was ready at its latest check. Returns `None` unless
-    /// that check has shown that the server is a member of the known cluster.
-    pub(super) fn readiness_of_member(&self, index: usize) -> Option<bool> {
+    /// Returns what the latest check has shown about the server at `index`.
+    pub(super) fn readiness_of_member(&self, index: usize) -> Readiness {
         let latest = &self.results().latest;
-        let check = latest.get(&index)?;
-        let is_member = check.cluster_id == Some(self.cluster_id()?);
-        is_member.then_some(check.problem.is_none())
+        let Some(check) = latest.get(&index) else {
+            return Readiness::NoKnownMember;
+        };
+
+        let is_member = self
+            .cluster_id()
+            .is_some_and(|id| check.cluster_id == Some(id));
+        if !is_member {
+            Readiness::NoKnownMember
+        } else if check.problem.is_none() {
+            Readiness::Ready
+        } else {
+            Readiness::NotReady
+        }
     }
 
     fn results(&self) -> MutexGuard<'_, Results> {

@@ -174,6 +174,7 @@ async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final
             );
         }
 
+        // After one failure at the first server, the client stays with the second one.
         let expected = if is_final { (3, 0) } else { (1, 3) };
         assert_eq!(
             (first.count("POST"), second.count("POST")),
@@ -432,6 +433,9 @@ fn start_node(pki: &TempCertificateDirectory, node: Node) -> FakeServer {
     })
 }
 
+/// A sidecar forwards the requests of one application to a cluster. It passes a denial on to the
+/// application only if a node of its own cluster has sent it, and no ready node of that cluster has
+/// failed for another reason. Such a node might have allowed the request.
 #[tokio::test]
 async fn a_sidecar_passes_on_only_a_denial_of_its_own_cluster_that_no_node_contradicts() {
     let pki = TempCertificateDirectory::generate();
@@ -465,12 +469,16 @@ async fn a_sidecar_passes_on_only_a_denial_of_its_own_cluster_that_no_node_contr
     // What the application gets. The error says whether it is a denial.
     let (success, denial, other_error) = (Ok(()), Err(true), Err(false));
 
+    // `problem_count` is the number of nodes that fail the health check.
     for (first, second, expected, problem_count) in [
         (denies, denies, denial, 0),
+        // Only a ready node of the own cluster can contradict a denial.
         (denies, sealed, denial, 1),
         (denies, unknown, denial, 1),
+        // The second node is ready, and allows the request or might have allowed it.
         (denies, allows, success, 0),
         (denies, fails, other_error, 0),
+        // No denial comes from a node that is known to belong to the own cluster.
         (sealed, other_cluster, other_error, 2),
         (sealed, unknown, other_error, 2),
         (unknown, unknown, other_error, 2),

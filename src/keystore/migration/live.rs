@@ -93,8 +93,8 @@ pub struct LiveMigration {
     suspects: UnsettledKeys,
     progress: CopyProgress,
     /// Whether the last full comparison found both keystores equal, and `mark_incomplete` has not
-    /// been called since. The method of the same name also considers the suspects.
-    is_complete: AtomicBool,
+    /// been called since.
+    last_round_matched: AtomicBool,
     /// Whether the current comparison round may have missed a key.
     may_have_missed_key: AtomicBool,
     /// Contents of the "incomplete" marker in the new keystore. `None` if the marker is not written
@@ -109,9 +109,9 @@ pub struct LiveMigration {
     /// responsible for closing it.
     is_source_in_fallback: AtomicBool,
     /// Whether the process is shutting down, so that key changes are rejected.
-    is_stopped: AtomicBool,
+    is_shutting_down: AtomicBool,
     /// Whether the background copying must stop.
-    is_closed: AtomicBool,
+    is_copying_stopped: AtomicBool,
 }
 
 impl LiveMigration {
@@ -128,14 +128,14 @@ impl LiveMigration {
             is_cut_over: AtomicBool::new(false),
             suspects: UnsettledKeys::default(),
             progress: CopyProgress::default(),
-            is_complete: AtomicBool::new(false),
+            last_round_matched: AtomicBool::new(false),
             may_have_missed_key: AtomicBool::new(false),
             incomplete_marker: Mutex::new(None),
             is_marker_written: AtomicBool::new(false),
             uses,
             is_source_in_fallback: AtomicBool::new(false),
-            is_stopped: AtomicBool::new(false),
-            is_closed: AtomicBool::new(false),
+            is_shutting_down: AtomicBool::new(false),
+            is_copying_stopped: AtomicBool::new(false),
         });
 
         drop(task::spawn_on(
@@ -155,7 +155,7 @@ impl LiveMigration {
         // If only a suspect keeps the migration from being complete, no round has recorded a
         // problem, so explain the delay here.
         if state.problem.is_empty()
-            && self.is_complete.load(Ordering::Acquire)
+            && self.last_round_matched.load(Ordering::Acquire)
             && self.suspects.has_abandoned_calls()
         {
             "the change of a key has an unknown outcome; the key will be compared again"
@@ -180,18 +180,20 @@ impl LiveMigration {
 
     /// Stops the background copying. Key changes are still made in both keystores.
     pub fn stop_copying(&self) {
-        self.is_closed.store(true, Ordering::Release);
+        self.is_copying_stopped.store(true, Ordering::Release);
     }
 
+    /// Returns whether the keystores are known to match: the last round found them equal, and no
+    /// abandoned call may have changed that.
     fn is_complete(&self) -> bool {
-        self.is_complete.load(Ordering::Acquire) && !self.suspects.has_abandoned_calls()
+        self.last_round_matched.load(Ordering::Acquire) && !self.suspects.has_abandoned_calls()
     }
 
     /// Marks the migration as incomplete because the keystores may differ, so that all keys are
     /// compared again.
     fn mark_incomplete(&self) {
         self.may_have_missed_key.store(true, Ordering::Release);
-        self.is_complete.store(false, Ordering::Release);
+        self.last_round_matched.store(false, Ordering::Release);
     }
 
     /// Returns the authoritative keystore: the old one before the cut-over, the new one after it.
@@ -232,7 +234,7 @@ impl LiveMigration {
     }
 
     fn ensure_running(&self) -> Result<(), StoreError> {
-        if self.is_stopped.load(Ordering::Acquire) {
+        if self.is_shutting_down.load(Ordering::Acquire) {
             Err(cluster_unavailable("server is shutting down"))
         } else {
             Ok(())
@@ -430,7 +432,7 @@ impl KeyStore for LiveMigration {
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {
-        self.is_closed.store(true, Ordering::Release);
+        self.is_copying_stopped.store(true, Ordering::Release);
         Box::pin(async {
             // The fallback still reads the old keystore, and closes it later.
             if self.is_source_in_fallback.load(Ordering::Acquire) {
@@ -447,8 +449,9 @@ impl KeyStore for LiveMigration {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // This doesn't force a read from the primary server. Client requests only need `get`, and
-        // the migration itself calls `get_newest` directly on the old and the new keystore.
+        // `get_newest` normally bypasses replicas that may be stale. This one doesn't: client
+        // requests only need `get`, and the migration itself calls `get_newest` directly on the old
+        // and the new keystore.
         self.get(name)
     }
 }

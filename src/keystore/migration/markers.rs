@@ -8,9 +8,19 @@
 //! * *Moved* is in the old keystore after the cut-over to the new one.
 //!
 //! A server that stops after all keys are copied, but before the cut-over, can't know which
-//! keystore will be configured next. It writes the *moved* entry to both keystores, with a line
-//! that weakens it to *perhaps moved*. A server that then uses one keystore on its own removes that
-//! keystore's marker, which shows a later start that the keystores may have diverged.
+//! keystore will be configured next. It writes a weaker *moved* entry, called *perhaps moved*, to
+//! both keystores. A server that then uses one keystore on its own removes that keystore's marker,
+//! which shows a later start that the keystores may have diverged.
+//!
+//! The last lines of a *moved* entry tell the cases apart:
+//!
+//! | Last lines        | Written to                       | Using that keystore on its own is |
+//! |-------------------|----------------------------------|-----------------------------------|
+//! | none              | old keystore, after the cut-over | refused                           |
+//! | `perhaps`         | new keystore, at such a stop     | allowed                           |
+//! | `perhaps`, `both` | old keystore, at such a stop     | refused                           |
+//!
+//! If the new keystore could not be marked, the old one gets only `perhaps`.
 //!
 //! Other programs see the markers as entries that are not valid keys.
 
@@ -102,28 +112,26 @@ struct UnreadableMarker {
 pub(super) struct MigrationMarker {
     /// Kind and location of the other keystore.
     pub(super) other: String,
-    /// Whether the marker says "perhaps moved": the other keystore may or may not be in use.
-    pub(super) is_perhaps: bool,
-    /// Whether the other keystore was also marked as "perhaps moved".
-    pub(super) is_in_both: bool,
+    /// Whether the other keystore is certainly or only perhaps in use.
+    pub(super) certainty: Certainty,
 }
 
-/// Whether the other keystore in a migration is in use, according to a marker.
+/// How certain it is that the other keystore, which a marker names, is the one in use.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SuccessorStatus {
+pub(super) enum Certainty {
     /// The other keystore is in use.
     Certain,
     /// The other keystore may be in use.
     Perhaps,
-    /// Either keystore may be in use, and both are marked as "perhaps moved".
-    Either,
+    /// The other keystore may be in use, and was marked as "perhaps moved" too.
+    PerhapsInBoth,
 }
 
 /// Returns the text of a marker that refers to `other`. The first line describes `other`, the
-/// second is a random ID that makes the text unique, and any further lines express `successor`.
+/// second is a random ID that makes the text unique, and any further lines express `certainty`.
 pub(super) fn marker_text(
     other: &dyn KeyStore,
-    successor: SuccessorStatus,
+    certainty: Certainty,
 ) -> Result<SecretBytes, StoreError> {
     let id = random::array::<16>().map_err(|source| StoreError::Failed {
         // This label stands for the marker in the error message.
@@ -133,10 +141,10 @@ pub(super) fn marker_text(
 
     let other = describe_store(other);
     let id = u128::from_be_bytes(id);
-    let status_lines = match successor {
-        SuccessorStatus::Certain => String::new(),
-        SuccessorStatus::Perhaps => PERHAPS.to_owned(),
-        SuccessorStatus::Either => format!("{PERHAPS}\n{BOTH}"),
+    let status_lines = match certainty {
+        Certainty::Certain => String::new(),
+        Certainty::Perhaps => PERHAPS.to_owned(),
+        Certainty::PerhapsInBoth => format!("{PERHAPS}\n{BOTH}"),
     };
 
     let text = format!("{other}\n{id:032x}\n{status_lines}");
@@ -255,11 +263,13 @@ impl MigrationMarker {
     pub(super) fn parse(text: &SecretBytes) -> Self {
         let text = String::from_utf8_lossy(text.expose());
         let mut lines = text.lines();
-        Self {
-            other: redact_urls(lines.next().unwrap_or_default()),
-            is_perhaps: lines.nth(1) == Some(PERHAPS),
-            is_in_both: lines.next() == Some(BOTH),
-        }
+        let other = redact_urls(lines.next().unwrap_or_default());
+        let certainty = match (lines.nth(1), lines.next()) {
+            (Some(PERHAPS), Some(BOTH)) => Certainty::PerhapsInBoth,
+            (Some(PERHAPS), _) => Certainty::Perhaps,
+            _ => Certainty::Certain,
+        };
+        Self { other, certainty }
     }
 }
 
@@ -290,20 +300,20 @@ fn check_markers(store: &dyn KeyStore, marker_texts: &MarkerTexts) -> Result<(),
         });
     }
 
-    match moved {
-        Some(marker) if !marker.is_perhaps => Err(KeystoreUnusable::Moved {
+    let Some(marker) = moved else {
+        return Ok(());
+    };
+    match marker.certainty {
+        Certainty::Certain => Err(KeystoreUnusable::Moved {
             store: describe_store(store),
             to: marker.other,
         }),
-        // A stopping server marks the new keystore first, and the old one second. Only the marker
-        // of the old keystore can therefore say that both are marked.
-        Some(marker) if marker.is_in_both => Err(KeystoreUnusable::PerhapsMoved {
+        // Only the old keystore gets this marker.
+        Certainty::PerhapsInBoth => Err(KeystoreUnusable::PerhapsMoved {
             store: describe_store(store),
             to: marker.other,
         }),
-        // A "perhaps moved" marker without the line "both" allows serving. The new keystore has
-        // such a marker after that stop.
-        Some(_) | None => Ok(()),
+        Certainty::Perhaps => Ok(()),
     }
 }
 
@@ -370,14 +380,14 @@ pub(super) async fn ensure_in_use_with(
 async fn discard_marker(store: &dyn KeyStore, name: KeyName<'static>, marker: MigrationMarker) {
     let current = describe_store(store);
     let other = marker.other;
-    if marker.is_perhaps {
+    if marker.certainty == Certainty::Certain {
+        tracing::warn!("{current} is used from now on; keys that only {other} has are missing");
+    } else {
         tracing::warn!(
             "{current} is used from now on instead of {other}. Both had the same keys when the \
              migration ended; keys created, deleted or restored in {other} since then are not \
              known here"
         );
-    } else {
-        tracing::warn!("{current} is used from now on; keys that only {other} has are missing");
     }
 
     if let Err(problem) = erase(store, name).await {
@@ -399,10 +409,7 @@ pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Resul
         Ok(names) if !names.is_empty() => return Ok(()),
         Ok(_) => {
             store
-                .create(
-                    KeyName::INCOMPLETE,
-                    marker_text(from, SuccessorStatus::Certain)?,
-                )
+                .create(KeyName::INCOMPLETE, marker_text(from, Certainty::Certain)?)
                 .await
         }
         Err(error) => Err(error),
@@ -434,18 +441,27 @@ mod tests {
     use crate::testing::fault_store::FaultStore;
     use crate::testing::memory::MemoryStore;
 
+    const ALLOW_MISSING_KEYS: bool = true;
+    const REFUSE_MISSING_KEYS: bool = false;
+
     #[tokio::test]
     async fn a_marked_keystore_is_served_only_if_missing_keys_are_allowed() {
         for name in [KeyName::INCOMPLETE, KeyName::MOVED] {
             let store = MemoryStore::new();
-            ensure_in_use(&store, false).await.expect("no marker");
-            let marker = marker_text(&store, SuccessorStatus::Certain).expect("a marker");
+            ensure_in_use(&store, REFUSE_MISSING_KEYS)
+                .await
+                .expect("no marker");
+            let marker = marker_text(&store, Certainty::Certain).expect("a marker");
             store.create(name, marker).await.expect("marked");
-            let refused = ensure_in_use(&store, false).await.expect_err("refused");
+            let refused = ensure_in_use(&store, REFUSE_MISSING_KEYS)
+                .await
+                .expect_err("refused");
             assert!(refused.to_string().contains("In Memory"), "{refused}");
             assert!(refused.to_string().contains("allow_missing_keys: true"));
-            ensure_in_use(&store, true).await.expect("allowed");
-            ensure_in_use(&store, false)
+            ensure_in_use(&store, ALLOW_MISSING_KEYS)
+                .await
+                .expect("allowed");
+            ensure_in_use(&store, REFUSE_MISSING_KEYS)
                 .await
                 .expect("the marker was removed");
         }
@@ -455,9 +471,11 @@ mod tests {
     #[tokio::test]
     async fn a_keystore_that_was_perhaps_replaced_is_served() {
         let store = MemoryStore::new();
-        let marker = marker_text(&store, SuccessorStatus::Perhaps).expect("a marker");
+        let marker = marker_text(&store, Certainty::Perhaps).expect("a marker");
         store.create(KeyName::MOVED, marker).await.expect("marked");
-        ensure_in_use(&store, false).await.expect("served");
+        ensure_in_use(&store, REFUSE_MISSING_KEYS)
+            .await
+            .expect("served");
         assert!(read(&store, KeyName::MOVED).await.expect("known").is_none());
     }
 
@@ -465,7 +483,7 @@ mod tests {
     async fn an_unreachable_keystore_is_not_treated_as_unmarked() {
         let store = FaultStore::new();
         store.set_failing(true);
-        let refused = ensure_in_use(&*store, false).await;
+        let refused = ensure_in_use(&*store, REFUSE_MISSING_KEYS).await;
         assert!(matches!(refused, Err(KeystoreUnusable::Store(_))));
     }
 
@@ -473,9 +491,11 @@ mod tests {
     async fn a_server_error_is_not_treated_as_a_missing_marker() {
         let store = FaultStore::new();
         store.reject_reads(Some(("", 500)));
-        let refused = ensure_in_use(&*store, false).await;
+        let refused = ensure_in_use(&*store, REFUSE_MISSING_KEYS).await;
         assert!(matches!(refused, Err(KeystoreUnusable::Store(error)) if error.is_transient()));
         assert!(mark_incomplete(&*store, &MemoryStore::new()).await.is_err());
-        ensure_in_use(&*store, true).await.expect("allowed");
+        ensure_in_use(&*store, ALLOW_MISSING_KEYS)
+            .await
+            .expect("allowed");
     }
 }

@@ -43,7 +43,8 @@ pub trait KeyCopier: Sync {
     }
 }
 
-/// Names of keys that cannot be copied, or that conflict with keys in the target keystore.
+/// Error of a whole round: the names of the keys that cannot be copied, or that conflict with keys
+/// in the target keystore. In contrast, a [`Conflict`] is the error for a single key.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "{} keys cannot be copied, or conflict with keys in the target keystore: {}",
@@ -181,30 +182,12 @@ impl<C: KeyCopier> Round<'_, C> {
 
             let is_in_progress = || copier.ensure_in_progress().is_ok();
             let copy = waiter.run_while(is_in_progress, || copier.copy_one(parsed));
-            let error = match copy.await {
+            match copy.await {
                 Ok(outcome) => {
                     progress.count(&name, outcome);
-                    return Ok(());
+                    Ok(())
                 }
-                Err(error) => error,
-            };
-
-            // A problem with a single key is reported by name, and the round continues.
-            if may_be_key_specific(&error) {
-                let is_reported = progress.record_conflict(&name);
-                if is_reported {
-                    tracing::warn!(key = %name, %error, "failed to copy a key");
-                    return Ok(());
-                }
-            }
-
-            // Either the whole keystore has failed, or the list of reported names is full. So many
-            // errors may have a common cause, so only a `Conflict`, which certainly concerns a
-            // single key, lets the round continue.
-            if Conflict::of(&error).is_some() {
-                Ok(())
-            } else {
-                Err(error)
+                Err(error) => tolerate_key_error(progress, &name, error),
             }
         });
 
@@ -229,6 +212,28 @@ impl<C: KeyCopier> Round<'_, C> {
             );
         }
     }
+}
+
+/// Handles the `error` of copying the key `name`. Returns `Ok` if the round can continue with the
+/// other keys, and the error if the whole keystore seems to have failed.
+fn tolerate_key_error(
+    progress: &CopyProgress,
+    name: &str,
+    error: StoreError,
+) -> Result<(), StoreError> {
+    // Report the key by name. The list of these names has a limited length.
+    if may_be_key_specific(&error) {
+        let had_room = progress.record_conflict(name);
+        if had_room {
+            tracing::warn!(key = %name, %error, "failed to copy a key");
+            return Ok(());
+        }
+    }
+
+    // A full list suggests that the errors have a common cause. Continue only after a conflict,
+    // which certainly concerns a single key.
+    let is_conflict = Conflict::of(&error).is_some();
+    if is_conflict { Ok(()) } else { Err(error) }
 }
 
 /// Returns whether `error` may concern a single key rather than the whole keystore. One unreadable

@@ -15,7 +15,7 @@ use keswick_base::name::KeyName;
 use super::LiveMigration;
 use crate::comparison::{KeyComparison, all_names, find_keys};
 use crate::migration::markers::{
-    self, KeystoreUnusable, MigrationMarker, SuccessorStatus, describe_store,
+    self, Certainty, KeystoreUnusable, MigrationMarker, describe_store,
 };
 use crate::proof_entry::is_same_keystore;
 use crate::replacement::{LookupResult, sample_names};
@@ -153,8 +153,8 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
     if let Some(marker) = &perhaps_moved {
         // If both keystores were marked and the new one's marker is gone, a server has used the new
         // keystore on its own. A key may have been deleted and recreated there.
-        let was_new_used_alone =
-            marker.is_in_both && markers::read(to, KeyName::MOVED).await?.is_none();
+        let was_new_used_alone = marker.certainty == Certainty::PerhapsInBoth
+            && markers::read(to, KeyName::MOVED).await?.is_none();
         if was_new_used_alone {
             return Err(KeystoreUnusable::Moved {
                 store: from_text,
@@ -207,7 +207,7 @@ async fn perhaps_moved_marker(from: &dyn KeyStore) -> Result<Option<MigrationMar
     Ok(text
         .as_ref()
         .map(MigrationMarker::parse)
-        .filter(|marker| marker.is_perhaps))
+        .filter(|marker| marker.certainty != Certainty::Certain))
 }
 
 /// Compares the keys `names` in both keystores. Returns the first names whose comparison
@@ -241,13 +241,13 @@ impl LiveMigration {
         // Check again under the lock: another task may have written the marker, or ended the
         // migration, in the meantime.
         let mut incomplete_marker = self.incomplete_marker.lock().await;
-        let has_ended = self.is_cut_over() || self.is_stopped.load(Ordering::Acquire);
+        let has_ended = self.is_cut_over() || self.is_shutting_down.load(Ordering::Acquire);
         if has_ended || self.is_marker_written.load(Ordering::Acquire) {
             return Ok(());
         }
 
         // The marker names the old keystore, which is certainly the one in use.
-        let text = markers::marker_text(&*self.from, SuccessorStatus::Certain)?;
+        let text = markers::marker_text(&*self.from, Certainty::Certain)?;
         match self.to.create(KeyName::INCOMPLETE, text.clone()).await {
             Ok(()) => *incomplete_marker = Some(text),
             // The marker already exists. An earlier process or an abandoned call wrote it.

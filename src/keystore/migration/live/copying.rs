@@ -57,9 +57,8 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
         }
         migration.recheck_suspects().await;
 
-        // Read the flag instead of calling `is_complete()`: a suspect is rechecked on its own
-        // above, and needs no full round.
-        if !migration.is_complete.load(Ordering::Acquire) && schedule.is_due() {
+        // Suspects were rechecked one by one above, so they are no reason for a full round.
+        if !migration.last_round_matched.load(Ordering::Acquire) && schedule.is_due() {
             let is_listing_complete = Instant::now() >= listed_at;
             match migration.copy_all(is_listing_complete).await {
                 Ok(()) if is_listing_complete => schedule.record_success(),
@@ -93,8 +92,8 @@ impl LiveMigration {
         );
 
         self.progress.begin(MIGRATION_ID);
-        // This round covers all earlier doubts. `mark_incomplete` sets the flag again if a new one
-        // arises during the round.
+        // This round finds any key that earlier rounds have missed. If it may miss one itself,
+        // `mark_incomplete` sets `may_have_missed_key` again.
         self.may_have_missed_key.store(false, Ordering::Release);
         let state = compare_all(self, &self.progress).await?;
 
@@ -108,11 +107,11 @@ impl LiveMigration {
         self.progress.record_problem(String::new());
 
         // `mark_incomplete` may run concurrently. It sets `may_have_missed_key`, and then clears
-        // `is_complete`. Setting `is_complete` before the check means that such a call is either
-        // seen here, or clears the flag afterwards.
-        self.is_complete.store(true, Ordering::Release);
+        // `last_round_matched`. Use the opposite order here, so that such a call is either seen by
+        // the check, or clears `last_round_matched` afterwards.
+        self.last_round_matched.store(true, Ordering::Release);
         if self.may_have_missed_key.load(Ordering::Acquire) {
-            self.is_complete.store(false, Ordering::Release);
+            self.last_round_matched.store(false, Ordering::Release);
         } else {
             log_skipped(&state.skipped);
             tracing::info!(
@@ -193,15 +192,19 @@ impl LiveMigration {
         let (old, new) = tokio::join!(read_key(&*self.from, name), read_key(&*self.to, name));
         let is_own_copy = |value: &SecretBytes| self.suspects.may_have_written(name, value);
 
-        // A keystore that deletes in the background may report a recreated key as deleted. The copy
-        // that this process has written must then be kept. Return the old keystore's error, so that
-        // the name is compared again later.
+        // A keystore that deletes in the background may report a recreated key as deleted. The
+        // comparison below would then remove the copy that this process has written. Return the old
+        // keystore's error instead, so that the name is compared again later.
+        let is_being_deleted = matches!(
+            old,
+            Err(StoreError::Deleted {
+                frees_itself: true,
+                ..
+            })
+        );
+        let must_keep_copy = is_being_deleted && new.as_ref().is_ok_and(is_own_copy);
         let old = match old {
-            Err(
-                error @ StoreError::Deleted {
-                    frees_itself: true, ..
-                },
-            ) if new.as_ref().is_ok_and(is_own_copy) => return Err(error),
+            Err(error) if must_keep_copy => return Err(error),
             old => old,
         };
 
@@ -242,7 +245,7 @@ impl KeyCopier for LiveMigration {
     }
 
     fn ensure_in_progress(&self) -> Result<(), StoreError> {
-        if self.is_closed.load(Ordering::Acquire) || self.is_cut_over() {
+        if self.is_copying_stopped.load(Ordering::Acquire) || self.is_cut_over() {
             Err(cluster_unavailable("the migration ended"))
         } else {
             Ok(())

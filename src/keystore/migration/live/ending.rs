@@ -23,7 +23,7 @@ use super::LiveMigration;
 use super::fallback::FallbackKeyStore;
 use crate::comparison::{KeyComparison, all_names, compare_keys, find_keys, whole_listing};
 use crate::limits::LIVE_CUT_OVER_TIMEOUT;
-use crate::migration::markers::{self, SuccessorStatus};
+use crate::migration::markers::{self, Certainty};
 use crate::quota::QuotaWaiter;
 use crate::{KeyStore, StoreError};
 
@@ -81,21 +81,17 @@ async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError
     }
 }
 
-/// Writes a marker to `store` saying that its keys have moved to `other`. `successor` selects
+/// Writes a marker to `store` saying that its keys have moved to `other`. `certainty` selects
 /// "moved" or "perhaps moved". Returns whether `store` has a marker afterwards. A failure is only
 /// logged, because `store` is no longer served.
-async fn mark_moved(
-    store: &dyn KeyStore,
-    other: &dyn KeyStore,
-    successor: SuccessorStatus,
-) -> bool {
+async fn mark_moved(store: &dyn KeyStore, other: &dyn KeyStore, certainty: Certainty) -> bool {
     enum MarkerWrite {
         Done,
         TimedOut,
     }
 
     let create = || async move {
-        let text = markers::marker_text(other, successor)?;
+        let text = markers::marker_text(other, certainty)?;
         match timeout(LIVE_COPY_TIMEOUT, store.create(KeyName::MOVED, text)).await {
             Ok(Ok(()) | Err(StoreError::Exists)) => Ok(MarkerWrite::Done),
             Ok(Err(error)) => Err(error),
@@ -159,7 +155,7 @@ impl LiveMigration {
 
         let doubtful = self.find_doubtful_keys(next).await?;
         run_step(|| self.switch_to(next, doubtful.clone())).await?;
-        mark_moved(&*self.from, &*self.to, SuccessorStatus::Certain).await;
+        mark_moved(&*self.from, &*self.to, Certainty::Certain).await;
         Ok(())
     }
 
@@ -267,7 +263,7 @@ impl LiveMigration {
             return;
         }
 
-        self.is_stopped.store(true, Ordering::Release);
+        self.is_shutting_down.store(true, Ordering::Release);
         self.stop_copying();
 
         // If the migration is not complete, the new keystore keeps its "incomplete" marker.
@@ -288,14 +284,14 @@ impl LiveMigration {
         }
 
         // Mark the new keystore first, because the old keystore's marker records whether both
-        // keystores are marked. `Either` says that they are, and `Perhaps` doesn't.
-        let is_new_marked = mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await;
-        let successor = if is_new_marked {
-            SuccessorStatus::Either
+        // keystores are marked. `PerhapsInBoth` says that they are, and `Perhaps` doesn't.
+        let is_new_marked = mark_moved(&*self.to, &*self.from, Certainty::Perhaps).await;
+        let certainty = if is_new_marked {
+            Certainty::PerhapsInBoth
         } else {
-            SuccessorStatus::Perhaps
+            Certainty::Perhaps
         };
-        mark_moved(&*self.from, &*self.to, successor).await;
+        mark_moved(&*self.from, &*self.to, certainty).await;
     }
 
     /// Checks that the migration is complete, and that `next` is its new keystore.

@@ -1,5 +1,13 @@
 //! Tests of migrations during which the new keystore fails or the old one changes. The clock is
 //! paused, and advances when all tasks are idle.
+//!
+//! The *cut-over* ends a migration by switching to the new keystore. A keystore is *served alone*
+//! if a server is configured with only that keystore. A migration writes *markers* into the
+//! keystores, which say that a keystore is incomplete or that its keys have moved.
+//!
+//! `check_in_use` only checks the markers of a keystore. `ensure_in_use` also removes them, as a
+//! server does that starts to serve the keystore alone. `ensure_pair` is what a server runs when it
+//! starts with a migration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +24,10 @@ use crate::limits::LIVE_CUT_OVER_TIMEOUT;
 use crate::migration::markers::{KeystoreUnusable, check_in_use, ensure_in_use};
 use crate::testing::fault_store::{FaultStore, Operation};
 use crate::{KeyStore, StoreError};
+
+// The values of the setting `allow_missing_keys`, which skips the checks at startup.
+const ALLOW_MISSING_KEYS: bool = true;
+const REFUSE_MISSING_KEYS: bool = false;
 
 struct LiveMigrationFixture {
     old: Arc<FaultStore>,
@@ -223,6 +235,8 @@ async fn a_late_copy_does_not_restore_a_deleted_key() {
         .delete(name("late"))
         .await
         .expect("deleted");
+
+    // Simulate that the copy, which seemed to have failed, arrives only now.
     put(&*fixture.new, "late", "1").await;
     fixture.wait_until_complete().await;
     let read = fixture.new.get(name("late")).await;
@@ -240,6 +254,8 @@ async fn external_changes_are_kept_and_block_the_cut_over() {
     fixture.wait_for_problem("foreign").await;
     assert!(has(&*fixture.new, "foreign", "1").await);
     fixture.new.delete(name("foreign")).await.expect("deleted");
+
+    // An extra key in the old keystore blocks nothing, because the migration can copy it.
     put(&*fixture.old, "foreign-too", "1").await;
     fixture.wait_until_complete().await;
     fixture
@@ -273,6 +289,7 @@ async fn a_cut_over_waits_for_a_change_in_progress() {
 async fn a_cut_over_ends_in_time_and_changes_nothing_if_it_fails() {
     let fixture = start_migration();
     fixture.wait_until_complete().await;
+    // Make the cut-over hang when it deletes the "incomplete" marker.
     fixture.new.hold_responses(Some(Operation::Delete));
     let cut_over = fixture.migration.cut_over(&*fixture.new);
     let limit = LIVE_CUT_OVER_TIMEOUT + Duration::from_secs(1);
@@ -320,7 +337,7 @@ async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
         "{check:?}"
     );
     // An interrupted migration can resume, or the old keystore can be served alone again.
-    ensure_pair(&**old, &**new, false)
+    ensure_pair(&**old, &**new, REFUSE_MISSING_KEYS)
         .await
         .expect("can resume");
     check_in_use(&**old)
@@ -344,7 +361,7 @@ async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
     );
     // The migration can't start again even if the names still match: a key may have been deleted
     // and created again.
-    let again = ensure_pair(&**old, &**new, false).await;
+    let again = ensure_pair(&**old, &**new, REFUSE_MISSING_KEYS).await;
     let is_moved = matches!(
         again,
         Err(MigrationStartError::OutOfUse(
@@ -361,9 +378,11 @@ async fn keys_that_only_the_new_keystore_has_are_refused() {
     let (old, new) = (FaultStore::new(), FaultStore::new());
     put(&*old, "both", "1").await;
     put(&*new, "both", "1").await;
-    ensure_pair(&*old, &*new, false).await.expect("the same");
+    ensure_pair(&*old, &*new, REFUSE_MISSING_KEYS)
+        .await
+        .expect("the same");
     put(&*new, "newer", "2").await;
-    let refused = ensure_pair(&*old, &*new, false)
+    let refused = ensure_pair(&*old, &*new, REFUSE_MISSING_KEYS)
         .await
         .expect_err("refused")
         .to_string();
@@ -371,22 +390,29 @@ async fn keys_that_only_the_new_keystore_has_are_refused() {
         refused.contains("newer") && !refused.contains("both"),
         "{refused}"
     );
-    ensure_pair(&*old, &*new, true).await.expect("allowed");
+    ensure_pair(&*old, &*new, ALLOW_MISSING_KEYS)
+        .await
+        .expect("allowed");
     // A name that is listed but has no value doesn't count as a key.
     new.delete(name("newer")).await.expect("deleted");
     new.add_to_listings("newer");
-    ensure_pair(&*old, &*new, false).await.expect("the same");
+    ensure_pair(&*old, &*new, REFUSE_MISSING_KEYS)
+        .await
+        .expect("the same");
 }
 
 /// A process that stops can't know which keystore will be configured next.
 #[tokio::test(start_paused = true)]
 async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_served() {
+    // After a stop before the migration is complete, the new keystore can't be served alone.
     let unfinished = start_migration();
     put(&*unfinished.migration, "key", "1").await;
     unfinished.migration.stop().await;
     let check = check_in_use(&*unfinished.new).await;
     assert!(matches!(check, Err(KeystoreUnusable::Incomplete { .. })));
 
+    // After a stop of a complete migration, the new keystore can be served alone, or the migration
+    // can resume.
     let LiveMigrationFixture { old, new, .. } = &unfinished;
     let fixture = start_migration_between(Arc::clone(old), Arc::clone(new));
     fixture.wait_until_complete().await;
@@ -396,17 +422,16 @@ async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_serv
     check_in_use(&**new).await.expect("complete");
     let check = check_in_use(&**old).await;
     assert!(matches!(check, Err(KeystoreUnusable::PerhapsMoved { .. })));
-    ensure_pair(&**old, &**new, false)
+    ensure_pair(&**old, &**new, REFUSE_MISSING_KEYS)
         .await
         .expect("nothing has changed");
 
-    // The new keystore is served alone, and then the configuration with the migration is used
-    // again.
+    // The migration can't resume if a key was deleted from the new keystore after the stop.
     let fixture = start_migration_between(Arc::clone(old), Arc::clone(new));
     fixture.wait_until_complete().await;
     fixture.migration.stop().await;
     new.delete(name("key")).await.expect("deleted");
-    let refused = ensure_pair(&**old, &**new, false).await;
+    let refused = ensure_pair(&**old, &**new, REFUSE_MISSING_KEYS).await;
     assert!(
         matches!(refused, Err(MigrationStartError::OnlyInOld { .. })),
         "{refused:?}"
@@ -422,10 +447,12 @@ async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_ol
     fixture.wait_until_complete().await;
     fixture.migration.stop().await;
     let LiveMigrationFixture { old, new, .. } = &fixture;
-    ensure_in_use(&**new, false).await.expect("served alone");
+    ensure_in_use(&**new, REFUSE_MISSING_KEYS)
+        .await
+        .expect("served alone");
     new.delete(name("key")).await.expect("deleted");
     put(&**new, "key", "2").await;
-    let refused = ensure_pair(&**old, &**new, false).await;
+    let refused = ensure_pair(&**old, &**new, REFUSE_MISSING_KEYS).await;
     let is_moved = matches!(
         refused,
         Err(MigrationStartError::OutOfUse(
@@ -434,7 +461,9 @@ async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_ol
     );
     assert!(is_moved, "{refused:?}");
     // The rejected migration has left the new keystore's key unchanged.
-    ensure_in_use(&**new, false).await.expect("served again");
+    ensure_in_use(&**new, REFUSE_MISSING_KEYS)
+        .await
+        .expect("served again");
     assert!(has(&**new, "key", "2").await);
 }
 
@@ -447,9 +476,13 @@ async fn keys_migrate_again_after_the_old_keystore_was_served_alone() {
     fixture.wait_until_complete().await;
     fixture.migration.stop().await;
     let LiveMigrationFixture { old, new, .. } = &fixture;
-    ensure_in_use(&**old, true).await.expect("served alone");
+    ensure_in_use(&**old, ALLOW_MISSING_KEYS)
+        .await
+        .expect("served alone");
     put(&**old, "later", "2").await;
-    ensure_pair(&**old, &**new, false).await.expect("again");
+    ensure_pair(&**old, &**new, REFUSE_MISSING_KEYS)
+        .await
+        .expect("again");
     let again = start_migration_between(Arc::clone(old), Arc::clone(new));
     again.wait_until_complete().await;
     assert!(has(&**new, "later", "2").await);
@@ -504,6 +537,7 @@ async fn a_damaged_key_is_reported_and_not_copied() {
     assert!(matches!(absent, Err(StoreError::NotFound)));
 }
 
+/// Time that the old keystore takes to list a new key.
 const LAG: Duration = Duration::from_secs(300);
 
 /// The migration is not complete until the listing lag has passed, so a key that is listed late is
@@ -515,7 +549,7 @@ async fn a_key_that_is_listed_late_is_copied() {
     put(&*old, "fresh", "2").await;
     old.hide_from_listings("fresh", LAG);
     let fixture = start_migration_between(old, FaultStore::new());
-    fixture.wait_for_problem("late").await;
+    fixture.wait_for_problem("may be listed late").await;
     assert!(has(&*fixture.new, "old", "1").await);
     let early_cut_over = fixture.migration.cut_over(&*fixture.new).await;
     assert!(
@@ -533,6 +567,7 @@ async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
     let old = FaultStore::new();
     put(&*old, "hidden", "1").await;
     old.hide_from_listings("hidden", 1000 * LAG);
+    // The keystore declares a much shorter lag, so the migration completes without the key.
     old.set_lag(LAG);
     let fixture = start_migration_between(Arc::clone(&old), FaultStore::new());
     fixture.wait_until_complete().await;
@@ -541,11 +576,15 @@ async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
     fixture.wait_until_complete().await;
     assert!(has(&*fixture.new, "hidden", "1").await);
 
+    // This key is first used after the cut-over. For a key that the new keystore lacks, the
+    // keystore from `store_after_cut_over` still consults the old one.
     put(&*old, "later", "2").await;
     old.hide_from_listings("later", 1000 * LAG);
     let new = Arc::clone(&fixture.new) as Arc<dyn KeyStore>;
     fixture.migration.cut_over(&*new).await.expect("cut over");
     let new = fixture.migration.store_after_cut_over(new);
+
+    // While the old keystore fails, the key is neither reported as missing nor created again.
     old.set_failing(true);
     assert!(
         new.get(name("later"))
@@ -553,6 +592,7 @@ async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
             .is_err_and(|error| error.is_transient())
     );
     assert!(new.create(name("later"), value("other")).await.is_err());
+
     old.set_failing(false);
     let exists = new.create(name("later"), value("other")).await;
     assert!(matches!(exists, Err(StoreError::Exists)), "{exists:?}");
