@@ -46,7 +46,7 @@ pub struct State {
     pub tags: BTreeMap<String, Value>,
     /// How long a deletion or purge takes, measured in requests: this many of the following purges
     /// or writes of the secret fail with `ObjectIsBeingDeleted`.
-    pub deletion_timeout: usize,
+    pub failures_while_deleting: usize,
     pub may_purge: bool,
     /// Expiry time of each issued token.
     pub tokens: BTreeMap<String, Instant>,
@@ -92,7 +92,7 @@ impl Default for State {
             deleted: BTreeSet::new(),
             deleted_at: BTreeMap::new(),
             tags: BTreeMap::new(),
-            deletion_timeout: 0,
+            failures_while_deleting: 0,
             may_purge: true,
             tokens: BTreeMap::new(),
             token_life: Duration::from_secs(3600),
@@ -424,7 +424,7 @@ impl State {
         self.deleted_at.insert(name.to_owned(), now.as_second());
         self.deletions.begin(name);
         self.busy_counts
-            .insert(name.to_owned(), self.deletion_timeout);
+            .insert(name.to_owned(), self.failures_while_deleting);
         FakeResponse::json(200, &json!({ "recoveryId": "x" }))
     }
 
@@ -454,7 +454,7 @@ impl State {
         self.secrets.remove(name);
         self.tags.remove(name);
         self.busy_counts
-            .insert(name.to_owned(), self.deletion_timeout);
+            .insert(name.to_owned(), self.failures_while_deleting);
         FakeResponse::empty(204)
     }
 }

@@ -16,7 +16,7 @@ use aws_smithy_runtime_api::client::runtime_components::RuntimeComponents;
 use aws_smithy_types::body::SdkBody;
 use bytes::Bytes;
 use keswick_base::limits::{REMOTE_ATTEMPT_TIMEOUT, REMOTE_CONNECT_TIMEOUT};
-use keswick_http_client::{ClientSettings, HttpClient, RemoteError, Request};
+use keswick_http_client::{ClientSettings, HttpClient, RemoteError, RemoteResponse, Request};
 use reqwest::Url;
 use zeroize::Zeroizing;
 
@@ -91,8 +91,11 @@ impl Connector {
         })
         .map_err(unusable)?;
 
+        // With a single address, `probe_addresses` sends the request once, without retries. The SDK
+        // interprets the status itself.
+        let accept_any_response = |_: &RemoteResponse| true;
         let response = client
-            .probe_addresses(&convert_sdk_request(request)?, |_| true)
+            .probe_addresses(&convert_sdk_request(request)?, accept_any_response)
             .await?;
 
         let mut builder = http::Response::builder().status(response.status);

@@ -1,10 +1,11 @@
 //! Reads the log of MinIO, which shows whether a server has failed to decrypt its settings when it
 //! started. Also finds the servers of a distributed MinIO.
 //!
-//! A server responds with its own latest entries, and with all entries of the other servers. But
-//! the entries don't name their server, and a server with more than [`LOG_ENTRIES_MAX`] entries
-//! contributes none to the responses of other servers. A single response may therefore lack a log
-//! without showing it, and the caller has to query each server.
+//! A server's response merges its own latest entries with the entries of the other servers, and
+//! doesn't say which server an entry is from. It silently omits every other server that has more
+//! than [`LOG_ENTRIES_MAX`] entries. The caller therefore has to query each server.
+//!
+//! The error type [`Gap`] gives the reason why something could not be checked.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -95,8 +96,9 @@ impl InspectedStore {
     }
 
     fn url_of(&self, server: &ServerInfo) -> String {
-        // The servers may use plain HTTP behind a proxy that terminates TLS. That is safe for a
-        // signature, but would reveal a session token.
+        // The servers may use plain HTTP behind a proxy that terminates TLS. Plain HTTP is safe for
+        // the signature of this client's requests, but would reveal its session token. With such a
+        // token, keep the scheme of the configured endpoint.
         let scheme = match &*server.scheme {
             "https" => "https",
             "http" if !self.has_session_token => "http",
@@ -105,7 +107,10 @@ impl InspectedStore {
         format!("{scheme}://{}", server.endpoint)
     }
 
-    /// Reads the log. After each such request, MinIO logs every error once more until it restarts.
+    /// Reads the log.
+    ///
+    /// Call this sparingly, because it has a side effect: each call makes MinIO log one more copy
+    /// of every later error, until MinIO restarts.
     ///
     /// # Errors
     ///

@@ -1,8 +1,9 @@
 //! Tests of permanent deletion, and of creating a key whose name was deleted.
 //!
 //! Key Vault keeps a deleted secret recoverable until it is purged. In the state of the fake vault,
-//! `deleted` has the names of these secrets, and `deletion_timeout` is the number of purges or
-//! writes that fail after a deletion because the deletion is still in progress.
+//! `deleted` has the names of these secrets, and `failures_while_deleting` is the number of purges
+//! or writes that fail after a deletion because the deletion is still in progress.
+//!
 //! The key `kes.eu` covers the names that are stored under an encoded secret name.
 
 use std::time::Duration;
@@ -20,7 +21,7 @@ async fn a_deleted_key_is_purged() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     create(&store, "key", "value").await.expect("created");
-    vault.state().deletion_timeout = 2;
+    vault.state().failures_while_deleting = 2;
     store.delete(name("key")).await.expect("deleted");
     assert!(vault.state().deleted.is_empty() && vault.state().secrets.is_empty());
     assert!(matches!(
@@ -50,8 +51,9 @@ async fn a_secret_that_another_program_deleted_is_purged_only_by_a_deletion() {
     }
 }
 
-/// The first server tags and deletes the secret, but may not purge it. The create on a second
-/// server purges it only if the time in the tag matches the time of the deletion.
+/// Before a server deletes a secret, it adds a tag with the current time. Here the first server has
+/// no permission to purge. A create on a second server purges the secret, but only if the time in
+/// the tag matches the time of the deletion.
 #[tokio::test]
 async fn another_server_completes_a_deletion_unless_the_secret_was_recovered_since() {
     for was_recovered in [false, true] {
@@ -69,6 +71,7 @@ async fn another_server_completes_a_deletion_unless_the_secret_was_recovered_sin
             .delete(name("key"))
             .await
             .expect("deleted");
+        // Adding the tag with the time has preserved the existing tag.
         assert_eq!(vault.state().tags["key"]["team"], "a");
 
         vault.state().may_purge = true;
@@ -116,7 +119,7 @@ async fn a_deletion_that_never_completes_does_not_hang() {
         .unwrap_or_else(|error| panic!("{error}"));
     create(&store, "key", "value").await.expect("created");
     // The fake vault never finishes the deletion.
-    vault.state().deletion_timeout = usize::MAX;
+    vault.state().failures_while_deleting = usize::MAX;
     store
         .delete(name("key"))
         .await
@@ -140,7 +143,7 @@ async fn a_slow_deletion_is_purged_in_the_background() {
         .await
         .unwrap_or_else(|error| panic!("{error}"));
     create(&store, "key", "value").await.expect("created");
-    vault.state().deletion_timeout = 5;
+    vault.state().failures_while_deleting = 5;
     store
         .delete(name("key"))
         .await

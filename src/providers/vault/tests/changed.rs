@@ -1,11 +1,20 @@
 //! Tests of changes in Vault while the keystore is open: recreated engines, pruned histories,
 //! expiring keys, stale standbys.
+//!
+//! With `reports_index`, the fake Vault sends the header `X-Vault-Index`, which tells a client how
+//! up to date the responding node is. Older servers don't send it, so both cases are tested.
 
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};
 
 use super::{create, failure, get};
 use crate::vault::test_service::{FakeVault, History};
+
+/// A value that looks like a stored key.
+const KEY_LIKE_VALUE: &str = "CiQKIA==";
+
+/// A value that can't be a stored key, so another program must have written it.
+const PASSWORD: &str = "hunter2";
 
 /// History of an entry that was overwritten so often that Vault has pruned version 1.
 const PRUNED: History = History {
@@ -51,6 +60,7 @@ async fn a_create_fails_if_the_response_has_no_version() {
         .server
         .inject_for(|request| request.method == "PUT", &fault, 1);
     let text = failure(create(&store, "key", "value").await);
+    // Only version 2 of the K/V engine reports an entry's version, so the error blames the engine.
     assert!(text.contains("not version 2"), "{text}");
 }
 
@@ -58,7 +68,9 @@ async fn a_create_fails_if_the_response_has_no_version() {
 async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
-    create(&store, "key", "CiQKIA==").await.expect("created");
+    create(&store, "key", KEY_LIKE_VALUE)
+        .await
+        .expect("created");
     vault.state().histories.insert("kv2/key".to_owned(), PRUNED);
     for text in [
         failure(get(&store, "key").await),
@@ -81,7 +93,7 @@ async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
         .state()
         .histories
         .insert("kv2/key".to_owned(), complete);
-    assert_eq!(get(&store, "key").await.expect("a value"), "CiQKIA==");
+    assert_eq!(get(&store, "key").await.expect("a value"), KEY_LIKE_VALUE);
     store.delete(super::name("key")).await.expect("deleted");
 }
 
@@ -89,9 +101,7 @@ async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
 async fn a_password_with_a_pruned_first_version_is_an_entry_of_another_program() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
-    create(&store, "password", "hunter2")
-        .await
-        .expect("created");
+    create(&store, "password", PASSWORD).await.expect("created");
     vault
         .state()
         .histories
@@ -183,7 +193,7 @@ async fn a_stale_standby_does_not_bring_back_a_deleted_key() {
 #[tokio::test]
 async fn without_the_active_node_no_key_is_reported_as_missing() {
     let vault = FakeVault::start();
-    let standby = vault.standby(false);
+    let standby = vault.standby(/* reports_index */ false);
     let mut config = vault.config("v2");
     config.endpoints = vec![standby.url()];
     let store = crate::vault::VaultStore::open(config).await.expect("open");
