@@ -318,9 +318,9 @@ impl Batch<'_> {
     /// 1. The cluster is bootstrapped.
     /// 2. Its feature level allows the operation.
     /// 3. A restore is in progress if and only if the operation loads a record for it.
-    /// 4. The operation suits the place where keys are stored, and doesn't conflict with keys that
-    ///    a pending merge may still add. A merge is pending after a *takeover*, in which a second
-    ///    site has replaced a lost one whose newest keys it may lack.
+    /// 4. The operation suits the place where keys are stored.
+    /// 5. The operation doesn't conflict with a pending *merge*. When members in a second location
+    ///    replace lost ones, they may lack the newest keys. A merge adds those keys later.
     ///
     /// An arm that returns `Ok` exempts its operations from all later checks.
     fn check_preconditions(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
@@ -395,17 +395,18 @@ impl Batch<'_> {
 
     fn raise_level(&mut self, level: Level) -> Outcome {
         let header = Header::clone(&self.state.header);
-        // Below `ERASURE_LEVEL`, deletions schedule no erasure of their remains on disk, so catch
-        // up on that now. Every deletion has raised the delete epoch. A key version can also have
-        // expired, but only if the cluster clock (`hours`) has advanced. `schedule_erasure` does
-        // nothing if the new level is still too low.
-        let may_have_deleted_keys =
-            header.level < ERASURE_LEVEL && (header.delete_epoch > 0 || header.hours > 0);
+        let lacked_erasure = header.level < ERASURE_LEVEL;
+        // `delete_epoch` counts deletions.
+        let has_deleted = header.delete_epoch > 0;
+        // A key version can only have expired if the cluster has counted at least one hour.
+        let may_have_expired = header.hours > 0;
 
         if level > header.level {
             self.set_header(Header { level, ..header });
         }
-        if may_have_deleted_keys {
+        // Catch up on the erasure that the old level didn't schedule. This does nothing if the new
+        // level is still too low.
+        if lacked_erasure && (has_deleted || may_have_expired) {
             self.schedule_erasure();
         }
         Outcome::Done

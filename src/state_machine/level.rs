@@ -41,9 +41,12 @@ pub const KEY_MERGES_LEVEL: Level = 3;
 pub const FINAL_REJECTIONS_LEVEL: Level = 3;
 
 /// Feature level that introduced the current rules for removed keys, which were deleted but can
-/// still be restored. They cover removals that fail rather than become permanent, the order of
-/// removals, which key is purged at the limit, and changes to removed keys that are part of another
-/// key.
+/// still be restored. From this level on:
+///
+/// * A removal can fail if there is no space to keep the key, instead of deleting it permanently.
+/// * The removal times of the keys with one name always increase.
+/// * If a name has too many removed keys, the one that existed for the shortest time is purged.
+/// * If a removed key was attached to a newer key, its versions can be restored and purged.
 pub const REMOVED_KEY_RULES_LEVEL: Level = 3;
 
 /// Feature level from which a migration out of the cluster keeps the keys as removed keys.
@@ -77,11 +80,12 @@ pub const SITES_LEVEL: Level = 4;
 /// Feature level from which removed keys can be restored before a takeover has ended.
 pub const TAKEOVER_RESTORES_LEVEL: Level = 5;
 
-/// Feature level from which scheduled rotations follow each other without an additional hour.
+/// Feature level from which scheduled rotations keep their interval. Below it, each one is an hour
+/// late.
 pub(crate) const PUNCTUAL_ROTATIONS_LEVEL: Level = 5;
 
-/// Feature level from which the state stores, for each key, the hour after which all of its uses
-/// are recorded.
+/// Feature level from which the state stores, for each key, the hour at which the tracking of its
+/// uses began. This shows for how long a key without a recorded use has been unused.
 pub(crate) const USE_RECORDING_LEVEL: Level = 5;
 
 /// Feature level that introduced signing keys.

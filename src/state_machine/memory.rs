@@ -25,8 +25,8 @@ const IDENTITY_BYTES: usize = 64;
 /// Memory for the record of a key version's last use.
 const USE_BYTES: usize = entry_bytes::<LastUse>(VERSION_ID_BYTES);
 
-/// Memory for each record outside the state: the index of the database, and the lists of keys that
-/// a snapshot needs.
+/// Additional memory that each record needs in the index of the database, and in the lists of keys
+/// for a snapshot.
 const INDEX_BYTES: usize = 160;
 
 /// Memory of the smallest node of a `BTreeMap` of two strings, which has space for 11 entries.
@@ -86,8 +86,8 @@ impl State {
             state_bytes + snapshot_bytes + count * INDEX_BYTES
         });
 
-        // Each key can have one last-use record for its first version, and one that stores the hour
-        // after which all of its uses are recorded. Each later version can have one more. The map
+        // Each key can have two records in `uses`: the last use of its first version, and the hour
+        // at which the tracking of its uses began. Each later version can have one more. The map
         // `keys` also holds the KV secrets, which are subtracted here.
         let key_count = keys.size() - secret_usage.count;
         let possible_uses = 2 * key_count + versions.size();

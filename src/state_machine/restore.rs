@@ -1,4 +1,7 @@
 //! Begins and ends the restore of a snapshot file into an empty cluster.
+//!
+//! Both steps increment the *delete epoch*, a counter that makes the nodes reload their cached
+//! keys, because a key name may refer to another key afterwards.
 
 use keswick_crypto::at_rest::ClusterId;
 
@@ -16,6 +19,8 @@ use crate::record::{
 use crate::root_keys::check_roots;
 
 impl Batch<'_> {
+    /// Begins a restore, and adopts the snapshot's cluster ID and root keys. The cluster must be
+    /// empty, or hold only an unfinished restore, which this one replaces.
     pub(crate) fn begin_restore(
         &mut self,
         restore_id: RestoreId,
@@ -23,6 +28,7 @@ impl Batch<'_> {
         roots: &[RootKeyInfo],
     ) -> Result<Outcome, Rejection> {
         let mut header = Header::clone(&self.state.header);
+        // The proposal is a repetition.
         if header.restoring == Some(restore_id) || header.restored == Some(restore_id) {
             return Ok(Outcome::Done);
         }
@@ -40,6 +46,7 @@ impl Batch<'_> {
         header.restoring = Some(restore_id);
         self.set_header(header);
 
+        // Discard whatever an unfinished restore has loaded.
         self.clear::<PolicyRecord>();
         self.clear::<AssignmentRecord>();
         self.clear::<KeyRecord>();
@@ -52,6 +59,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Stores a key from the snapshot file.
     pub(crate) fn load_key(
         &mut self,
         name: &str,
@@ -62,6 +70,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Ends the restore, if the loaded records match the snapshot's `digest`.
     pub(crate) fn end_restore(
         &mut self,
         restore_id: RestoreId,
@@ -69,6 +78,7 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         let mut header = Header::clone(&self.state.header);
         match header.restoring {
+            // The proposal is a repetition.
             None if header.restored == Some(restore_id) => return Ok(Outcome::Done),
             Some(in_progress) if in_progress == restore_id => {}
             _ => return Err(Rejection::NotRestoring),

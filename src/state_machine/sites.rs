@@ -187,13 +187,15 @@ impl Batch<'_> {
             Op::ChangeVersion { name, number, .. } | Op::PurgeVersion { name, number, .. } => {
                 self.state.stage(name, *number).is_none()
             }
-            // The lost site may have used the next version number. Merging its data also needs the
-            // current root key, and a cluster that stores its keys itself.
-            Op::AddVersion { .. } | Op::BeginRootRotation { .. } | Op::BeginMigration { .. } => {
-                true
-            }
-            // The lost site may have a key with the new name. `MergeKeys` waits only if a client
-            // uses it to create a key.
+            // The lost site may have used the next version number.
+            Op::AddVersion { .. } => true,
+            // The merge needs the current root key.
+            Op::BeginRootRotation { .. } => true,
+            // The merge needs a cluster that stores its keys itself.
+            Op::BeginMigration { .. } => true,
+            // The lost site may have a key with the new name. Some client requests, such as an
+            // import from Vault, also create their key with `MergeKeys`. Such a key carries the
+            // request's `id`, whereas the keys of a real merge keep their old IDs, and so pass.
             Op::CreateKey { .. } | Op::MergeKeys { .. } => {
                 op.key_created_by(id).is_some_and(is_unknown)
             }

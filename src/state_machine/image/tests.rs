@@ -1,5 +1,5 @@
 //! Tests that every state survives a round trip through an image, and that all corruption is
-//! detected.
+//! detected. An *image* is a serialized state, as stored in a snapshot.
 
 use keswick_base::secret::Key256;
 use keswick_crypto::at_rest::{RootKey, SNAPSHOT_RANDOM_BYTES, Sealer, SnapshotHeader};
@@ -34,6 +34,10 @@ fn parse(mut image: &[u8]) -> Result<State, ImageError> {
 }
 
 /// Returns a state with records of each kind of the first release.
+///
+/// The request IDs and contents are arbitrary, but `testdata/image.json` depends on them. The
+/// arguments of `key`, `claim_record` and `version` are the epoch of the root key, and the byte
+/// that fills the dummy ciphertext.
 fn sample() -> State {
     let name = || "n".to_owned();
     let ops = [
@@ -280,6 +284,7 @@ proptest! {
         prop_assert_eq!(state, expected);
     }
 
+    /// To save memory, `read_sharing` reuses the equal records of a state that is already loaded.
     #[test]
     fn sharing_records_with_any_state_gives_the_same_result(
         proposals in proposals(),
@@ -289,24 +294,26 @@ proptest! {
         let earlier = &proposals[..at.index(proposals.len() + 1)];
         let states = [&proposals[..], earlier, &unrelated].map(state_after);
         for state in &states {
-            for similar in &states {
-                let read = read_sharing(&mut image_of(state).as_slice(), similar, Selection::All);
+            for loaded in &states {
+                let read = read_sharing(&mut image_of(state).as_slice(), loaded, Selection::All);
                 prop_assert_eq!(&read.expect("a state"), state);
             }
         }
     }
 
+    /// A large image can be read in parts. Each part has some of the keys, and all policies and
+    /// root keys.
     #[test]
     fn each_key_is_complete_in_exactly_one_part(
         proposals in proposals(),
         unrelated in proposals(),
     ) {
-        let (state, similar) = (state_after(&proposals), state_after(&unrelated));
+        let (state, loaded) = (state_after(&proposals), state_after(&unrelated));
         let image = image_of(&state);
 
         let mut names = Vec::new();
         for number in 0..PARTS {
-            let part = read_sharing(&mut image.as_slice(), &similar, Selection::Part(number))
+            let part = read_sharing(&mut image.as_slice(), &loaded, Selection::Part(number))
                 .expect("a part");
             prop_assert!(part.policies().eq(state.policies()) && part.roots() == state.roots());
             for name in part.key_names() {
@@ -329,18 +336,18 @@ proptest! {
     }
 
     /// Random input with plausible counts and a matching digest, so that parsing gets past the
-    /// head.
+    /// head. Each of the first 11 record kinds gets a count of zero or one.
     #[test]
     fn random_records_with_a_valid_digest_do_not_cause_a_panic(
         version in 1..=FULL_VERSION,
-        counts: [bool; 11],
+        has_record: [bool; 11],
         records: Vec<u8>,
     ) {
         let mut image = MAGIC.to_vec();
         image.push(version);
-        let counts = counts.into_iter().take(kinds(version).expect("kinds").len());
-        for count in counts {
-            image.extend_from_slice(&u64::from(count).to_be_bytes());
+        let kind_count = kinds(version).expect("kinds").len();
+        for count in has_record.into_iter().take(kind_count).map(u64::from) {
+            image.extend_from_slice(&count.to_be_bytes());
         }
         image.extend_from_slice(&records);
         image.extend_from_slice(&[0; 32]);

@@ -5,11 +5,11 @@
 //! another one, its own parts become parts of that key, too.
 //!
 //! Every key has its own HMAC key, but can use that of one of its parts instead, so that the HMACs
-//! of a removed key stay valid. That part then *provides* the HMAC key. Keys of the same name are
-//! told apart by their IDs: the ID of the request that created each of them.
+//! of a removed key stay valid. That part then *provides* (or *gives*) the HMAC key. Keys of the
+//! same name are told apart by their IDs: the ID of the request that created each of them.
 //!
-//! A *removed* key is deleted, but still stored so that it can be restored. The *secrets* of a key
-//! are the encrypted key material of its versions, not KV secrets.
+//! A *removed* key is deleted, but still stored so that it can be restored. Its [`RemovedStage`] is
+//! `Kept` until it is added to another key.
 
 use keswick_crypto::version_mark::FIRST_VERSION;
 
@@ -47,9 +47,10 @@ impl State {
             RemovedStage::Kept { .. } => self
                 .added_keys(name, key)
                 .find_map(|(id, part)| part.provides_hmac_key().then_some(id)),
+            // The key is a part, and used its own HMAC key.
             RemovedStage::Added { .. } => None,
-            // The stage names the source. Check that it is still a part of the same key, because a
-            // merge from a snapshot file may have left it out.
+            // The key is a part, and used the HMAC key of `hmac_of`. That key may be missing: an
+            // import of keys from a snapshot file may have left it out.
             RemovedStage::AddedWithHmacOf { to, hmac_of } => {
                 let source = self.removed_record(name, hmac_of);
                 source
@@ -63,17 +64,17 @@ impl State {
 
 impl Batch<'_> {
     /// Makes the removed key `key` and its parts into parts of the current key `to`. With
-    /// `gives_hmac`, `to` switches to the HMAC key that `key` used. Otherwise it keeps its
+    /// `switches_hmac_key`, `to` switches to the HMAC key that `key` used. Otherwise it keeps its
     /// HMAC key.
     pub(crate) fn add_removed_key(
         &mut self,
         name: &str,
         key: RequestId,
         to: RequestId,
-        gives_hmac: bool,
+        switches_hmac_key: bool,
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, to)?;
-        if gives_hmac {
+        if switches_hmac_key {
             // A node without a quorum may go on creating HMACs with an essential key, and would not
             // learn of the switch.
             self.check_not_essential(name)?;
@@ -87,11 +88,27 @@ impl Batch<'_> {
         match stage.added_to() {
             None => {}
             // The key is already a part of `to`, so only a switch of the HMAC key is left to do.
-            Some(owner) if owner == to && !gives_hmac => return Ok(Outcome::Done),
+            Some(owner) if owner == to && !switches_hmac_key => return Ok(Outcome::Done),
             Some(owner) if owner == to => {}
             Some(_) => return Err(Rejection::Changed),
         }
 
+        self.attach_parts(name, key, stage, to, switches_hmac_key)?;
+        // The key is added in order to decrypt its ciphertexts, which needs all of its versions.
+        self.enable_disabled_versions(name, key)?;
+        Ok(Outcome::Done)
+    }
+
+    /// Marks the removed key `key`, which is in `stage`, and its parts as parts of `to`. Also marks
+    /// the part that provides the HMAC key of `to` from now on.
+    fn attach_parts(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        stage: RemovedStage,
+        to: RequestId,
+        switches_hmac_key: bool,
+    ) -> Result<(), Rejection> {
         // Collect all future parts of `to`: the key itself, its parts, and the existing parts.
         let parts: Vec<_> = self
             .state
@@ -105,28 +122,33 @@ impl Batch<'_> {
             return Err(Rejection::TooMany);
         }
 
-        let hmac_of = self.state.hmac_source(name, key, stage);
+        let hmac_source = self.state.hmac_source(name, key, stage);
         // If `key` used the HMAC key of one of its parts, store which one. That link would be lost
         // when both become parts of `to`, and a repeated request must select the same HMAC key.
-        let stores_hmac_source = hmac_of != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
+        let must_store_link = hmac_source != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
 
         for (id, part) in parts {
-            let provides_hmac_key = if gives_hmac {
-                id == hmac_of
+            let provides_hmac_key = if switches_hmac_key {
+                id == hmac_source
             } else {
                 // Only a part that has provided the HMAC key of `to` so far continues to do so.
                 part.is_added_to(to) && part.provides_hmac_key()
             };
-            let stage = if id == key && stores_hmac_source {
-                RemovedStage::AddedWithHmacOf { to, hmac_of }
+            let stage = if id == key && must_store_link {
+                RemovedStage::AddedWithHmacOf {
+                    to,
+                    hmac_of: hmac_source,
+                }
             } else {
                 part.stage.as_part_of(to, provides_hmac_key)
             };
             self.put(&removed_id(name, id), RemovedKeyRecord { stage, ..part })?;
         }
+        Ok(())
+    }
 
-        // Enable the disabled versions, because the key is added in order to decrypt its
-        // ciphertexts.
+    /// Enables all disabled versions of the added key `key`.
+    fn enable_disabled_versions(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
         let disabled = self
             .state
             .removed_versions_of(name, key)
@@ -136,28 +158,26 @@ impl Batch<'_> {
         for number in disabled {
             self.restore_added_version(name, key, number)?;
         }
-
-        Ok(Outcome::Done)
+        Ok(())
     }
 
-    /// Restores the removed key `key` under the name `to`, and moves its parts along. The restored
-    /// key gets the ID `request_id`. `sealed` has the secrets of each key, encrypted for the new
-    /// name.
+    /// Restores the removed key `key` under `new_name`, and moves its parts along. The restored key
+    /// gets the ID `request_id`. `sealed` has the material of each key, encrypted for the new name.
     pub(crate) fn restore_key_group_as(
         &mut self,
         request_id: RequestId,
         name: &str,
         key: RequestId,
-        to: &str,
+        new_name: &str,
         sealed: &[(RequestId, Vec<SealedVersion>)],
     ) -> Result<Outcome, Rejection> {
         self.restorable_key(name, key)?;
 
-        let secrets_of = |id: RequestId| {
+        let material_of = |id: RequestId| {
             sealed
                 .iter()
                 .find(|(key_id, _)| *key_id == id)
-                .map(|(_, secrets)| secrets)
+                .map(|(_, material)| material)
                 .ok_or(Rejection::InvalidRecord)
         };
 
@@ -172,18 +192,19 @@ impl Batch<'_> {
             for mut part in parts {
                 let id = part.key.id();
                 // If the name stays the same, the record that is found is this part itself.
-                if batch.state.removed_record(to, id).is_some() && to != name {
+                if batch.state.removed_record(new_name, id).is_some() && new_name != name {
                     return Err(Rejection::Exists);
                 }
 
-                part.key = batch.with_secrets(part.key, secrets_of(id)?)?;
-                part.stage = part.stage.as_part_of(request_id, part.stage.gives_hmac());
+                part.key = batch.with_material(part.key, material_of(id)?)?;
+                let provides_hmac_key = part.stage.gives_hmac();
+                part.stage = part.stage.as_part_of(request_id, provides_hmac_key);
                 batch.drop_removed_key(name, id)?;
-                batch.put_removed(to, part)?;
+                batch.put_removed(new_name, part)?;
             }
 
             batch
-                .restore_key_as(request_id, name, key, to, secrets_of(key)?)
+                .restore_key_as(request_id, name, key, new_name, material_of(key)?)
                 .map(drop)
         })?;
         Ok(Outcome::Done)
@@ -198,7 +219,7 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         self.state
             .removed_record(name, key)
-            .and_then(|deleted| deleted.stage.added_to())
+            .and_then(|removed| removed.stage.added_to())
             .ok_or(Rejection::NotFound)?;
 
         let id = removed_version_id(name, key, number);
@@ -220,18 +241,18 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Erases the key material of a removed version of the added key `key`. The secret of the first
-    /// version also holds the HMAC key, which must survive, so `first` replaces that secret. With
-    /// `wipes`, the nodes erase the remains from their disks immediately.
+    /// Erases the key material of a removed version of the added key `key`. The material of the
+    /// first version also holds the HMAC key, which must survive, so `placeholder` replaces that
+    /// material. With `wipes`, the nodes erase the remains from their disks immediately.
     pub(crate) fn purge_added_version(
         &mut self,
         name: &str,
         key: RequestId,
         number: u32,
-        first: Option<&Sealed>,
+        placeholder: Option<&Sealed>,
         wipes: bool,
     ) -> Result<Outcome, Rejection> {
-        let mut deleted = self
+        let mut removed = self
             .state
             .removed_record(name, key)
             .ok_or(Rejection::NotFound)?
@@ -248,8 +269,8 @@ impl Batch<'_> {
         }
 
         if number == FIRST_VERSION {
-            self.replace_first_secret(&mut deleted.key, first)?;
-            self.put(&removed_id(name, key), deleted)?;
+            self.replace_first_material(&mut removed.key, placeholder)?;
+            self.put(&removed_id(name, key), removed)?;
         }
 
         let id = removed_version_id(name, key, number);

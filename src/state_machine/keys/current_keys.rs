@@ -7,6 +7,7 @@ use crate::outcome::{Outcome, Rejection};
 use crate::record::{KeyRecord, SealedVersion};
 
 impl Batch<'_> {
+    /// Creates the key `name`. Succeeds without a change if the same request has created it before.
     pub(crate) fn create_key(
         &mut self,
         request_id: RequestId,
@@ -31,6 +32,9 @@ impl Batch<'_> {
         Ok(Outcome::Created)
     }
 
+    /// Permanently deletes the key `name`, unless it is protected. Also deletes its *added keys*:
+    /// earlier keys of the same name that were attached to it, so that it decrypts their
+    /// ciphertexts.
     pub(crate) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.check_deletion_allowed(name)?;
@@ -38,8 +42,8 @@ impl Batch<'_> {
         self.drop_key(name)
     }
 
-    /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable)
-    /// keys with the same name are not affected.
+    /// Deletes the key `name` with its versions, settings and usage times. Unlike
+    /// [`Self::delete_key`], this checks no protection, and leaves all earlier keys of the name.
     pub(crate) fn drop_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
 

@@ -5,13 +5,13 @@
 //!
 //! In the meantime, a client may create a new key with the same name, the *current* key. The
 //! removed key then can't be restored under that name, but it can be *added* to the current key: it
-//! becomes a part of that key, which decrypts its ciphertexts from then on. A key can also use the
-//! HMAC key of one of its parts instead of its own, so that the HMACs of the removed key stay
-//! valid.
+//! becomes a *part* of that key, its *owner*, which decrypts its ciphertexts from then on. An owner
+//! can also use the HMAC key of one of its parts instead of its own, so that the HMACs of the
+//! removed key stay valid.
 //!
 //! Several removed keys can have the same name. Each is identified by the ID of the request that
-//! created it. The records are stored under these names, in which `STEM` is the key's name as
-//! [`Stem`] formats it:
+//! created it, which the code calls `key`. The `id` of a record is the name under which it is
+//! stored. In these names, `STEM` is the key's name as [`Stem`] formats it:
 //!
 //! ```text
 //! removed key    STEM.REQUEST_ID           (the ID in 32 hex digits)
@@ -53,7 +53,7 @@ pub struct RemovedKeyRecord {
     /// The key's settings at the time of its removal.
     pub settings: KeySettings,
     /// When the removal was requested, by the clock of the node that received the request. From
-    /// level 3 on, it is later than that of all other removed keys of the name.
+    /// [`REMOVED_KEY_RULES_LEVEL`] on, it is later than that of all other removed keys of the name.
     #[serde(with = "StoredTimestamp")]
     pub deleted_at: Timestamp,
     /// Whether the key is waiting to be purged or has become part of another key.
@@ -71,23 +71,23 @@ pub enum RemovedStage {
     /// The key has become part of another key with the same name, which can now decrypt its
     /// ciphertexts.
     Added {
-        /// Request ID that created the key to which this removed key now belongs.
+        /// Request ID that created the owner.
         to: RequestId,
-        /// Whether the key to which this removed key now belongs uses its HMAC key.
+        /// Whether the owner uses this removed key's HMAC key.
         gives_hmac: bool,
     },
     /// Like [`Self::Added`], for a key that used the HMAC key of one of its own parts when it was
-    /// removed. Requires level 3.
+    /// removed. Requires [`REMOVED_KEY_RULES_LEVEL`].
     AddedWithHmacOf {
-        /// Request ID that created the key to which this removed key now belongs.
+        /// Request ID that created the owner.
         to: RequestId,
-        /// Request ID that created the removed key whose HMAC key this key used.
+        /// Request ID that created the part that provided the HMAC key.
         hmac_of: RequestId,
     },
 }
 
 impl RemovedStage {
-    /// Returns the ID of the key that this removed key has become part of, if any.
+    /// Returns the ID of the owner, or `None` if this removed key is not a part of another key.
     pub fn added_to(self) -> Option<RequestId> {
         match self {
             Self::Kept { .. } => None,
@@ -95,9 +95,9 @@ impl RemovedStage {
         }
     }
 
-    /// Returns this stage for a key that is now part of the key `to`. `gives_hmac` is whether `to`
-    /// uses the HMAC key of this key. It is ignored for [`Self::AddedWithHmacOf`], because such a
-    /// key didn't use its own HMAC key.
+    /// Returns the stage that this removed key has once `to` is its owner. `gives_hmac` is whether
+    /// the owner uses this removed key's HMAC key. It is ignored for [`Self::AddedWithHmacOf`],
+    /// because such a key didn't use its own HMAC key.
     pub fn as_part_of(self, to: RequestId, gives_hmac: bool) -> Self {
         match self {
             Self::Kept { .. } | Self::Added { .. } => Self::Added { to, gives_hmac },
@@ -105,7 +105,7 @@ impl RemovedStage {
         }
     }
 
-    /// Returns whether the key that this removed key has become part of uses its HMAC key.
+    /// Returns whether the owner uses this removed key's HMAC key.
     pub fn gives_hmac(self) -> bool {
         matches!(self, Self::Added { gives_hmac, .. } if gives_hmac)
     }
@@ -166,9 +166,9 @@ impl State {
         let range = (Bound::Included(start), Bound::Unbounded);
         self.deleted
             .range::<str, _>(range)
-            .filter_map(|(id, deleted)| {
+            .filter_map(|(id, removed)| {
                 let (name, key) = parse_removed_id(id)?;
-                Some((name, key, deleted))
+                Some((name, key, removed))
             })
     }
 
@@ -200,7 +200,7 @@ impl State {
         let range = (Bound::Included(first), Bound::Included(last));
         self.deleted
             .range::<String, _>(range)
-            .filter_map(|(id, deleted)| Some((parse_removed_id(id)?.1, deleted)))
+            .filter_map(|(id, removed)| Some((parse_removed_id(id)?.1, removed)))
     }
 
     /// Returns the IDs of the removed keys named `name` whose retention period ends with the
@@ -209,8 +209,8 @@ impl State {
         let next_hour = self.hour_after(0);
         let expires = |stage| matches!(stage, RemovedStage::Kept { until } if until <= next_hour);
         self.removed_keys_of(name)
-            .filter(|(_, deleted)| expires(deleted.stage))
-            .map(|(id, _)| id)
+            .filter(|(_, removed)| expires(removed.stage))
+            .map(|(key, _)| key)
             .collect()
     }
 
@@ -222,7 +222,7 @@ impl State {
         key: RequestId,
     ) -> impl Iterator<Item = (RequestId, &'a RemovedKeyRecord)> + use<'a> {
         self.removed_keys_of(name)
-            .filter(move |(_, deleted)| deleted.is_added_to(key))
+            .filter(move |(_, removed)| removed.is_added_to(key))
     }
 
     /// Returns the version records of a removed key in ascending order. The first version only has
@@ -271,8 +271,7 @@ impl RemovedKeyRecord {
         nanos(self.deleted_at) - nanos(self.key.created_at)
     }
 
-    /// Returns whether this removed key supplies the HMAC key for the key that it has become part
-    /// of.
+    /// Returns whether this removed key provides the HMAC key of its owner.
     pub fn provides_hmac_key(&self) -> bool {
         self.stage.gives_hmac()
     }
@@ -287,11 +286,12 @@ impl RemovedKeyRecord {
 /// fields are compared in their order, so each one only breaks ties of those before it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PurgeRank {
-    /// How long the key existed. Below level 3 it is `None` for all keys, and so has no effect.
+    /// How long the key existed. Below [`REMOVED_KEY_RULES_LEVEL`] it is `None` for all keys, and
+    /// so has no effect.
     lifetime_nanos: Option<i128>,
     kept_until: u64,
     deleted_at: Timestamp,
-    id: RequestId,
+    key: RequestId,
 }
 
 impl Batch<'_> {
@@ -311,14 +311,15 @@ impl Batch<'_> {
         }
     }
 
-    /// Stores every current key as a removed key. The caller must remove the current keys.
+    /// Stores every current key as a removed key. Called when a migration has moved the keys to an
+    /// external keystore. The caller must remove the current keys.
     pub(crate) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
         for (name, key) in self.state.keys.clone().iter() {
-            // `now` may be zero, because not every operation that ends a migration carries a time.
-            // The `max` keeps a key from being removed before its creation.
+            // `now` is zero if the operation that ended the migration has no timestamp. The `max`
+            // keeps a key from being removed before its creation.
             //
-            // Ignore the error: space is lacking only if the operator has forced the end of a
-            // migration out of the cluster.
+            // Ignore the error: space is only lacking if the operator has ended the migration with
+            // `--force`.
             let _ = self.keep_as_removed(name, now.max(key.created_at), hours);
         }
     }
@@ -367,7 +368,7 @@ impl Batch<'_> {
         let restorable = self
             .state
             .removed_keys_of(name)
-            .filter(|(_, deleted)| deleted.stage.added_to().is_none());
+            .filter(|(_, removed)| removed.stage.added_to().is_none());
         if restorable.count() < KEY_REMOVED_MAX {
             self.remove_key(name, deleted_at, hours)
         } else {
@@ -380,7 +381,7 @@ impl Batch<'_> {
     /// clock was wrong.
     fn time_of_removal(&self, name: &str, requested: Timestamp) -> Timestamp {
         let earlier = self.state.removed_keys_of(name);
-        match earlier.map(|(_, deleted)| deleted.deleted_at).max() {
+        match earlier.map(|(_, removed)| removed.deleted_at).max() {
             Some(last) if last >= requested && self.state.level() >= REMOVED_KEY_RULES_LEVEL => {
                 Timestamp {
                     seconds: last.seconds.saturating_add(1),
@@ -395,22 +396,22 @@ impl Batch<'_> {
     /// shortest time. A client that creates and deletes the name again and again then displaces
     /// only its own keys.
     ///
-    /// Below level 3 the key that expires first is purged. That is the rule of older releases,
-    /// which may still run on some members, and all members must choose the same key.
+    /// Below [`REMOVED_KEY_RULES_LEVEL`], the key that expires first is purged. That is the rule of
+    /// older releases, which may still run on some members. All members must choose the same key.
     fn purge_one_if_full(&mut self, name: &str) -> Result<(), Rejection> {
         let counts_lifetime = self.state.level() >= REMOVED_KEY_RULES_LEVEL;
         let restorable: Vec<_> = self
             .state
             .removed_keys_of(name)
-            .filter_map(|(id, deleted)| {
-                let RemovedStage::Kept { until } = deleted.stage else {
+            .filter_map(|(key, removed)| {
+                let RemovedStage::Kept { until } = removed.stage else {
                     return None;
                 };
                 Some(PurgeRank {
-                    lifetime_nanos: counts_lifetime.then(|| deleted.lifetime_nanos()),
+                    lifetime_nanos: counts_lifetime.then(|| removed.lifetime_nanos()),
                     kept_until: until,
-                    deleted_at: deleted.deleted_at,
-                    id,
+                    deleted_at: removed.deleted_at,
+                    key,
                 })
             })
             .collect();
@@ -420,8 +421,8 @@ impl Batch<'_> {
         }
 
         if let Some(lowest) = restorable.iter().min() {
-            self.drop_removed_key(name, lowest.id)?;
-            self.drop_added_keys(name, lowest.id)?;
+            self.drop_removed_key(name, lowest.key)?;
+            self.drop_added_keys(name, lowest.key)?;
         }
         Ok(())
     }
@@ -429,18 +430,18 @@ impl Batch<'_> {
     /// Makes the removed key `key` the current key `name` again. It keeps its ID, so the keys that
     /// were added to it remain its parts.
     pub(crate) fn restore_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
-        let deleted = self.restorable_key(name, key)?;
+        let removed = self.restorable_key(name, key)?;
         if self.state.key(name).is_some() {
             return Err(Rejection::Exists);
         }
-        check_capacity::<VersionRecord>(self.state, deleted.key.versions.len())?;
+        check_capacity::<VersionRecord>(self.state, removed.key.versions.len())?;
 
-        self.put_key(name, deleted.key)?;
+        self.put_key(name, removed.key)?;
         self.drop_removed_key(name, key)?;
         Ok(Outcome::Done)
     }
 
-    /// Restores the removed key `key` under the name `to`, with the new ID `request_id`. Encrypted
+    /// Restores the removed key `key` under `new_name`, with the new ID `request_id`. Encrypted
     /// key material is bound to the key's name, so `sealed` has the material of all versions,
     /// encrypted for the new name.
     pub(crate) fn restore_key_as(
@@ -448,11 +449,11 @@ impl Batch<'_> {
         request_id: RequestId,
         name: &str,
         key: RequestId,
-        to: &str,
+        new_name: &str,
         sealed: &[SealedVersion],
     ) -> Result<Outcome, Rejection> {
         let whole_key = self.restorable_key(name, key)?.key;
-        if self.state.key(to).is_some() {
+        if self.state.key(new_name).is_some() {
             return Err(Rejection::Exists);
         }
         if self.state.added_keys(name, key).next().is_some() {
@@ -460,29 +461,29 @@ impl Batch<'_> {
         }
         check_capacity::<VersionRecord>(self.state, whole_key.versions.len())?;
 
-        let mut whole_key = self.with_secrets(whole_key, sealed)?;
+        let mut whole_key = self.with_material(whole_key, sealed)?;
         whole_key.record.request_id = request_id;
-        self.put_key(to, whole_key)?;
+        self.put_key(new_name, whole_key)?;
         self.drop_removed_key(name, key)?;
         Ok(Outcome::Done)
     }
 
     /// Returns `key` with its encrypted key material replaced by `sealed`, which must have the
     /// material of all versions in ascending order.
-    pub(crate) fn with_secrets(
+    pub(crate) fn with_material(
         &self,
         mut key: WholeKey,
         sealed: &[SealedVersion],
     ) -> Result<WholeKey, Rejection> {
         let mut sealed = sealed.iter();
-        for (number, secret) in key.material_mut() {
-            *secret = sealed
+        for (number, material) in key.material_mut() {
+            *material = sealed
                 .next()
                 .filter(|new| new.version == number)
                 .ok_or(Rejection::InvalidRecord)?
                 .sealed
                 .clone();
-            self.check_sealed(secret)?;
+            self.check_sealed(material)?;
         }
         Ok(key)
     }
@@ -495,11 +496,11 @@ impl Batch<'_> {
         key: RequestId,
         wipes: bool,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.restorable_key(name, key)?;
+        let removed = self.restorable_key(name, key)?;
         let now = self.state.hours();
         // The retention period has restarted: the key was restored and removed again after this
         // purge was proposed.
-        if !wipes && matches!(deleted.stage, RemovedStage::Kept { until } if until > now) {
+        if !wipes && matches!(removed.stage, RemovedStage::Kept { until } if until > now) {
             return Err(Rejection::Changed);
         }
 
@@ -541,18 +542,18 @@ impl Batch<'_> {
         expected: &Digest32,
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
-        let mut deleted = self
+        let mut removed = self
             .state
             .removed_record(name, key)
             .ok_or(Rejection::NotFound)?
             .clone();
 
         // The first version is stored in the key's record. Later versions have their own records.
-        let mut versions = deleted.key.versions.iter_mut();
+        let mut versions = removed.key.versions.iter_mut();
         if let Some(version) = versions.find(|version| version.version == number) {
             if self.check_resealed(&version.sealed, expected, sealed)? {
                 version.sealed = sealed.clone();
-                self.put(&removed_id(name, key), deleted)?;
+                self.put(&removed_id(name, key), removed)?;
             }
             return Ok(Outcome::Done);
         }
@@ -576,11 +577,11 @@ impl Batch<'_> {
     pub(crate) fn load_removed_key(
         &mut self,
         name: &str,
-        deleted: &RemovedKeyRecord,
+        removed: &RemovedKeyRecord,
     ) -> Result<Outcome, Rejection> {
-        self.check_versions(&deleted.key.versions)?;
-        let id = removed_id(name, deleted.key.request_id);
-        self.put(&id, deleted.clone())?;
+        self.check_versions(&removed.key.versions)?;
+        let id = removed_id(name, removed.key.request_id);
+        self.put(&id, removed.clone())?;
         Ok(Outcome::Done)
     }
 
@@ -604,9 +605,9 @@ impl Batch<'_> {
 
     /// Purges the removed keys that are part of the key created by the request `key`.
     pub(crate) fn drop_added_keys(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
-        let added = self.state.added_keys(name, key).map(|(id, _)| id);
-        for id in added.collect::<Vec<_>>() {
-            self.drop_removed_key(name, id)?;
+        let added = self.state.added_keys(name, key).map(|(part, _)| part);
+        for part in added.collect::<Vec<_>>() {
+            self.drop_removed_key(name, part)?;
         }
         Ok(())
     }
@@ -618,12 +619,12 @@ impl Batch<'_> {
         name: &str,
         key: RequestId,
     ) -> Result<RemovedKey, Rejection> {
-        let deleted = self
+        let removed = self
             .state
             .removed_key(name, key)
             .ok_or(Rejection::NotFound)?;
-        match deleted.stage {
-            RemovedStage::Kept { .. } => Ok(deleted),
+        match removed.stage {
+            RemovedStage::Kept { .. } => Ok(removed),
             RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. } => {
                 Err(Rejection::Changed)
             }

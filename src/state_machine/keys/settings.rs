@@ -67,9 +67,11 @@ impl State {
 
     /// Returns whether any record may have a deadline that depends on the cluster clock.
     pub fn has_deadlines(&self) -> bool {
-        // `needs_versions` is true if there are key versions, settings or removed keys, which are
-        // the records with deadlines. An erasure clears the remains of deleted keys from the disks.
-        self.needs_versions() || self.hours_until_erasure().is_some()
+        // Key versions, settings and removed keys are the records that can have a deadline.
+        let has_records_with_deadlines = self.needs_versions();
+        // The clock also counts down to the erasure of deleted keys from the disks.
+        let is_erasure_scheduled = self.hours_until_erasure().is_some();
+        has_records_with_deadlines || is_erasure_scheduled
     }
 
     /// Returns the cluster clock value for a deadline that is at least `hours` full hours away.
@@ -132,13 +134,12 @@ impl Batch<'_> {
         };
 
         let now = self.state.hours();
-        // A rotation counts as scheduled if it was due. Below `PUNCTUAL_ROTATIONS_LEVEL` none does,
-        // because all members must compute the same hour as older releases.
-        let is_scheduled =
+        // A rotation that was due runs at the beginning of an hour, so it doesn't need the extra
+        // hour that `hour_after` adds. Older releases always add that hour. All members must agree,
+        // so do the same until the cluster's feature level reaches `PUNCTUAL_ROTATIONS_LEVEL`.
+        let skips_extra_hour =
             self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now);
-        let next = if is_scheduled {
-            // A scheduled rotation happens at the beginning of an hour, so it doesn't need the
-            // additional hour that `hour_after` adds.
+        let next = if skips_extra_hour {
             now.saturating_add(every.into())
         } else {
             self.state.hour_after(every)

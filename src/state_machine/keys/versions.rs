@@ -10,10 +10,10 @@
 //! The first version is stored in the key's record. It has a version record only while it is
 //! disabled, removed or erased, and that record holds only its stage.
 //!
-//! A KV secret is stored like a key, with one version for each of its values. A parameter
-//! `key: RequestId` is the ID of the request that created the key, which tells it apart from other
-//! keys that had the same name. Apart from the term *KV secret*, a *secret* in this file is the
-//! encrypted key material of a version.
+//! A *secret* (KV secret) is stored like a key, with one version for each of its values.
+//!
+//! A parameter `key: RequestId` is the ID of the request that created the key, which tells it apart
+//! from other keys that had the same name.
 //!
 //! A version that is no longer needed is first *disabled*, and then *removed*. A removed version
 //! can be restored until its retention period ends. Then its key material is *erased*.
@@ -36,7 +36,7 @@ use crate::recent_changes::VersionChanges;
 use crate::record::{Digest32, KeyRecord, RecordId, Sealed, VersionRecord, VersionStage};
 use crate::state::State;
 
-/// Lowest version number whose secret is stored in a separate record.
+/// Lowest version number whose key material is stored in a separate record.
 const SECOND_VERSION: u32 = 2;
 
 /// A lifecycle change to a key version. New variants must be appended, and need a feature level.
@@ -216,9 +216,9 @@ impl Batch<'_> {
             return Err(Rejection::Changed);
         }
 
-        // Reject the number if a key that has versions up to this number was added to the key after
-        // the number was chosen. Below `REMOVED_KEY_RULES_LEVEL`, accept it as older releases do,
-        // because all members must reach the same outcome.
+        // A key that was added since this proposal was made may already use the number. Older
+        // releases don't check this, and all members must reach the same outcome, so the check
+        // starts with `REMOVED_KEY_RULES_LEVEL`.
         let next = self.state.next_version(name);
         if self.state.level() >= REMOVED_KEY_RULES_LEVEL && next.is_some_and(|next| number < next) {
             return Err(Rejection::Changed);
@@ -290,8 +290,8 @@ impl Batch<'_> {
         self.check_key(name, key)?;
 
         let stage = self.state.stage(name, number).ok_or(Rejection::NotFound)?;
-        // An erased version can't be restored. Check that here, because `stage_of_secret` rejects
-        // nothing.
+        // An erased version can't be restored. Check that here for both keys and KV secrets,
+        // because `stage_of_secret` can't fail.
         if change == VersionChange::Restore && stage == VersionStage::Erased {
             return Err(Rejection::NotFound);
         }
@@ -349,7 +349,7 @@ impl Batch<'_> {
 
     /// Erases the key material of a removed version.
     ///
-    /// The secret of the first version also holds data that the whole key needs, such as the HMAC
+    /// The material of the first version also holds data that the whole key needs, such as the HMAC
     /// key. It is therefore replaced with `placeholder`, which has only that data.
     ///
     /// `wipes` is set for an explicit purge, which doesn't wait for the retention period and makes
@@ -370,11 +370,11 @@ impl Batch<'_> {
 
         if number == FIRST_VERSION {
             let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
-            self.replace_first_secret(&mut record, placeholder)?;
+            self.replace_first_material(&mut record, placeholder)?;
             self.put(name, record)?;
         }
 
-        // The version record stays, without its secret. A first version has such a record too at
+        // The version record stays, without its material. A first version has such a record too at
         // this point, because it is removed.
         let erased = self
             .state
@@ -411,9 +411,9 @@ impl Batch<'_> {
         }
     }
 
-    /// Erases the first version in `record` by replacing its secret with `placeholder`, which holds
-    /// only the key's HMAC key, creation time and owner. Fails if `placeholder` is `None`.
-    pub(crate) fn replace_first_secret(
+    /// Erases the first version in `record` by replacing its material with `placeholder`, which
+    /// holds only the key's HMAC key, creation time and owner. Fails if `placeholder` is `None`.
+    pub(crate) fn replace_first_material(
         &self,
         record: &mut KeyRecord,
         placeholder: Option<&Sealed>,
@@ -448,15 +448,15 @@ impl Batch<'_> {
         self.put(&id, VersionRecord { stage, ..stored })
     }
 
-    /// Checks that a version record has a valid encrypted secret. Records for a first version or an
-    /// erased version must have no secret.
+    /// Checks that a version record has valid encrypted material. Records for a first version or an
+    /// erased version must have none.
     pub(crate) fn check_version(
         &self,
         number: u32,
         version: &VersionRecord,
     ) -> Result<(), Rejection> {
-        let needs_secret = number != FIRST_VERSION && version.stage != VersionStage::Erased;
-        if needs_secret {
+        let needs_material = number != FIRST_VERSION && version.stage != VersionStage::Erased;
+        if needs_material {
             return self.check_sealed(&version.sealed);
         }
 

@@ -70,7 +70,7 @@ fn an_invalid_record_is_rejected_and_changes_nothing() {
 
     assert!(matches!(
         load_error(unknown_kind_id, &value),
-        CodecError::UnknownRecord(2)
+        CodecError::UnknownRecord(id_length) if id_length == unknown_kind_id.len()
     ));
 
     // The value is a key, not a header.
@@ -91,6 +91,8 @@ fn an_invalid_record_is_rejected_and_changes_nothing() {
     assert_eq!(state, before);
 }
 
+/// The content digest covers only what a restore from a snapshot would copy. The full digest also
+/// covers bookkeeping, such as the count of deletions.
 #[test]
 fn the_content_digest_covers_only_restored_records() {
     let mut state = with_keys(&["a", "b"]);

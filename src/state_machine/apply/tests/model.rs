@@ -36,6 +36,8 @@ pub(super) struct Model {
     elsewhere: bool,
     migration: Option<Migration>,
     keys: BTreeMap<String, KeyRecord>,
+    /// Versions that were added after a key's creation, by key name and number. The versions that
+    /// a key was created with are in its record in `keys`.
     versions: BTreeMap<(String, u32), VersionRecord>,
     policies: BTreeMap<String, PolicyRecord>,
     identities: BTreeMap<String, AssignmentRecord>,
@@ -51,7 +53,8 @@ impl Model {
         }
         match self.compute_outcome(proposal) {
             Ok(outcome) => {
-                let repeatable = matches!(
+                // Repeating these operations is harmless, so their outcomes are not remembered.
+                let is_idempotent = matches!(
                     proposal.op,
                     Op::Bootstrap { .. }
                         | Op::CreateKey { .. }
@@ -71,7 +74,7 @@ impl Model {
                         | Op::AddVersion { .. }
                         | Op::UseVersion { .. }
                 );
-                if !repeatable {
+                if !is_idempotent {
                     self.outcomes.insert(proposal.request_id, outcome.clone());
                 }
                 outcome
@@ -328,6 +331,7 @@ impl Model {
             Op::DeleteKey { name } | Op::DeleteCopy { name, .. } => {
                 let key = self.keys.remove(&name).ok_or(Rejection::NotFound)?;
                 self.versions.retain(|(key_name, _), _| *key_name != name);
+                // A late duplicate of the request that created the key must not bring it back.
                 self.outcomes.insert(key.request_id, Outcome::Created);
                 self.delete_epoch += 1;
                 Ok(Outcome::Deleted)
@@ -384,9 +388,9 @@ impl Model {
                 Err(Rejection::Changed)
             };
         }
-        let first = self.keys[&name].versions.iter().map(|item| item.version);
-        let later = self.versions.keys().filter(|(other, _)| *other == name);
-        let all = first.chain(later.map(|(_, number)| *number));
+        let in_key_record = self.keys[&name].versions.iter().map(|item| item.version);
+        let added = self.versions.keys().filter(|(other, _)| *other == name);
+        let all = in_key_record.chain(added.map(|(_, number)| *number));
         if all.max().expect("a version") >= number {
             return Err(Rejection::Changed);
         }
@@ -454,14 +458,14 @@ impl Model {
                 sealed,
             } => {
                 let key = self.keys.get_mut(&name).ok_or(Rejection::NotFound)?;
-                let first = key
+                let in_key_record = key
                     .versions
                     .iter_mut()
                     .find(|existing| existing.version == version);
-                let later = self.versions.get_mut(&(name, version));
-                let old = match (first, later) {
-                    (Some(first), _) => &mut first.sealed,
-                    (None, Some(later)) => &mut later.sealed,
+                let added = self.versions.get_mut(&(name, version));
+                let old = match (in_key_record, added) {
+                    (Some(stored), _) => &mut stored.sealed,
+                    (None, Some(stored)) => &mut stored.sealed,
                     (None, None) => return Err(Rejection::NotFound),
                 };
                 if *old != sealed {
@@ -505,10 +509,10 @@ impl Model {
                     .flat_map(|key| &key.versions)
                     .map(|version| &version.sealed);
                 let claimed = self.claims.values().filter_map(ClaimRecord::sealed);
-                let later = self.versions.values().map(|version| &version.sealed);
+                let added = self.versions.values().map(|version| &version.sealed);
                 if sealed
                     .chain(claimed)
-                    .chain(later)
+                    .chain(added)
                     .any(|item| item.epoch() != Some(current))
                 {
                     return Err(Rejection::RecordsOfOlderEpoch);

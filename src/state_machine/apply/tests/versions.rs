@@ -1,6 +1,6 @@
 //! Tests of key versions for cases that the randomized tests are unlikely to reach.
 //!
-//! The first argument of each helper is the ID of its request, and reusing an ID simulates a retry.
+//! A helper that builds a proposal takes its request ID first. Reusing an ID simulates a retry.
 //! A key is identified by the ID of the request that created it, and `with_key()` starts with key 1
 //! under the name `k`. So `add(3, 1, 2)` is request 3, which adds version 2 to key 1, and
 //! `use_version(4, 1, 2)` is request 4, which makes that version encrypt.
@@ -135,6 +135,8 @@ fn an_interrupted_rotation_is_still_due() {
     run(&mut state, &proposal(2, op));
     let next = |state: &State| state.settings("k").schedule.map(|schedule| schedule.next);
     let first = next(&state);
+
+    // Let an hour pass, so that a restart of the schedule would change `next`.
     run(&mut state, &proposal(3, Op::PassHour { hour: 0 }));
     run(&mut state, &add(4, 1, 2));
     assert_eq!(next(&state), first);
@@ -272,9 +274,12 @@ fn only_an_explicit_purge_ignores_the_retention_period() {
         let (name, key) = ("k".to_owned(), 1);
         proposal(id, Op::PurgeKey { name, key, wipes })
     };
-    let early = run(&mut state, &purge(3, false));
+    let scheduled_purge = purge(3, /* wipes */ false);
+    let explicit_purge = purge(4, /* wipes */ true);
+
+    let early = run(&mut state, &scheduled_purge);
     assert_eq!(early, rejected(Rejection::Changed));
-    assert_eq!(run(&mut state, &purge(4, true)), Outcome::Deleted);
+    assert_eq!(run(&mut state, &explicit_purge), Outcome::Deleted);
 }
 
 #[test]
@@ -285,7 +290,8 @@ fn a_rotation_of_the_root_key_waits_for_all_versions() {
         &mut state,
         &proposal(3, Op::BeginRootRotation { root: root(2) }),
     );
-    let reseal = |version: u32, old: Sealed| Op::Reseal {
+    // Re-encrypts a version with the new root key, if its current ciphertext is `old`.
+    let reseal_version = |version: u32, old: Sealed| Op::Reseal {
         name: "k".to_owned(),
         version,
         expected: old.digest(),
@@ -293,8 +299,9 @@ fn a_rotation_of_the_root_key_waits_for_all_versions() {
     };
     let end = |id| proposal(id, Op::EndRootRotation { epoch: 2 });
 
+    // The rotation can't end while version 2 is still encrypted with the old root key.
     assert_eq!(
-        run(&mut state, &proposal(4, reseal(1, sealed(1, 1)))),
+        run(&mut state, &proposal(4, reseal_version(1, sealed(1, 1)))),
         Outcome::Done
     );
     assert_eq!(
@@ -302,15 +309,17 @@ fn a_rotation_of_the_root_key_waits_for_all_versions() {
         rejected(Rejection::RecordsOfOlderEpoch)
     );
 
-    let wrong = run(&mut state, &proposal(6, reseal(2, sealed(1, 7))));
+    // Version 2 is re-encrypted only if the request names its actual ciphertext.
+    let wrong = run(&mut state, &proposal(6, reseal_version(2, sealed(1, 7))));
     assert_eq!(wrong, rejected(Rejection::Changed));
     assert_eq!(
-        run(&mut state, &proposal(7, reseal(2, sealed(1, 2)))),
+        run(&mut state, &proposal(7, reseal_version(2, sealed(1, 2)))),
         Outcome::Done
     );
     assert_eq!(run(&mut state, &end(8)), Outcome::Done);
 
-    let absent = run(&mut state, &proposal(9, reseal(3, sealed(1, 2))));
+    // The key has no version 3.
+    let absent = run(&mut state, &proposal(9, reseal_version(3, sealed(1, 2))));
     assert_eq!(absent, rejected(Rejection::NotFound));
 }
 
@@ -373,23 +382,12 @@ fn a_restored_version_needs_its_key() {
 #[test]
 fn the_oldest_deleted_keys_of_a_name_are_purged_at_the_limit() {
     let mut state = with_key();
-    let removal = |id: RequestId| {
-        let (deleted_at, hours) = (Timestamp::ZERO, 2);
-        let name = "k".to_owned();
-        proposal(
-            id,
-            Op::RemoveKey {
-                name,
-                deleted_at,
-                hours,
-            },
-        )
-    };
-    run(&mut state, &removal(2));
+    // Remove key 1 an hour before all later keys.
+    run(&mut state, &removal(2, Timestamp::ZERO));
     run(&mut state, &proposal(3, Op::PassHour { hour: 0 }));
     for number in 1..=KEY_REMOVED_MAX as u128 {
         assert_eq!(run(&mut state, &create(number * 10, "k")), Outcome::Created);
-        let outcome = run(&mut state, &removal(number * 10 + 1));
+        let outcome = run(&mut state, &removal(number * 10 + 1, Timestamp::ZERO));
         assert_eq!(outcome, Outcome::Deleted);
     }
     assert_eq!(state.counts().deleted, KEY_REMOVED_MAX);
