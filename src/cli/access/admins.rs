@@ -121,8 +121,10 @@ pub(super) async fn grant(
             result => result.or_failure(&context)?,
         },
     }
-    let Written { changes, loading } =
-        credentials.write(name, ClientKind::Application, None, &servers, args)?;
+    let Written {
+        changes,
+        load_commands,
+    } = credentials.write(name, ClientKind::Application, None, &servers, args)?;
     update_admin_environment();
 
     let directory_text = directory.to_string_lossy();
@@ -145,7 +147,7 @@ pub(super) async fn grant(
             .iter()
             .map(|change| format!("    {change}\n"))
             .collect::<String>(),
-        indented(&loading)
+        indented(&load_commands)
     ))
 }
 

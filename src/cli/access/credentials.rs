@@ -6,7 +6,7 @@
 //! directory *inherits* the settings of the first one, but none of its credentials.
 //!
 //! Functions that write files return their *changes*: one sentence for each, for the report of
-//! `kes access grant`. [`warn_of`] also prints a change as a warning.
+//! `kes access grant`. [`warn_and_push`] also prints a change as a warning.
 //!
 //! The variables are in `env` for a shell, and in `service.env` for a service. The *default key* is
 //! the key with which MinIO encrypts its own settings.
@@ -32,7 +32,7 @@ use super::sidecar::{self, Sidecar};
 use super::trust::Servers;
 use super::variable_files::{
     DIRECTORY_VARIABLE, ENDPOINTS_VARIABLE, SERVICE_FILE, SHELL_FILE, Settings, VariableFiles,
-    warn_of,
+    warn_and_push,
 };
 use crate::failure::Failure;
 use crate::identity::{IdentityError, api_key_line, key_pair};
@@ -49,7 +49,7 @@ pub(super) struct Written {
     /// How the files differ from the former or inherited ones.
     pub(super) changes: Vec<String>,
     /// Commands that load the credentials into the user's shell.
-    pub(super) loading: Vec<String>,
+    pub(super) load_commands: Vec<String>,
 }
 
 /// An application's API key, and the directory for its files.
@@ -94,7 +94,7 @@ impl Credentials {
             )));
         };
 
-        let variables = VariableFiles::read(&directory, false)?;
+        let variables = VariableFiles::read(&directory)?;
         let credentials = Self {
             key,
             is_new,
@@ -141,7 +141,7 @@ impl Credentials {
         first_directory: &Path,
         args: &GrantArgs,
     ) -> Result<(), Failure> {
-        let mut variables = match VariableFiles::read(first_directory, true) {
+        let mut variables = match VariableFiles::read_inherited(first_directory) {
             Ok(variables) if variables.client_kind().is_some() => variables,
             Ok(_) => return Ok(()),
             Err(error) => {
@@ -184,18 +184,7 @@ impl Credentials {
             &self.endpoints
         };
 
-        let mut changes = self.server_changes(urls, args);
-        let has_created_files = self.create_identity_files()?;
-        if has_created_files || self.variables.shell.is_empty() {
-            changes.push("created the missing files".to_owned());
-        }
-
-        if let Some(certificates) = &servers.certificates {
-            changes.extend(self.write_server_certificates(certificates)?);
-        }
-
-        let sidecar_urls = self.sidecar.iter().map(Sidecar::url).collect::<Vec<_>>();
-        let mut file = EnvironmentFile {
+        let direct = EnvironmentFile {
             purpose: &format!("Servers and credentials of {application}. Load them with: . ./env"),
             directory: &self.directory_text,
             sets: kind.variable_sets(self.sidecar.is_some()),
@@ -204,50 +193,98 @@ impl Credentials {
             ca_file: servers.ca_file.as_deref(),
             default_key,
         };
-        if let Some(sidecar) = &self.sidecar {
-            changes.extend(self.write_sidecar(sidecar, &file)?);
-            // Point the application's variables at the sidecar alone. If MinIO also knew the
-            // servers, it would stop using the sidecar after one failed request to it.
-            file.servers = &sidecar_urls;
-            file.ca_file = Some(sidecar::CERTIFICATE_FILE);
+        let connection_changes = self.write_connection_files(&direct, servers, args)?;
+
+        // With a sidecar, point the application's variables at the sidecar alone. If MinIO also
+        // knew the servers, it would stop using the sidecar after one failed request to it.
+        let sidecar_urls = self.sidecar.iter().map(Sidecar::url).collect::<Vec<_>>();
+        let file = if self.sidecar.is_some() {
+            EnvironmentFile {
+                servers: &sidecar_urls,
+                ca_file: Some(sidecar::CERTIFICATE_FILE),
+                ..direct
+            }
+        } else {
+            direct
+        };
+        let variable_changes = self.write_variables(file, args)?;
+
+        let mut changes = self.changes_to_report(connection_changes, variable_changes);
+        if args.no_sidecar && sidecar::remove(&self.directory)? {
+            changes.push("removed the sidecar; stop it after the application's restart".to_owned());
+        }
+        if self.is_new && self.has_windows_paths() {
+            print_note("for a service on Linux, repeat this command with '--service-dir'");
         }
 
-        // For a new identity, the changes so far only say that its files were created, so drop
-        // them. Report only how its variables differ from the inherited ones.
-        if self.is_new {
-            changes.clear();
+        Ok(Written {
+            changes,
+            load_commands: self.load_commands(&file),
+        })
+    }
+
+    /// Writes the keys, the certificates and the sidecar's files, and returns the changes. `direct`
+    /// has the settings with which the application would reach the servers without a sidecar.
+    fn write_connection_files(
+        &self,
+        direct: &EnvironmentFile<'_>,
+        servers: &Servers,
+        args: &GrantArgs,
+    ) -> Result<Vec<String>, Failure> {
+        let mut changes = self.server_changes(direct.servers, args);
+        let has_created_files = self.create_identity_files()?;
+        if has_created_files || self.variables.shell.is_empty() {
+            changes.push("created the missing files".to_owned());
+        }
+
+        if let Some(certificates) = &servers.certificates {
+            changes.extend(self.write_server_certificates(certificates)?);
+        }
+        if let Some(sidecar) = &self.sidecar {
+            changes.extend(self.write_sidecar(sidecar, direct)?);
+        }
+        Ok(changes)
+    }
+
+    /// Returns the changes that the user should see. Warns of dropped AWS credentials.
+    fn changes_to_report(
+        &self,
+        connection_changes: Vec<String>,
+        variable_changes: Vec<String>,
+    ) -> Vec<String> {
+        let mut changes = Vec::new();
+        // For a new identity, these changes would only say that its files were created.
+        if !self.is_new {
+            changes.extend(connection_changes);
         }
         if let Some(first) = &self.inherited_from {
             changes.push(format!("took the settings of '{}'", first.display()));
         }
-        changes.extend(self.write_variables(file, args)?);
+        changes.extend(variable_changes);
+
         for name in &self.files_without_aws_credentials {
             let api_key = self.directory.join(API_KEY_FILE);
-            changes.push(warn_of(
+            warn_and_push(
+                &mut changes,
                 &format!("dropped from {name}: the AWS credentials of the former identity"),
                 &format!(
                     "append the output of: kes identity aws {}",
                     system::SHELL.word(&api_key.to_string_lossy())
                 ),
-            ));
+            );
         }
+        changes
+    }
 
-        if args.no_sidecar && sidecar::remove(&self.directory)? {
-            changes.push("removed the sidecar; stop it after the application's restart".to_owned());
-        }
-
-        if self.is_new && self.has_windows_paths() {
-            print_note("for a service on Linux, repeat this command with '--service-dir'");
-        }
-
-        let loading = match system::SHELL {
+    /// Returns the commands that load the variables of `file` into the user's shell.
+    fn load_commands(&self, file: &EnvironmentFile<'_>) -> Vec<String> {
+        match system::SHELL {
             Shell::Posix => {
                 let path = self.directory.join(SHELL_FILE);
                 vec![format!(". {}", shell_word(&path.to_string_lossy()))]
             }
             Shell::PowerShell => file.for_powershell(),
-        };
-        Ok(Written { changes, loading })
+        }
     }
 
     /// Replaces the file of the trusted `certificates`. Returns the change, or `None` if the file
@@ -315,10 +352,11 @@ impl Credentials {
             .iter()
             .filter(|server| !servers.contains(server))
         {
-            changes.push(warn_of(
+            warn_and_push(
+                &mut changes,
                 &format!("dropped the server {server}"),
                 &format!("to keep it, repeat the command with all servers in {source}"),
-            ));
+            );
         }
         changes
     }
@@ -332,10 +370,11 @@ impl Credentials {
     ) -> Result<Vec<String>, Failure> {
         let mut changes = Vec::new();
         if sidecar.has_other_ca_file(direct.ca_file) {
-            changes.push(warn_of(
+            warn_and_push(
+                &mut changes,
                 "changed which certificates the sidecar trusts",
                 TRUST_ORIGIN,
-            ));
+            );
         }
 
         let has_new_certificate = sidecar::create_certificate(&self.directory)?;
@@ -349,10 +388,11 @@ impl Credentials {
         let config = sidecar.config(&self.key.identity(), direct);
         let lost_settings = sidecar.lost_settings(&config);
         if !lost_settings.is_empty() {
-            changes.push(warn_of(
+            warn_and_push(
+                &mut changes,
                 &format!("reset in {SIDECAR_CONFIG}: {}", lost_settings.join(", ")),
                 "a grant keeps only the port, the address 0.0.0.0, and what you append",
-            ));
+            );
         }
 
         if !sidecar.has_config(&config) {
@@ -452,22 +492,28 @@ fn endpoints(
 /// Warns if the user's lines in `shell` override the servers or the default key of `file`.
 fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>) {
     let (_generated, appended) = shell.split();
-    let has_other_servers = shell.servers() != file.servers
-        || (file.sets.contains(&VariableSet::Vault) && appended.has(VariableSet::Vault));
+    // `servers()` doesn't read Vault's variables, so an appended `VAULT_ADDR` needs its own check.
+    let overrides_vault_address =
+        file.sets.contains(&VariableSet::Vault) && appended.has(VariableSet::Vault);
+    let has_other_servers = shell.servers() != file.servers || overrides_vault_address;
     let has_other_default_key = shell
         .default_key()
         .zip(file.default_key)
         .is_some_and(|(effective, generated)| effective != generated);
-    let overridden = if has_other_servers {
-        "its servers, but not those"
+
+    let warning = if has_other_servers {
+        format!(
+            "a line that you have appended to 'env' overrides its servers, but not those of \
+             '{SERVICE_FILE}'"
+        )
     } else if has_other_default_key {
-        "its default key, but not that"
+        format!(
+            "a line that you have appended to 'env' overrides its default key, but not that of \
+             '{SERVICE_FILE}'"
+        )
     } else {
         return;
     };
-    let warning = format!(
-        "a line that you have appended to 'env' overrides {overridden} of '{SERVICE_FILE}'"
-    );
     print_labeled_error("WARNING:", &warning);
 }
 
@@ -483,18 +529,20 @@ fn changes_of_connection(old: &VariableFiles, new: &VariableFiles) -> Vec<String
         .flatten()
         .any(|path| path.ends_with(sidecar::CERTIFICATE_FILE));
     if !old.shell.is_empty() && old_ca_file != new_ca_file && !has_sidecar {
-        changes.push(warn_of(
+        warn_and_push(
+            &mut changes,
             "changed which certificates 'env' trusts",
             TRUST_ORIGIN,
-        ));
+        );
     }
 
     match (old.client_kind(), new.client_kind()) {
         (Some(ClientKind::Minio | ClientKind::Unknown), Some(ClientKind::Application)) => {
-            changes.push(warn_of(
+            warn_and_push(
+                &mut changes,
                 "removed the variables of MinIO",
                 "a MinIO that loads these files will store new objects unencrypted",
-            ));
+            );
         }
         (Some(ClientKind::Application), Some(ClientKind::Minio)) => {
             changes.push("replaced the variables of 'kes' with those of MinIO".to_owned());

@@ -7,7 +7,7 @@
 //!
 //! In this file, a *store* is an object store, represented by its policy. A key is *protected* if
 //! the server refuses to remove it. A *gap* is the reason why a check is incomplete, such as a
-//! missing right or a timeout.
+//! missing right or a timeout. A *grant* is one run of `kes access grant`.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,11 +38,21 @@ enum Protection {
     NoSuchKey,
 }
 
-/// An object store that needs a certain key.
+/// How a key relates to an object store.
+#[derive(Clone, Copy)]
+enum KeyRole {
+    /// The key is the store's default key.
+    Current,
+    /// The key is one of several guesses for the store's default key.
+    Possible,
+    /// The key may have been the store's default key in the past.
+    Former,
+}
+
+/// An object store that needs, or may need, a key.
 struct DependentStore<'a> {
     name: &'a str,
-    /// Words that say how certain this is, for the sentence "KEY … the default key of STORE".
-    verb: &'static str,
+    role: KeyRole,
 }
 
 /// What is known about the default keys of the object stores.
@@ -63,9 +73,9 @@ impl DefaultKeys {
     pub(crate) async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
         let mut keys = Self::read_store_policies(client, SEARCH_TIMEOUT).await;
 
-        // No policy records a former default key. But a grant protects the default key that it
-        // replaces, so a protected key with which a store may decrypt may be one. Look up the
-        // protection of such keys, unless they are known as current default keys.
+        // No policy records a former default key. But when a grant replaces a default key, it
+        // protects the old one. Any protected key that a store can use could therefore be a former
+        // default key, so look up the protection of the keys that a store can use.
         let possibly_former = names
             .iter()
             .map(AsRef::as_ref)
@@ -93,7 +103,9 @@ impl DefaultKeys {
         }
     }
 
-    /// Adds the keys `names` to `protections`, which keeps them if this call fails or is cancelled.
+    /// Looks up the protection of the keys `names`. Each result is stored in `protections` at once,
+    /// so earlier results are kept even if this call fails or is cancelled.
+    ///
     /// Skips a key that the user may not describe, or whose request is refused, and returns that
     /// gap at the end. Any other error ends the lookup at once.
     async fn look_up(&mut self, client: &Client, names: BTreeSet<String>) -> Result<(), Unchecked> {
@@ -125,20 +137,25 @@ impl DefaultKeys {
         }
     }
 
-    /// Prints a warning if an object store needs the key `name`, or says that this is unknown.
-    /// Returns whether the user should confirm before the key is made unusable: if a store needs
-    /// it, or if the check has failed or timed out. A check that this user or server can never run
-    /// needs no confirmation.
+    /// Warns if an object store may need the key `name`, or if that could not be checked.
+    ///
+    /// Returns whether the user should confirm before the key is made unusable:
+    ///
+    /// * `true` if a store may need the key, or if the check has failed or timed out.
+    /// * `false` if no store needs the key, or if this user or server can never run the check.
     pub(crate) fn warn_if_needed(&self, name: &str) -> bool {
-        if let Some(DependentStore { name: store, verb }) =
-            self.current_store(name).or_else(|| self.former_store(name))
-        {
+        if let Some(store) = self.current_store(name).or_else(|| self.former_store(name)) {
+            let role = match store.role {
+                KeyRole::Current => "is the default key",
+                KeyRole::Possible => "may be the default key",
+                KeyRole::Former => "is protected, and may have been the default key",
+            };
             let warning = format!(
-                "{} {verb} the default key of the object store {}, which needs all versions of \
-                 that key. Without them, the store loses its users and settings at its next start, \
-                 and may store new objects unencrypted; see deploy/minio.md",
+                "{} {role} of the object store {}, which needs all versions of that key. Without \
+                 them, the store loses its users and settings at its next start, and may store new \
+                 objects unencrypted; see deploy/minio.md",
                 quote(name),
-                quote(store)
+                quote(store.name)
             );
             print_labeled_error("WARNING:", &warning);
             return true;
@@ -152,6 +169,7 @@ impl DefaultKeys {
         if !was_reported {
             gap.report("whether this affects the default key of an object store");
         }
+        // A check is "unfinished" if it has failed or timed out.
         gap.is_unfinished()
     }
 
@@ -173,12 +191,16 @@ impl DefaultKeys {
     fn current_store(&self, name: &str) -> Option<DependentStore<'_>> {
         self.stores.found.iter().find_map(|store| {
             let keys = candidates(store);
-            let verb = if keys.len() == 1 { "is" } else { "may be" };
+            let role = if keys.len() == 1 {
+                KeyRole::Current
+            } else {
+                KeyRole::Possible
+            };
             keys.iter()
                 .any(|key| key == name)
                 .then_some(DependentStore {
                     name: &store.name,
-                    verb,
+                    role,
                 })
         })
     }
@@ -191,7 +213,7 @@ impl DefaultKeys {
         }
         Some(DependentStore {
             name: self.store_that_decrypts_with(name)?,
-            verb: "is protected, and may have been",
+            role: KeyRole::Former,
         })
     }
 
@@ -271,12 +293,14 @@ fn candidates(policy: &PolicyResponse) -> Vec<String> {
 pub(super) fn of_policy(policy: &PolicyResponse) -> Option<String> {
     let is_object_store = recorded_default_key(&policy.allow).is_some()
         || Preset::of(policy) == Some(Preset::ObjectStore);
-    let [key] = <[String; 1]>::try_from(candidates(policy)).ok()?;
-    is_object_store.then_some(key)
+    match &candidates(policy)[..] {
+        [only_key] if is_object_store => Some(only_key.clone()),
+        _ => None,
+    }
 }
 
 /// Records `key` as the default key in the policy of `store`, so that the commands of every admin
-/// warn before they remove the key. Returns the change, or `None` if there is none.
+/// warn before they remove the key. Returns whether the policy was changed.
 ///
 /// `is_given` means that the user has named the key with `--default-key`. Otherwise, the key never
 /// replaces a recorded one, and is recorded only if the key patterns don't imply it.
@@ -285,34 +309,47 @@ pub(super) async fn record(
     store: &str,
     key: &str,
     is_given: bool,
-) -> Result<Option<String>, ClientError> {
+) -> Result<bool, ClientError> {
     let policy = client.get_policy(store).await?;
     let recorded = recorded_default_key(&policy.allow);
-    if let Some(recorded_key) = recorded
-        && recorded_key != key
-        && !is_given
-    {
-        let warning = format!(
-            "these files have the default key '{key}', but the policy records '{recorded_key}'; \
-             repeat this command with '--default-key' and the key that MinIO runs with"
-        );
-        print_labeled_error("WARNING:", &warning);
+    if recorded == Some(key) {
+        return Ok(false);
     }
 
-    // Write nothing if the policy records this key already. A key that the user has not named also
-    // yields to another recorded key, and needs no record if it is the only guess.
+    if !is_given {
+        if let Some(other_key) = recorded {
+            let warning = format!(
+                "these files have the default key '{key}', but the policy records '{other_key}'; \
+                 repeat this command with '--default-key' and the key that MinIO runs with"
+            );
+            print_labeled_error("WARNING:", &warning);
+            return Ok(false);
+        }
+
+        let is_implied_by_patterns = candidates(&policy) == [key];
+        if is_implied_by_patterns {
+            return Ok(false);
+        }
+    }
+    write_record(client, store, policy, key).await
+}
+
+/// Writes the `policy` of `store` back with `key` as its recorded default key. Returns `false` if
+/// the policy must not or cannot be changed.
+async fn write_record(
+    client: &Client,
+    store: &str,
+    policy: PolicyResponse,
+    key: &str,
+) -> Result<bool, ClientError> {
     let guesses = candidates(&policy);
-    let is_known = recorded.is_some() || guesses == [key];
-    if recorded == Some(key) || (is_known && !is_given) {
-        return Ok(None);
-    }
-
     let skip_with_note = |reason| {
         print_note(&format!(
             "'kes key rm' will not warn of the default key '{key}': {reason}"
         ));
-        Ok(None)
+        Ok(false)
     };
+
     // Leave a custom policy alone. Also leave one with inactive rules for KV secrets: those grant
     // nothing now, but writing the policy would activate them.
     if Preset::of(&policy) != Some(Preset::ObjectStore) || policy.kv_rules_inactive {
@@ -324,7 +361,7 @@ pub(super) async fn record(
         deny: policy.deny,
     };
     match client.write_policy(store, &rules).await {
-        Ok(()) => Ok(Some(format!("recorded the default key {key}"))),
+        Ok(()) => Ok(true),
         // This user can't change the policy through the API. That is harmless if the key is among
         // the guessed ones, because 'kes key rm' warns of all of those.
         Err(
@@ -334,7 +371,7 @@ pub(super) async fn record(
             },
         ) => {
             if guesses.iter().any(|guess| guess == key) {
-                Ok(None)
+                Ok(false)
             } else {
                 skip_with_note("this command cannot change the policy")
             }

@@ -122,8 +122,9 @@ fn note_how_to_grant_again(policy: &PolicyResponse) {
 /// Warns if the API key in `file` has access without the deleted policy `name`.
 ///
 /// A policy in the server's configuration file can also list the identity, and then takes
-/// precedence over the assignment in the cluster. The server reports only that policy, so the key
-/// file is the only way to find out that the identity belongs to the application.
+/// precedence over the assignment in the cluster. The server reports such an identity under the
+/// configured policy, not under `name`. So the identity can't be found by the application's name,
+/// and must be computed from its API key.
 async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
     let lookup = async {
         let key = read_api_key(file).map_err(|error| Unchecked::Unavailable(error.to_string()))?;
@@ -133,29 +134,32 @@ async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
     };
 
     let question = "whether a policy of the configuration file still serves the application";
-    // The outer `None` means that the lookup has failed, and the inner one that the server doesn't
-    // know the identity. An empty policy name is that of the configured admin.
-    if let Some(Some((identity, policy))) = lookup.await.or_report(question)
-        && !policy.is_empty()
-        && policy != name
-    {
-        let warning = format!(
-            "the identity {identity} of '{}' still has access, through the policy {}. Remove it \
-             from that policy in the configuration file and run 'kes reload', or, if the policy \
-             is the cluster's, run 'kes identity rm'",
-            file.display(),
-            quote(&policy)
-        );
-        print_labeled_error("WARNING:", &warning);
+    let Some((identity, policy)) = lookup.await.or_report(question).flatten() else {
+        // The lookup has failed, or the server doesn't know the identity.
+        return;
+    };
+    // Only the configured admin is described without a policy name.
+    let is_admin = policy.is_empty();
+    if is_admin || policy == name {
+        return;
     }
+
+    let warning = format!(
+        "the identity {identity} of '{}' still has access, through the policy {}. Remove it from \
+         that policy in the configuration file and run 'kes reload', or, if the policy is the \
+         cluster's, run 'kes identity rm'",
+        file.display(),
+        quote(&policy)
+    );
+    print_labeled_error("WARNING:", &warning);
 }
 
-/// Deletes the policy `name`, and returns whether it existed. `was_missing` says whether a lookup
-/// before the deletion has found no such policy. `context` is the start of error messages.
+/// Deletes the policy `name`, and returns whether it existed. `may_have_existed` is false if a
+/// lookup before the deletion has found no such policy. `context` is the start of error messages.
 async fn delete_policy(
     client: &Client,
     name: &str,
-    was_missing: bool,
+    may_have_existed: bool,
     context: &str,
 ) -> Result<bool, Failure> {
     let deletion = match client.delete_policy(name).await {
@@ -173,11 +177,10 @@ async fn delete_policy(
     };
 
     match deletion {
-        // The policy doesn't exist now. If the client has retried the request, an earlier attempt
-        // whose result is unknown may have deleted it. It then counts as having existed, unless it
-        // was already missing before.
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {
-            Ok(error.is_result_unknown() && !was_missing)
+            // This 404 may be the response to a retry, after the first response was lost.
+            let earlier_attempt_may_have_deleted = error.is_result_unknown();
+            Ok(may_have_existed && earlier_attempt_may_have_deleted)
         }
         deletion => deletion.map(|()| true).or_failure(context),
     }
@@ -199,8 +202,8 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
 
     // Read the rules before they are deleted, to tell the user how to grant them again.
     let policy = existing_policy(&client, name).await;
-    let was_missing = matches!(policy, Ok(None));
-    let existed = delete_policy(&client, name, was_missing, &context).await?;
+    let may_have_existed = !matches!(policy, Ok(None));
+    let existed = delete_policy(&client, name, may_have_existed, &context).await?;
 
     // Warn of cluster members that have not confirmed the deletion. Do so even if nothing has
     // changed, so that a repeated command shows their progress.
@@ -213,7 +216,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", &warning);
     }
 
-    if let Some(Some(policy)) = policy.or_report("which rules the policy had") {
+    if let Some(policy) = policy.or_report("which rules the policy had").flatten() {
         note_how_to_grant_again(&policy);
     }
 

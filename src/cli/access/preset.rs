@@ -1,8 +1,8 @@
 //! The least-privilege policies of `kes access grant`.
 //!
-//! A *preset* is a template of rules, which patterns of key names and of KV secrets complete. The
-//! server stores only the resulting rules, so this module also derives the preset and the patterns
-//! from a policy. A policy whose rules equal those of no preset is *custom*.
+//! A *preset* is a template of rules. It is filled in with patterns of key names and of KV secrets.
+//! The server stores only the resulting rules, so this module also derives the preset and the
+//! patterns from a policy. A policy whose rules equal those of no preset is *custom*.
 //!
 //! "Secrets" are always KV secrets here. The *default key* is the key with which MinIO encrypts its
 //! own settings. A *sidecar* is a key server on the application's own host, which forwards its
@@ -88,25 +88,32 @@ impl Preset {
 
         let keys = keys_of(policy);
         let secrets = secrets::patterns_of(policy);
-        let may_have_sidecar = !keys.is_empty() && secrets.is_empty();
         Self::ALL.into_iter().find(|preset| {
-            let mut paths = preset.allowed_paths(&keys, &secrets);
-            // Two presets have an optional rule. Expect it if the policy has it.
-            if *preset == Self::Encrypt && may_have_sidecar {
-                paths.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
+            let mut expected = preset.allowed_paths(&keys, &secrets);
+            if let Some(rule) = preset.optional_rule_in(policy) {
+                expected.0.insert(rule);
             }
-            if *preset == Self::ObjectStore {
-                paths
-                    .0
-                    .extend(recorded_default_key(&policy.allow).map(default_key_rule));
-            }
-            paths == policy.allow
+            expected == policy.allow
         })
     }
 
+    /// Returns the rule that a grant may add to this preset, if `policy` has that rule.
+    fn optional_rule_in(self, policy: &PolicyResponse) -> Option<String> {
+        // A sidecar serves keys, but no secrets.
+        let may_have_sidecar =
+            || !keys_of(policy).is_empty() && secrets::patterns_of(policy).is_empty();
+        match self {
+            Self::Encrypt if may_have_sidecar() => policy.allow.0.get(SIDECAR_RULE).cloned(),
+            Self::ObjectStore => recorded_default_key(&policy.allow).map(default_key_rule),
+            _ => None,
+        }
+    }
+
     /// Returns the preset from which the custom `policy` was probably derived: the one that differs
-    /// from it in the fewest rules. Returns a usage error if that preset is not the default,
-    /// `encrypt`, and has rules that the policy lacks.
+    /// from it in the fewest rules.
+    ///
+    /// `encrypt` is always accepted, because it is the default. Another preset is accepted only if
+    /// the policy has all its rules. Otherwise, this returns a usage error.
     pub(super) fn underlying(policy: &PolicyResponse) -> Result<Self, &'static str> {
         let keys = keys_of(policy);
         if keys.is_empty() {

@@ -11,6 +11,9 @@
 //! The *user* is the admin who runs the command. `user_file` and `user_urls` are the trusted
 //! certificates and the servers with which the user connects. A *chain* is the list of certificates
 //! that a server presents.
+//!
+//! A *grant* is one run of `kes access grant`. It copies the servers into the shell file `env` of
+//! a client, and the trusted certificates into a file beside it. The client can be a further admin.
 
 use std::path::{Path, PathBuf};
 
@@ -103,8 +106,8 @@ impl Servers {
 
 /// Returns the file of trusted certificates and the server URLs that the application gets.
 ///
-/// These are usually `user_file` and `user_urls`, with which the user connects. A named admin has
-/// received those from an earlier grant, as copies that are never updated. In that case, the
+/// These are usually `user_file` and `user_urls`, with which the user connects. But if the user has
+/// received them from an earlier grant, they are copies that are never updated. In that case, the
 /// settings in the directory `kes-cluster` are preferred, because they follow changes of the
 /// cluster. Warns if the result may be outdated.
 async fn choose_current_settings(
@@ -112,8 +115,8 @@ async fn choose_current_settings(
     user_urls: Vec<String>,
     client: &Client,
 ) -> (PathBuf, Vec<String>) {
-    // The user's settings come from a grant if `user_file` lies beside an `env` that names the same
-    // servers.
+    // The user's settings come from a grant if the directory of `user_file` has a shell file that
+    // names the same servers.
     let environment = user_file
         .parent()
         .and_then(|directory| WrittenEnvironment::read(&directory.join(SHELL_FILE)).ok());
@@ -191,13 +194,13 @@ fn settings_of_cluster_directory(
 
     let chains = fetch_chains_blocking(user_urls);
     for chain in &chains {
-        if !verifies(&cluster_certificates, chain, None) {
+        if !verifies(&cluster_certificates, chain, /* host */ None) {
             return None;
         }
-        let needs_no_missing_authority = missing_authorities
+        let may_need_missing_authority = missing_authorities
             .iter()
-            .all(|authority| is_superseded(authority, chain, &all_certificates));
-        if !needs_no_missing_authority {
+            .any(|authority| !is_superseded(authority, chain, &all_certificates));
+        if may_need_missing_authority {
             return None;
         }
     }
@@ -207,8 +210,10 @@ fn settings_of_cluster_directory(
 /// Returns the certificates that the application will trust. `existing` are those that it trusts so
 /// far.
 ///
-/// The result is `user_certificates` without the retired authorities that would be new to the
-/// application, plus the `existing` authorities that a node may still use.
+/// The result is `user_certificates`, with two corrections:
+///
+/// * An authority that only the user has is left out if it is retired.
+/// * An authority that only the application has is kept unless it is retired.
 async fn merge(
     user_certificates: Vec<Certificate>,
     existing: &[Certificate],
@@ -233,7 +238,9 @@ async fn merge(
     let mut merged = leave_out_retired(user_certificates, user_only, &chains, urls, client).await;
 
     // If the application's certificates verify no server, they may belong to another cluster.
-    let is_same_cluster = chains.iter().any(|chain| verifies(existing, chain, None));
+    let is_same_cluster = chains
+        .iter()
+        .any(|chain| verifies(existing, chain, /* host */ None));
     if !is_same_cluster {
         return merged;
     }

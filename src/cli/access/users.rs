@@ -3,12 +3,13 @@
 //! All requests go to one node, because the admin, login roles and some policies come from its
 //! configuration. What the user may not read becomes a *gap*: a note that the report is incomplete.
 //!
-//! A key is *reserved* if the secrets of AWS KMS clients are derived from it. Only the configured
-//! admin may use such a key, whatever the policies allow.
+//! The *target* is the key or the KV secret that the user asks about. A key is *reserved* if the
+//! credentials of AWS KMS clients are derived from it. Only the configured admin may use such a
+//! key, whatever the policies allow.
 //!
-//! A *secret* as a target is a KV secret. A *survey* has the reports of one node and of the members
-//! that it reaches, including their settings. A policy's rules for KV secrets are *inactive* if
-//! they are listed, but grant nothing until an admin writes the policy again.
+//! A *survey* has the reports of one node and of the members that it reaches, including their
+//! settings. A policy's rules for KV secrets are *inactive* if they are listed, but grant nothing
+//! until an admin writes the policy again.
 
 use futures_util::future::select_ok;
 use keswick_access::authz::policy::Policy;
@@ -53,6 +54,14 @@ const ACCESS_SETTINGS: [&str; 5] = [
 pub(super) enum Target {
     Key(String),
     Kv(String),
+}
+
+/// Whether a key is reserved for the configured admin.
+#[derive(PartialEq)]
+enum KeyKind {
+    Reserved,
+    /// The key is not known to be reserved, so the policies decide who can use it.
+    Ordinary,
 }
 
 /// The result, in the form of the JSON output.
@@ -205,10 +214,15 @@ impl Report {
             report.value_or_note_gap(assignments, "which identities have the policies");
 
         let node = survey.as_ref().map(|survey| &survey.server);
-        let is_reserved = match report.target.clone() {
-            Target::Key(name) => report.inspect_key(server, rights, node, &name).await,
-            Target::Kv(_) => false,
+        let key_kind = match report.target.clone() {
+            Target::Key(name) => Some(report.inspect_key(server, rights, node, &name).await),
+            Target::Kv(_) => None,
         };
+        let is_reserved = key_kind == Some(KeyKind::Reserved);
+        if is_reserved {
+            let note = "no rule grants this key, because it gives the secrets of AWS KMS clients";
+            report.notes.push(note.to_owned());
+        }
 
         report.add_admins(&list, is_reserved);
         if !is_reserved {
@@ -237,46 +251,46 @@ impl Report {
         self.notes.push(gap.message(question));
     }
 
-    /// Notes the state of the key `name`, and returns whether only the configured admin may use it.
+    /// Finds out whether the key `name` is reserved. Adds a note if the key is not enabled, is
+    /// missing, or can't be described.
     async fn inspect_key(
         &mut self,
         server: &Client,
         rights: &Rights,
         node: Option<&NodeReport>,
         name: &str,
-    ) -> bool {
+    ) -> KeyKind {
         const QUESTION: &str = "the key itself";
 
-        let mut is_reserved = is_clients_key(node, name);
-        let right = rights.require(routes::KEY_DESCRIBE, name);
-        // Unless the settings show that the key is reserved, find that out from its description. If
-        // the user may not describe the key, `value_or_note_gap` notes a gap instead.
-        if !is_reserved && self.value_or_note_gap(right, QUESTION).is_some() {
-            match server.describe_key_with_versions(name).await {
-                Ok(key) => {
-                    // This special creator name marks a reserved key.
-                    is_reserved = key.created_by == CLIENTS_KEY_CREATOR;
-                    if !key.state.is_enabled() {
-                        self.notes.push(format!("the key is {}", key.state.name()));
-                    }
-                }
-                // The user's rules allow this request, so the server can only have denied it
-                // because the key is reserved.
-                Err(error) if error.status() == Some(403) => is_reserved = true,
-                Err(error) if error.is_api(404, KEY_NOT_FOUND) => self.notes.push(format!(
-                    "there is no key {} now, and only a name with '{ALIAS_PREFIX}' is looked up \
-                     among the aliases",
-                    quote(name)
-                )),
-                Err(error) => self.add_gap(&error.into(), QUESTION),
-            }
+        if is_clients_key(node, name) {
+            return KeyKind::Reserved;
+        }
+        if let Err(gap) = rights.require(routes::KEY_DESCRIBE, name) {
+            self.add_gap(&gap, QUESTION);
+            return KeyKind::Ordinary;
         }
 
-        if is_reserved {
-            let note = "no rule grants this key, because it gives the secrets of AWS KMS clients";
-            self.notes.push(note.to_owned());
+        match server.describe_key_with_versions(name).await {
+            Ok(key) => {
+                if !key.state.is_enabled() {
+                    self.notes.push(format!("the key is {}", key.state.name()));
+                }
+                // This special creator name marks a reserved key.
+                if key.created_by == CLIENTS_KEY_CREATOR {
+                    return KeyKind::Reserved;
+                }
+            }
+            // The user's rules allow this request, so the server can only have denied it because
+            // the key is reserved.
+            Err(error) if error.status() == Some(403) => return KeyKind::Reserved,
+            Err(error) if error.is_api(404, KEY_NOT_FOUND) => self.notes.push(format!(
+                "there is no key {} now, and only a name with '{ALIAS_PREFIX}' is looked up among \
+                 the aliases",
+                quote(name)
+            )),
+            Err(error) => self.add_gap(&error.into(), QUESTION),
         }
-        is_reserved
+        KeyKind::Ordinary
     }
 
     /// Adds the configured admin and, unless the key is reserved, the named admins.
@@ -487,18 +501,20 @@ fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
 }
 
 /// Returns whether `rules` allow writing or assigning at least one policy.
-///
-/// The name `*` finds rules that cover every policy. For narrower rules, each `allow` rule of these
-/// routes is tested as if it were a path, because a `deny` rule may override it.
 fn changes_policies(rules: &Policy) -> bool {
     [routes::POLICY_WRITE, routes::POLICY_ASSIGN]
         .into_iter()
         .any(|route| {
-            let mut route_rules = rules
-                .allow()
-                .iter()
-                .filter(|rule| rule.as_str().starts_with(route));
-            rules.allows([route, "*"].concat())
-                || route_rules.any(|rule| rules.allows(rule.as_str()))
+            let allows_every_policy = rules.allows([route, "*"].concat());
+            allows_every_policy || has_effective_allow_rule(rules, route)
         })
+}
+
+/// Returns whether `rules` have an `allow` rule for `route` that no `deny` rule overrides. To find
+/// that out, each such rule is tested as if it were the path of a request.
+fn has_effective_allow_rule(rules: &Policy, route: &str) -> bool {
+    rules
+        .allow()
+        .iter()
+        .any(|rule| rule.as_str().starts_with(route) && rules.allows(rule.as_str()))
 }

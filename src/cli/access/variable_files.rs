@@ -9,6 +9,9 @@
 //! that the user has added. In `env`, the generated commands come first, and are followed by
 //! MinIO's default key and by what the user has appended.
 //!
+//! The *default key* is the name of the key with which MinIO encrypts its own settings. A *sidecar*
+//! is a key server on the application's own host, which forwards its requests to the cluster.
+//!
 //! The files of a further identity of an application are *inherited*: they start as copies of the
 //! first identity's files, without its credentials.
 
@@ -49,8 +52,8 @@ const AWS_VARIABLES: [&str; 2] = [AWS_KEY_ID, "AWS_SECRET_ACCESS_KEY"];
 pub(super) struct Settings<'a> {
     pub(super) file: EnvironmentFile<'a>,
     pub(super) api_key: &'a ApiKey,
-    /// Whether the user has given `--default-key`. Only then is a line of `env` replaced in which
-    /// the user computes MinIO's default key.
+    /// Whether the user has given `--default-key`. Without that flag, `env` keeps a line in which
+    /// the user computes the default key.
     pub(super) is_default_key_given: bool,
     /// Value of `--service-dir`, if this or an earlier command has given it.
     pub(super) service_directory: Option<&'a str>,
@@ -70,13 +73,21 @@ pub(super) struct VariableFiles {
 
 impl VariableFiles {
     /// Reads the files in `directory`.
-    pub(super) fn read(directory: &Path, is_inherited: bool) -> Result<Self, FileError> {
+    pub(super) fn read(directory: &Path) -> Result<Self, FileError> {
         let read = |name| WrittenEnvironment::read(&directory.join(name));
         Ok(Self {
             shell: read(SHELL_FILE)?,
             service: read(SERVICE_FILE)?,
             tenant: read(TENANT_FILE)?,
-            is_inherited,
+            is_inherited: false,
+        })
+    }
+
+    /// Reads the files of the application's first identity in `directory`, for a further identity.
+    pub(super) fn read_inherited(directory: &Path) -> Result<Self, FileError> {
+        Ok(Self {
+            is_inherited: true,
+            ..Self::read(directory)?
         })
     }
 
@@ -98,7 +109,7 @@ impl VariableFiles {
             (SHELL_FILE, &mut self.shell),
             (SERVICE_FILE, &mut self.service),
         ] {
-            let lines = file.0.expose().lines();
+            let lines = text_of(file).lines();
             if lines.clone().any(has_former_identity) {
                 let kept_lines =
                     lines.filter(|line| !AWS_VARIABLES.iter().any(|name| line.contains(name)));
@@ -114,7 +125,7 @@ impl VariableFiles {
         for (name, file) in self.by_name() {
             let path = directory.join(name);
             if !file.is_empty() {
-                replace_or_create(&path, file.0.expose())?;
+                replace_or_create(&path, text_of(file))?;
             } else if files::exists(&path)? {
                 std::fs::remove_file(&path).map_err(files::failed("remove", &path))?;
             }
@@ -130,17 +141,25 @@ impl VariableFiles {
         ]
     }
 
-    /// Returns for which client the files are, or `None` if there are none.
+    /// Returns for which kind of client the files are, or `None` if there are no files.
     pub(super) fn client_kind(&self) -> Option<ClientKind> {
-        let is_for_minio = |(_, file): &(_, &WrittenEnvironment)| file.has(VariableSet::Minio);
+        // MinIO's variables count wherever they are, because a MinIO that lost them would store
+        // plain text. Those of `kes` don't count among the lines that the user has appended to
+        // `env`.
+        let is_for_minio = self
+            .by_name()
+            .iter()
+            .any(|(_, file)| file.has(VariableSet::Minio));
         let is_for_kes = if self.shell.is_empty() {
-            self.service.value(VariableSet::Kes.api_key()).is_some()
+            let api_key_variable = VariableSet::Kes.api_key();
+            self.service.value(api_key_variable).is_some()
         } else {
-            let (generated, _appended) = self.shell.split();
-            generated.has(VariableSet::Kes)
+            let (generated_part, _appended_part) = self.shell.split();
+            generated_part.has(VariableSet::Kes)
         };
 
-        match (self.by_name().iter().any(is_for_minio), is_for_kes) {
+        match (is_for_minio, is_for_kes) {
+            // A grant writes both sets of variables if it can't tell whether the client is MinIO.
             (true, true) => Some(ClientKind::Unknown),
             (true, false) => Some(ClientKind::Minio),
             (false, true) => Some(ClientKind::Application),
@@ -156,25 +175,27 @@ impl VariableFiles {
 
     /// Returns the files with the `settings`, and with the lines that the user has added.
     pub(super) fn updated(&self, settings: &Settings<'_>) -> Self {
-        let mut generated = self.generated_names();
-        generated.extend(settings.file.variables().iter().map(|(name, _)| *name));
+        let mut generated_names = self.generated_names();
+        generated_names.extend(settings.file.variables().iter().map(|(name, _)| *name));
 
-        let service = self.updated_service_file(settings, &generated);
+        let service = self.updated_service_file(settings, &generated_names);
         // Only a client that may be MinIO has a default key, and needs `tenant.env`.
         let tenant = match settings.file.default_key {
             Some(_) => tenant_file(&service),
             None => WrittenEnvironment::default(),
         };
         Self {
-            shell: self.updated_shell_file(settings, &generated),
+            shell: self.updated_shell_file(settings, &generated_names),
             service,
             tenant,
             is_inherited: false,
         }
     }
 
-    /// Returns the variables that an earlier command has written into these files.
+    /// Returns the names of the variables that an earlier command has written into these files.
     fn generated_names(&self) -> Vec<&'static str> {
+        // A client with a sidecar trusts the sidecar's certificate. Unless it is MinIO, it has also
+        // received Vault's variables, because it may use the sidecar's Vault transit API.
         let has_sidecar = [&self.shell, &self.service]
             .into_iter()
             .filter_map(WrittenEnvironment::ca_file)
@@ -194,35 +215,23 @@ impl VariableFiles {
         settings: &Settings<'_>,
         generated_names: &[&str],
     ) -> WrittenEnvironment {
-        let (generated, appended) = self.shell.split();
-        let inserted_lines = generated
-            .0
-            .expose()
+        let (generated_part, appended_part) = self.shell.split();
+        let inserted_lines = text_of(&generated_part)
             .lines()
             .filter(|line| !EnvironmentFile::is_generated_line(line, generated_names));
         let mut kept_lines = inserted_lines
-            .chain(appended.0.expose().lines())
+            .chain(text_of(&appended_part).lines())
             .collect::<Vec<_>>();
         kept_lines.retain(|line| self.may_keep(line));
-
-        // Keep the line of the default key as the user has written it, unless the key changes.
-        let default_key = settings.file.default_key;
-        let keeps_default_key = match appended.default_key() {
-            Some(key) => Some(key) == default_key,
-            // There is no literal key, but the user may have written a line that computes one. Only
-            // '--default-key' replaces such a line.
-            None => default_key.is_some() && !settings.is_default_key_given,
-        };
-        if !keeps_default_key {
+        if !may_keep_default_key_line(&appended_part, settings) {
             kept_lines.retain(|line| !sets_only_default_key(line));
         }
 
-        // Generate a line for the default key only if none was kept.
-        let has_default_key = kept_lines.iter().any(|line| sets_only_default_key(line));
-        let file = EnvironmentFile {
-            default_key: if has_default_key { None } else { default_key },
-            ..settings.file
-        };
+        let mut file = settings.file;
+        if kept_lines.iter().any(|line| sets_only_default_key(line)) {
+            // A kept line sets the default key, so don't generate another one.
+            file.default_key = None;
+        }
         join_lines(&[&file.for_shell()], &kept_lines)
     }
 
@@ -266,7 +275,7 @@ impl VariableFiles {
             }
         }
 
-        let mut kept_lines = self.service.0.expose().lines().collect::<Vec<_>>();
+        let mut kept_lines = text_of(&self.service).lines().collect::<Vec<_>>();
         kept_lines.retain(|line| {
             let assignment = Assignment::parse(line);
             self.may_keep(line)
@@ -282,12 +291,13 @@ impl VariableFiles {
     /// before them, or before copies of them, and would lose the variables without it. The existing
     /// lines with the API key show which forms are in use.
     fn service_prefixes(&self) -> Vec<&'static str> {
-        let is_api_key = |name| VariableSet::ALL.iter().any(|set| set.api_key() == name);
+        // `VAULT_TOKEN` is left out: without a sidecar, such a line is the user's own.
+        let api_key_variables = [VariableSet::Kes, VariableSet::Minio].map(VariableSet::api_key);
         let export_flags = self
             .service
             .assignments()
-            .filter(|line| line.name != VariableSet::Vault.api_key())
-            .filter_map(|line| is_api_key(line.name).then_some(line.is_exported))
+            .filter(|line| api_key_variables.contains(&line.name))
+            .map(|line| line.is_exported)
             .collect::<Vec<_>>();
 
         let has_plain_line = export_flags.contains(&false);
@@ -305,18 +315,20 @@ impl VariableFiles {
             return true;
         }
 
-        let api_keys = VariableSet::ALL.map(VariableSet::api_key);
-        let names = [
-            &api_keys[..],
+        let api_key_variables = VariableSet::ALL.map(VariableSet::api_key);
+        let credential_variables = [
+            &api_key_variables[..],
             &KEY_FILE,
             &CERT_FILE,
             &MINIO_CERTIFICATE_FILES,
         ]
         .concat();
-        let is_credential = |line: Assignment<'_>| {
-            // A line such as `A=$B` has no credential itself, and will get the new API key.
-            let copies_api_key = api_keys.iter().any(|name| line.rest.contains(name));
-            names.contains(&line.name) && !copies_api_key
+        let is_credential = |assignment: Assignment<'_>| {
+            // A line such as `VAULT_TOKEN=$KES_API_KEY` only refers to another variable, which
+            // will have the new API key.
+            let value = assignment.rest;
+            let copies_api_key = api_key_variables.iter().any(|name| value.contains(name));
+            credential_variables.contains(&assignment.name) && !copies_api_key
         };
 
         // Every API key starts with `kes:v1:`.
@@ -338,12 +350,14 @@ impl VariableFiles {
             });
         }
 
-        let generated = self.generated_names();
+        let generated_names = self.generated_names();
         for ((file, old_file), (_, new_file)) in self.by_name().into_iter().zip(new.by_name()) {
             let new_values = new_file.values();
             let mut differing = old_file.values();
             differing.retain(|name, value| {
-                new_values.get(name) != Some(value) && !EnvironmentFile::is_local_variable(name)
+                // The generated commands have a helper variable, which the application never sees.
+                let is_helper = EnvironmentFile::is_local_variable(name);
+                new_values.get(name) != Some(value) && !is_helper
             });
 
             let (changed, dropped): (Vec<&str>, Vec<&str>) = differing
@@ -355,8 +369,8 @@ impl VariableFiles {
 
             let change = format!("dropped from {file}: {}", dropped.join(", "));
             // Warn only if a dropped variable was the user's own, and not generated.
-            if dropped.iter().any(|name| !generated.contains(name)) {
-                changes.push(warn_of(&change, advice_for_dropped_variables(file)));
+            if dropped.iter().any(|name| !generated_names.contains(name)) {
+                warn_and_push(&mut changes, &change, advice_for_dropped_variables(file));
             } else if !dropped.is_empty() {
                 changes.push(change);
             }
@@ -365,11 +379,29 @@ impl VariableFiles {
     }
 }
 
+fn text_of(file: &WrittenEnvironment) -> &str {
+    file.0.expose()
+}
+
+/// Returns whether the line that sets the default key in the `appended_part` of `env` may stay as
+/// it is written.
+fn may_keep_default_key_line(appended_part: &WrittenEnvironment, settings: &Settings<'_>) -> bool {
+    let Some(wanted_key) = settings.file.default_key else {
+        return false;
+    };
+    match appended_part.default_key() {
+        Some(written_key) => written_key == wanted_key,
+        // No line has a literal name, but the user may have written one that computes the name.
+        // Only '--default-key' replaces such a line.
+        None => !settings.is_default_key_given,
+    }
+}
+
 /// Returns whether two files have the same lines, in any order, and give each variable the same
 /// value.
 fn has_same_lines(one: &WrittenEnvironment, other: &WrittenEnvironment) -> bool {
     let [lines, other_lines] =
-        [one, other].map(|file| file.0.expose().lines().collect::<BTreeSet<_>>());
+        [one, other].map(|file| text_of(file).lines().collect::<BTreeSet<_>>());
     lines == other_lines && one.values() == other.values()
 }
 
@@ -408,8 +440,8 @@ fn advice_for_dropped_variables(file: &str) -> &'static str {
     }
 }
 
-/// Prints a warning about `change`, and returns `change`.
-pub(super) fn warn_of(change: &str, effect: &str) -> String {
+/// Prints a warning about `change` and its `effect`, and adds `change` to `changes`.
+pub(super) fn warn_and_push(changes: &mut Vec<String>, change: &str, effect: &str) {
     print_labeled_error("WARNING:", &format!("{change}: {effect}"));
-    change.to_owned()
+    changes.push(change.to_owned());
 }

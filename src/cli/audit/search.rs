@@ -102,6 +102,7 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
 
     print_period(&query);
     if matches.is_empty && !args.key.is_empty() {
+        // The user may have given an alias, but '--key' takes the name of the key itself.
         print_note(
             "'--key' matches no alias, but the name of its key, which 'kes access ls --key \
              alias/NAME' shows. Name a secret as MOUNT/PATH, without 'data/' or 'metadata/'",
@@ -115,6 +116,8 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         ));
     }
     if !args.paths.is_empty() {
+        // The result lacks the requests to other servers, and those outside the periods that the
+        // given logs cover.
         print_note(
             "only these logs were searched; other servers may have served too, and these ones \
              outside the times that their logs cover",
@@ -168,14 +171,14 @@ fn report_logs(logs: &[SearchedLog]) -> Result<(), Failure> {
 /// Prints the records of all `logs`, merged by time.
 async fn print_records(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> Result<(), Failure> {
     let output = Output::detect();
-    let mut text = String::new();
+    // Records that are in their final order, but not printed yet.
+    let mut unprinted = String::new();
     loop {
-        // The earliest record is known only if each unfinished log has one ready, so receive parts,
-        // which fill `log.records`, until that is the case. Print the buffered text after each
-        // part, so that the output appears while the search runs.
+        // The earliest record is known only once each unfinished log has a record ready.
         for log in &mut *logs {
-            while log.records.is_empty() && log.receive().await.is_some() {
-                output.print(&std::mem::take(&mut text))?;
+            while log.records.is_empty() && log.receive_records().await {
+                // Print after each received part, so that the output appears during the search.
+                output.print(&std::mem::take(&mut unprinted))?;
             }
         }
 
@@ -185,12 +188,12 @@ async fn print_records(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
             .filter(|records| !records.is_empty());
         let earliest = pending.min_by(|one, other| time_order(&one[0]).cmp(&time_order(&other[0])));
         let Some(record) = earliest.and_then(|records| records.pop_front()) else {
-            return output.print(&text);
+            return output.print(&unprinted);
         };
 
         matches.add(|| activity_of(&serde_json::from_str(&record).unwrap_or_default()));
-        text.push_str(&escape_for_display(&record));
-        text.push('\n');
+        unprinted.push_str(&escape_for_display(&record));
+        unprinted.push('\n');
     }
 }
 
@@ -228,10 +231,11 @@ impl Summary {
 /// Receives the counts of all `logs`, and prints a table with one row for each activity.
 async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> Result<(), Failure> {
     let mut summary = Summary::default();
-    // Turn each log into a stream of its parts, and read all of them concurrently.
+    // Turn each log into a stream of the counts in its parts, and read all streams concurrently.
     let parts = logs.iter_mut().map(|log| {
         Box::pin(stream::unfold(log, async |log| {
-            Some((log.receive().await?, log))
+            let counts = log.receive().await?;
+            Some((counts, log))
         }))
     });
     let mut parts = stream::select_all(parts);

@@ -96,6 +96,12 @@ impl SearchedLog {
         }
         Some(part.counts)
     }
+
+    /// Receives the next part, and appends its records to `records`. Returns `false` if the log has
+    /// no more parts.
+    pub(super) async fn receive_records(&mut self) -> bool {
+        self.receive().await.is_some()
+    }
 }
 
 /// Starts a thread that searches each log at `paths`. A path without a readable log yields an entry

@@ -1,9 +1,10 @@
 //! Copies the snapshots that a folder lacks, until a member confirms the folder's newest one.
 //!
 //! Each attempt lists the snapshots of all cluster members, and fetches the missing ones. A member
-//! *confirms* a snapshot by reporting its *lag*: the time since the file last had all keys and
-//! changes of access. The job succeeds if the newest file in the folder has an acceptable lag.
-//! Otherwise the next attempt requests a newer snapshot.
+//! *confirms* a snapshot by reporting its *lag*: how long ago the snapshot was last known to have
+//! all of the cluster's keys, policies and identities. The lag is 0 if the snapshot lacks nothing.
+//! The job succeeds if the newest file in the folder has an acceptable lag. Otherwise the next
+//! attempt requests a newer snapshot.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -139,41 +140,38 @@ impl<'a> Job<'a> {
 
         let folder = Folder::read(self.folder)?;
         let newest = folder.newest(&listing.cluster_id);
-        let lag = self.confirmed_lag(listing, newest, start.elapsed());
-        match (newest, lag) {
-            (Some(newest), Ok(lag)) => {
+        match self.check_confirmation(listing, newest, start.elapsed()) {
+            Ok(success) => {
                 // An earlier job may have been killed before it synced the folder.
-                let path = self.folder.join(&newest.name);
+                let path = self.folder.join(&success.newest);
                 sync_parent(&path).map_err(files::failed("sync", self.folder))?;
-                Ok(Ok(Success {
-                    newest: newest.name.clone(),
-                    lag,
-                    keys_elsewhere: listing.keys_elsewhere,
-                }))
+                Ok(Ok(success))
             }
-            (Some(newest), Err(_)) if newest.is_from_future() => Err(incomplete(&format!(
-                "the name of '{}' has a time in the future, so a restore can't tell which file is \
-                 the newest. Correct the clocks, and move that file out of the folder and off the \
-                 node",
-                self.folder.join(&newest.name).display()
-            ))),
-            // `lag` is always an error here, because `confirmed_lag` also fails if there is no
-            // snapshot.
-            (_, lag) => {
+            Err(reason) => {
+                if let Some(newest) = newest
+                    && newest.is_from_future()
+                {
+                    return Err(incomplete(&format!(
+                        "the name of '{}' has a time in the future, so a restore can't tell which \
+                         file is the newest. Correct the clocks, and move that file out of the \
+                         folder and off the node",
+                        self.folder.join(&newest.name).display()
+                    )));
+                }
                 self.unconfirmed_time = newest.map(|newest| newest.time);
-                Ok(Err(lag.err().unwrap_or_default() + &member_errors(listing)))
+                Ok(Err(reason + &member_errors(listing)))
             }
         }
     }
 
-    /// Returns the seconds for which the `newest` file may lack changes, or why that is unknown or
-    /// too long. The listing has the age `elapsed`.
-    fn confirmed_lag(
+    /// Checks that a member confirms the `newest` file with an acceptable lag. The error says why
+    /// the lag is unknown or too long. The listing has the age `elapsed`.
+    fn check_confirmation(
         &self,
         listing: &BackupListing,
         newest: Option<&SnapshotName>,
         elapsed: Duration,
-    ) -> Result<u64, String> {
+    ) -> Result<Success, String> {
         // A node reports a problem if it doesn't know the cluster's current state, for example
         // without a quorum.
         if !listing.problem.is_empty() {
@@ -207,7 +205,11 @@ impl<'a> Job<'a> {
                 display_seconds(lag)
             ));
         }
-        Ok(lag)
+        Ok(Success {
+            newest: name.clone(),
+            lag,
+            keys_elsewhere: listing.keys_elsewhere,
+        })
     }
 
     /// Copies the listed files that the folder lacks, newest first. Fails only if the folder can't
@@ -217,11 +219,11 @@ impl<'a> Job<'a> {
         self.has_missed_file = false;
 
         let folder = Folder::read(self.folder)?;
-        for (copy, holders) in missing_files(&source.listing, &folder).into_iter().rev() {
+        for (local_name, holders) in missing_files(&source.listing, &folder).into_iter().rev() {
             // Try each member that has the file, until one download succeeds.
             let mut result = Ok(());
             for (member, file) in holders {
-                result = self.copy(source, member, file, &copy).await?;
+                result = self.download(source, member, file, &local_name).await?;
                 if result.is_ok() {
                     break;
                 }
@@ -231,7 +233,7 @@ impl<'a> Job<'a> {
                 Ok(()) => {}
                 Err(error) if error.status() == Some(404) => self.has_missed_file = true,
                 Err(error) => {
-                    let name = &copy.name;
+                    let name = &local_name.name;
                     self.copy_errors
                         .push(format!("failed to copy {name}: {error}"));
                     // The node doesn't respond. Leave the remaining files for the next attempt,
@@ -245,17 +247,17 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Fetches `file` from `member`, and stores it under the name `copy`. The outer error means
-    /// that the folder can't be written. The inner error means that the download has failed, so
-    /// that the caller can try another member.
-    async fn copy(
+    /// Fetches `file` from `member`, and stores it as `local_name`. The outer error means that the
+    /// folder can't be written. The inner error means that the download has failed, so that the
+    /// caller can try another member.
+    async fn download(
         &mut self,
         source: &BackupSource,
         member: &str,
         file: &SnapshotFile,
-        copy: &SnapshotName,
+        local_name: &SnapshotName,
     ) -> Result<Result<(), ClientError>, Failure> {
-        let path = self.folder.join(&copy.name);
+        let path = self.folder.join(&local_name.name);
         let mut output = copy::start(&path, file.bytes)?;
         let size_mismatch =
             || ClientError::InvalidResponse("the size differs from the listing".into());
@@ -285,15 +287,17 @@ impl<'a> Job<'a> {
             Ok(_) => return Ok(Err(size_mismatch())),
             Err(error) => return Ok(Err(error)),
         }
-        if copy::finish(output)? {
-            self.report(&copy.name);
+        // The file is not new if another job has stored it in the meantime.
+        let is_new = copy::finish(output)?;
+        if is_new {
+            self.report(&local_name.name);
         }
 
-        if copy.state == SnapshotState::LostKeys {
+        if local_name.state == SnapshotState::LostKeys {
             let warning = format!(
                 "{} has keys that the cluster has lost; see 'Scheduled snapshots' in \
                  operate/backup.md",
-                copy.name
+                local_name.name
             );
             print_labeled_error("WARNING:", &warning);
         }
@@ -317,7 +321,9 @@ impl<'a> Job<'a> {
         output
             .write_all(text.as_bytes())
             .map_err(files::failed("write", &path))?;
-        if copy::finish(output)? {
+        // The file is not new if another job has stored it in the meantime.
+        let is_new = copy::finish(output)?;
+        if is_new {
             self.report(&name);
         }
         Ok(())

@@ -65,10 +65,11 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::DeployStep(args) => block_on(deploy::run(args)),
         Plan::SaveId(args) => block_on(save_id::run(args)),
         Plan::Server(call, request) => {
-            // `with_json` makes a terminal count as a pipe, so that a command prints compact JSON.
-            // These two commands check '--json' themselves, and indent their JSON at a terminal.
-            let is_indented = matches!(request, Request::Status(_) | Request::Save(..));
-            let output = Output::detect().with_json(call.json && !is_indented);
+            // `status` and `snapshot save` handle '--json' themselves, and indent their JSON at a
+            // terminal. The other commands print compact JSON, as they do for a pipe.
+            let handles_json_itself = matches!(request, Request::Status(_) | Request::Save(..));
+            let wants_compact_json = call.json && !handles_json_itself;
+            let output = Output::detect().with_json(wants_compact_json);
             let command = server_request(call, &request, output);
             match request {
                 // An upload handles Ctrl-C itself, in order to remove its unfinished parts.
@@ -131,9 +132,12 @@ async fn server_request(
     }
 
     let text = request.perform(&client, &output).await?;
-    // A request with a confirmation has returned an empty `text`, so no output is lost.
+    // A simple change, such as a promotion, returns no `text`. Its success is reported with a fixed
+    // line or, with '--json', a fixed JSON object.
     match request.confirmation() {
-        Some((line, result)) => report_change(call.json, &line, &result),
+        Some((success_line, success_json)) => {
+            report_change(call.json, &success_line, &success_json)
+        }
         None => output.print(&text),
     }
 }

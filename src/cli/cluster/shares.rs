@@ -61,10 +61,10 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     let key = match &args.key {
         Some(path) => with_settings(config, async |settings| {
             let file = RootKeyFile::read("--key", path)?;
-            let keys = settings.open(Some(file)).await?;
+            let open_results = settings.open(Some(file)).await?;
             // The file may have several root keys, but a set of shares belongs to exactly one.
-            match <[_; 1]>::try_from(keys) {
-                Ok([key]) => key,
+            match <[_; 1]>::try_from(open_results) {
+                Ok([only_result]) => only_result,
                 Err(_) => Err(NodeError::Cluster(format!(
                     "--key: {}: expected one root key",
                     path.display()
@@ -84,15 +84,14 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     };
 
     let output = Output::detect_captured().with_json(args.json);
-    print_wrapped(&output, &[wrapped], Some(&args.out), false)?;
+    // Given a path, `print_wrapped` writes the wrapped key to that file instead of printing it.
+    print_wrapped(&output, &[wrapped], Some(&args.out), /* json */ false)?;
 
     let text = format_shares(&output, &shares, threshold);
     // With `--json`, the output doesn't count as a terminal, so `text` has one bare share per line.
     let printed = if args.json {
-        output.print_json(
-            &BTreeMap::from([("shares", text.lines().collect::<Vec<_>>())]),
-            false,
-        )
+        let document = BTreeMap::from([("shares", text.lines().collect::<Vec<_>>())]);
+        output.print_json(&document, /* may_indent */ false)
     } else {
         output.print(&text)
     };
@@ -304,40 +303,13 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
         let mut last_problem = None;
         while let Some(share) = next_share.take() {
             let responses = client.unseal(&share.to_text()).await;
-            let names = client.endpoints().iter().map(String::as_str);
-            let errors = responses
-                .iter()
-                .filter_map(|response| response.as_ref().err());
-            // A refusal has a 4xx status. Any other error with a status is a fault of the server,
-            // and an error without a status means that the server has not responded.
-            let is_refused = errors.clone().any(ClientError::is_refusal);
-            let server_error = errors
-                .clone()
-                .find(|error| error.status().is_some())
-                .map(ToString::to_string);
+            if let Some(problem) = problem_of(client.endpoints(), &responses) {
+                last_problem = Some(problem);
+            }
 
+            let names = client.endpoints().iter().map(String::as_str);
             let rows: Vec<_> = names.zip(responses).map(Row::of).collect();
             print(&output, &rows)?;
-
-            let failed_servers: Vec<_> = rows
-                .iter()
-                .filter(|row| row.error.is_some())
-                .map(|row| row.server)
-                .collect();
-            if is_refused {
-                last_problem =
-                    Some("a server refused a key share; see its answer above".to_owned());
-            } else if let Some(server_error) = server_error {
-                last_problem = Some(format!(
-                    "a server could not accept a key share: {server_error}; enter it again when \
-                     that is fixed"
-                ));
-            } else if !failed_servers.is_empty() {
-                last_problem = Some(format!(
-                    "no answer from {}; enter the key share there again when the server is running",
-                    failed_servers.join(", ")
-                ));
-            }
 
             // A person at a terminal enters one share, whereas a pipe may deliver several.
             if !source.is_terminal {
@@ -350,6 +322,38 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
             None => Ok(()),
         }
     })
+}
+
+/// Describes the most serious problem among the `responses` of the `servers` to one key share.
+/// Returns `None` if all servers have accepted the share.
+fn problem_of(
+    servers: &[String],
+    responses: &[Result<KeyShareStatus, ClientError>],
+) -> Option<String> {
+    let (failed_servers, errors): (Vec<&str>, Vec<&ClientError>) = servers
+        .iter()
+        .zip(responses)
+        .filter_map(|(server, response)| Some((server.as_str(), response.as_ref().err()?)))
+        .unzip();
+    if errors.is_empty() {
+        return None;
+    }
+
+    // A refusal has a 4xx status. Any other error with a status is a fault of the server, and an
+    // error without a status means that the server has not responded.
+    if errors.iter().any(|error| error.is_refusal()) {
+        Some("a server refused a key share; see its answer above".to_owned())
+    } else if let Some(server_error) = errors.iter().find(|error| error.status().is_some()) {
+        Some(format!(
+            "a server could not accept a key share: {server_error}; enter it again when that is \
+             fixed"
+        ))
+    } else {
+        Some(format!(
+            "no answer from {}; enter the key share there again when the server is running",
+            failed_servers.join(", ")
+        ))
+    }
 }
 
 impl<'a> Row<'a> {

@@ -12,13 +12,13 @@ use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
 use keswick_diagnosis::{KeyBackup, Observations, SurveyFailure};
-use keswick_wire::diagnosis::{NodeReport, SnapshotState};
+use keswick_wire::diagnosis::{NodeReport, SnapshotState, Survey};
 use serde::Serialize;
 
 use super::args::{ObjectStoreFlag, ServerCommandArgs};
 use super::snapshot_bucket::BucketPath;
 use crate::args::positional::Arguments;
-use crate::connect;
+use crate::connect::{self, Connection};
 use crate::diagnose::survey_failure;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{Output, print_stderr};
@@ -153,49 +153,9 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     }
 
     let connection = connect::connect(&args.call.connection)?;
-    let mut results = connection.client.survey_all(false).await;
-    // If no server has responded with a report, fail with the error of the first one.
-    if results.iter().all(Result::is_err) {
-        match results.swap_remove(0) {
-            // A server without the route is not a cluster node, or runs an old release.
-            Err(ClientError::Api { status: 404, .. }) => Err(ClientError::NotClustered),
-            result => result,
-        }
-        .or_failure("")?;
-    }
-
-    let results = results
-        .into_iter()
-        .map(|result| result.map_err(survey_failure));
-    let responses: Vec<(_, Result<_, SurveyFailure>)> =
-        connection.endpoints.into_iter().zip(results).collect();
+    let responses = survey_servers(&connection).await?;
     let observations = Observations::new(&responses, Timestamp::now().seconds);
-
-    // Only the nodes of a cluster have names, so a report without one comes from a single server.
-    if observations
-        .nodes
-        .values()
-        .any(|report| report.name.is_empty())
-    {
-        return Err(ClientError::NotClustered).or_failure("");
-    }
-
-    let cluster_ids = observations
-        .nodes
-        .values()
-        .filter_map(|report| Some(&report.cluster.as_ref()?.cluster_id))
-        .filter(|id| !id.is_empty())
-        .collect::<BTreeSet<_>>();
-    if cluster_ids.len() > 1 {
-        return Err(Failure::Refused(
-            "the servers belong to different clusters".to_owned(),
-        ));
-    }
-    if cluster_ids.is_empty() {
-        return Err(Failure::Refused(
-            "the servers are still starting; 'kes diagnose' has the reason".to_owned(),
-        ));
-    }
+    check_single_cluster(&observations)?;
 
     let backup = KeyBackup::of(&observations);
     let reporting_nodes = observations
@@ -230,6 +190,57 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     if listing.nodes.iter().any(|node| node.files.is_none()) {
         return Err(Failure::Refused(
             "the snapshots of some members are unknown".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+/// Requests the members' reports from each server, and returns each server's address with its
+/// response. If all requests fail, returns the error of the first server.
+async fn survey_servers(
+    connection: &Connection,
+) -> Result<Vec<(String, Result<Survey, SurveyFailure>)>, Failure> {
+    let results = connection.client.survey_all(/* with_files */ false).await;
+    if results.iter().all(Result::is_err) {
+        let error = match results.into_iter().find_map(Result::err) {
+            // A server without the route is not a cluster node, or runs an old release.
+            Some(ClientError::Api { status: 404, .. }) | None => ClientError::NotClustered,
+            Some(error) => error,
+        };
+        return Err(error).or_failure("");
+    }
+
+    let results = results
+        .into_iter()
+        .map(|result| result.map_err(survey_failure));
+    Ok(connection.endpoints.iter().cloned().zip(results).collect())
+}
+
+/// Fails unless the reporting nodes belong to exactly one cluster.
+fn check_single_cluster(observations: &Observations<'_>) -> Result<(), Failure> {
+    // Only the nodes of a cluster have names, so a report without one comes from a single server.
+    if observations
+        .nodes
+        .values()
+        .any(|report| report.name.is_empty())
+    {
+        return Err(ClientError::NotClustered).or_failure("");
+    }
+
+    let cluster_ids = observations
+        .nodes
+        .values()
+        .filter_map(|report| Some(&report.cluster.as_ref()?.cluster_id))
+        .filter(|id| !id.is_empty())
+        .collect::<BTreeSet<_>>();
+    if cluster_ids.len() > 1 {
+        return Err(Failure::Refused(
+            "the servers belong to different clusters".to_owned(),
+        ));
+    }
+    if cluster_ids.is_empty() {
+        return Err(Failure::Refused(
+            "the servers are still starting; 'kes diagnose' has the reason".to_owned(),
         ));
     }
     Ok(())
@@ -295,10 +306,18 @@ impl NodeFiles {
             Some([]) => lines.push(format!("    no snapshot in {}", self.directory)),
             Some(files) if is_terminal => {
                 lines[0] += &format!(", in {}", self.directory);
-                lines.extend(files.iter().map(|file| format!("  {}", file.line(false))));
+                lines.extend(
+                    files
+                        .iter()
+                        .map(|file| format!("  {}", file.line(/* shows_folder */ false))),
+                );
             }
             Some(files) => {
-                lines.extend(files.iter().map(|file| format!("    {}", file.line(true))));
+                lines.extend(
+                    files
+                        .iter()
+                        .map(|file| format!("    {}", file.line(/* shows_folder */ true))),
+                );
             }
         }
 

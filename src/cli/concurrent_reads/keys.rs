@@ -1,5 +1,8 @@
-//! Describes many keys. A server reads each uncached key from its keystore for that, so the
-//! requests are slow enough to leave most of an external keystore's quota to the clients.
+//! Describes many keys.
+//!
+//! To describe an uncached key, a server must read it from its keystore. An external keystore may
+//! have a quota, so this module limits the request rate, and leaves most of the quota to the
+//! server's other clients.
 
 use keswick_client::{Client, ClientError};
 use keswick_keystore::StoreDescription;
@@ -66,7 +69,8 @@ pub(crate) async fn describe_each<'n, E>(
 
     let describe = async |name| {
         let key = client.describe_key_with_versions(name).await?;
-        // Only a cluster that stores its keys itself records their uses.
+        // Only a cluster that stores its keys itself records their uses. In that case no external
+        // quota applies, so lift the limit.
         if key.uses_recorded_since.is_some() && reads.pace.borrow().is_limited() {
             reads.pace.replace(Pace::unlimited());
         }

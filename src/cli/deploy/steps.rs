@@ -33,8 +33,9 @@ const RESTART_NEEDED: &str = "restart";
 /// Output for a node that has loaded its new files without a restart after all.
 const RESTART_UNNEEDED: &str = "unneeded";
 
-/// Output for a node that only has to respond after its restart, because it may need other repaired
-/// nodes in order to serve.
+/// Output for a restart that is a *repair*: the node or the cluster is not working now. After such
+/// a restart, the playbook waits only until the node responds, because the node may be unable to
+/// serve until other nodes have been restarted too.
 const RESTART_AS_REPAIR: &str = "repair";
 
 /// Performs the steps for the nodes of a directory.
@@ -156,10 +157,11 @@ impl Steps<'_> {
                 .map_err(NotYet::Pending)
         };
 
-        // If a restart is not allowed right now, try another reload before waiting. A node that
-        // could not open its root key notices a corrected `unseal` section by itself. It may
-        // therefore have finished its start since the first reload, and the quorum may now depend
-        // on it.
+        // The playbook runs this step after an earlier reload has returned `RESTART_NEEDED`. The
+        // node may have been stuck in its start then, unable to open its root key. Such a node
+        // notices a corrected `unseal` section by itself, so it may be running by now, and the
+        // quorum may depend on it. If that forbids a restart, a second reload may make the restart
+        // unnecessary, so try one before waiting.
         let must_wait = Box::pin(check()).await.is_err();
         let has_reloaded = must_wait && matches!(self.reload(node).await, Ok(PROCEED));
         if has_reloaded {
@@ -293,7 +295,7 @@ impl Steps<'_> {
         if !is_done {
             let summary = cluster
                 .client
-                .rotate_root_key(false)
+                .rotate_root_key(/* allow_former */ false)
                 .await
                 .or_failure("failed to rotate the root key: ")?;
             text = format!("rotated to root key {}\n", summary.key_id);

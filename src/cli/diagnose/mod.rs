@@ -15,13 +15,14 @@ mod sidecar;
 mod store;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use keswick_api::resources::certificate_facts;
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
-use keswick_client::ClientError;
+use keswick_client::{Client, ClientError};
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_deployment::directory::comparison::Comparison;
 use keswick_diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
@@ -58,15 +59,16 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     }
 
     let connection = match &args.sidecar {
-        Some(directory) => access::sidecar::connect(directory)?,
+        Some(sidecar_directory) => access::sidecar::connect(sidecar_directory)?,
         None => connect::connect(&args.connection)?,
     };
 
-    let directory = loaded_directory::find(args.directory.path.as_deref())?;
+    // The directory that `kes init` has written, with the configuration of the nodes.
+    let init_directory = loaded_directory::find(args.directory.path.as_deref())?;
 
     let results = connection
         .client
-        .survey_all(args.bundle.is_some())
+        .survey_all(/* with_files */ args.bundle.is_some())
         .await
         .into_iter()
         .map(|result| result.map_err(survey_failure));
@@ -79,15 +81,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     let now = Timestamp::now().seconds;
     let mut observations = Observations::new(&responses, now);
     // The servers don't know which authorities this client trusts, so add their expiry here.
-    observations.trusted_certificate = connect::ca_file().and_then(|path| {
-        let expiry = Expiry::of_authorities(&certificates_at(&path), now)?;
-        Some(certificate_facts(
-            CertificateFacts::AUTHORITY,
-            &path.to_string_lossy(),
-            expiry,
-            now,
-        ))
-    });
+    observations.trusted_certificate = trusted_certificate_facts(now);
 
     // An object store such as MinIO encrypts its own settings with its default key, which should
     // therefore be protected against removal. `default_keys_gap` is the reason why the check of
@@ -103,34 +97,63 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         let question = "whether the default keys of all object stores are protected";
         findings.push(incomplete_check(&gap, question));
     }
-    if let Some(directory) = &args.sidecar {
+    if let Some(sidecar_directory) = &args.sidecar {
         findings.iter_mut().for_each(sidecar::adapt_advice);
         let surveys = responses
             .iter()
             .filter_map(|(_, result)| result.as_ref().ok());
-        findings
-            .extend(surveys.filter_map(|survey| sidecar::missed_reload(directory, &survey.server)));
+        let missed_reloads =
+            surveys.filter_map(|survey| sidecar::missed_reload(sidecar_directory, &survey.server));
+        findings.extend(missed_reloads);
     }
 
-    // Compare the directory of `kes init` with the cluster. Skip that if no member is ready,
-    // because its requests would only delay the findings about the outage.
-    if let Some(directory) = directory
+    // Skip the comparison if no member is ready, because its requests would only delay the findings
+    // about the outage.
+    if let Some(init_directory) = init_directory
         && observations.has_ready_member()
     {
-        match Comparison::with_client(&directory, &connection.client).await {
-            // `comparison` is `None` if the directory belongs to another cluster.
-            Ok(comparison) => findings.extend(comparison.iter().flat_map(Comparison::findings)),
-            Err(reason) => {
-                let question = format!("whether '{}' fits the cluster", directory.display());
-                findings.push(incomplete_check(&Unchecked::Unfinished(reason), &question));
-            }
-        }
+        findings.extend(compare_with_cluster(&init_directory, &connection.client).await);
     }
 
     let diagnosis = Diagnosis::new(findings);
+    report(&diagnosis, &observations, args)?;
+    diagnosis.result()
+}
+
+/// Describes the expiry of the authorities that this client trusts. Returns `None` if it has no
+/// file with such authorities.
+fn trusted_certificate_facts(now: i64) -> Option<CertificateFacts> {
+    let path = connect::ca_file()?;
+    let expiry = Expiry::of_authorities(&certificates_at(&path), now)?;
+    Some(certificate_facts(
+        CertificateFacts::AUTHORITY,
+        &path.to_string_lossy(),
+        expiry,
+        now,
+    ))
+}
+
+/// Returns how the directory of `kes init` differs from the running cluster.
+async fn compare_with_cluster(init_directory: &Path, client: &Client) -> Vec<Finding> {
+    match Comparison::with_client(init_directory, client).await {
+        // `comparison` is `None` if the directory belongs to another cluster.
+        Ok(comparison) => comparison.iter().flat_map(Comparison::findings).collect(),
+        Err(reason) => {
+            let question = format!("whether '{}' fits the cluster", init_directory.display());
+            vec![incomplete_check(&Unchecked::Unfinished(reason), &question)]
+        }
+    }
+}
+
+/// Prints the `diagnosis`, and writes the support bundle if `--bundle` is given.
+fn report(
+    diagnosis: &Diagnosis,
+    observations: &Observations<'_>,
+    args: &DiagnoseArgs,
+) -> Result<(), Failure> {
     let output = Output::detect().with_color(args.color.color);
     if args.json {
-        output.print_json(&diagnosis, true)?;
+        output.print_json(diagnosis, /* may_indent */ true)?;
     } else {
         output.print(&diagnosis.to_text(&output))?;
     }
@@ -143,17 +166,18 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         let text = diagnosis.to_text(&output.with_color(When::Never));
         let summaries = [
             ("findings.txt", text),
-            ("findings.json", json(&diagnosis, true)?),
+            ("findings.json", json(diagnosis, /* indent */ true)?),
         ];
-        bundle::write(path, summaries, &observations)?;
+        bundle::write(path, summaries, observations)?;
     }
-
-    diagnosis.result()
+    Ok(())
 }
 
 /// Returns the note that the check of `question` has no complete result, for the reason `gap`.
 fn incomplete_check(gap: &Unchecked, question: &str) -> Finding {
-    let action = if gap.is_unfinished() {
+    // The other kind of gap is a check that this user or server can never run.
+    let has_failed_or_timed_out = gap.is_unfinished();
+    let action = if has_failed_or_timed_out {
         "repeat the command as an admin, on a machine near the servers"
     } else {
         "repeat the command as an admin"

@@ -2,7 +2,8 @@
 //!
 //! For MinIO, a grant also looks after the *default key*, with which MinIO encrypts its own
 //! settings. It protects that key against removal if asked to, protects the keys that it replaces,
-//! and records the key's name in the policy.
+//! and records the key's name in the policy, so that commands such as `kes key rm` can warn before
+//! they make that key unusable.
 
 use keswick_client::ClientError;
 
@@ -22,7 +23,7 @@ pub(super) struct Outcome {
     /// The changes in words.
     pub(super) changes: Vec<String>,
     /// Commands that load the credentials into the user's shell.
-    pub(super) loading: Vec<String>,
+    pub(super) load_commands: Vec<String>,
 }
 
 impl Grant<'_> {
@@ -55,18 +56,19 @@ impl Grant<'_> {
         let written = self.write_files(plan).await?;
         changes.extend(written.changes);
 
-        // Don't record a guessed default key: commands such as `kes key rm` already warn of every
-        // key that the guess could have chosen.
-        if let Some(key) = default_key
-            && !plan.wanted.is_default_key_guessed
+        // A default key that was only guessed from the key patterns needs no record: without one,
+        // `kes key rm` warns of every key that follows from those patterns.
+        let known_default_key = default_key.filter(|_| !plan.wanted.is_default_key_guessed);
+        if let Some(key) = known_default_key
             && is_granted
             && plan.wanted.allows_key(key)
         {
             let is_given = self.args.default_key.is_some();
-            let recorded = default_keys::record(self.client, self.name, key, is_given).await;
-            let context = "failed to record the default key; repeat the command: ";
-            if let Some(change) = recorded.or_failure(context)? {
-                changes.push(change);
+            let has_recorded = default_keys::record(self.client, self.name, key, is_given)
+                .await
+                .or_failure("failed to record the default key; repeat the command: ")?;
+            if has_recorded {
+                changes.push(format!("recorded the default key {key}"));
                 plan.wanted.rules.allow = with_default_key(&plan.wanted.rules.allow, key);
             }
         }
@@ -74,7 +76,7 @@ impl Grant<'_> {
         Ok(Outcome {
             is_granted,
             changes,
-            loading: written.loading,
+            load_commands: written.load_commands,
         })
     }
 
@@ -91,8 +93,8 @@ impl Grant<'_> {
             self.client.assign_policy(self.name, self.identity).await?;
             changes.push("gave the identity access".to_owned());
 
-            // An existing API key lacked an existing policy. After a restore, the directory may
-            // come from an old copy, whose API key the user has since revoked and replaced.
+            // The API key and the policy both existed, but were not linked, so the key may have
+            // been revoked. For example, the user may have restored an old copy of the directory.
             if plan.has_policy && !plan.credentials.is_new {
                 let warning = format!(
                     "the API key in '{}' had no access, although its policy exists. If you have \

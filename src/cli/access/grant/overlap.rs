@@ -118,7 +118,8 @@ fn shared_patterns<'a>(one: &'a Policy, other: &'a Policy, routes: &[&str]) -> V
                 .iter()
                 .find_map(|route| rule.as_str().strip_prefix(route))
         })
-        // A broad rule such as `/v1/*` starts with none of the routes, but allows every name.
+        // A broad rule such as `/v1/*` starts with none of the routes, but allows every key
+        // name. It allows no secret, because a rule for secrets must spell out its operation.
         .chain(["*"])
         .collect::<BTreeSet<_>>();
 
@@ -156,6 +157,7 @@ mod tests {
             ("/v1/key/decrypt/minio-it*", "", ""),
             ("/v1/key/describe/*", "", ""),
             ("/v1/kv/write*", "", "the secrets 's/hr/*'"),
+            // A wildcard grants no access to secrets unless the rule spells out the operation.
             ("/v1/kv/*", "", ""),
         ] {
             let other = Policy::new([allow], [deny]);

@@ -1,7 +1,12 @@
 //! Decides what a grant changes, or refuses it. Nothing here changes a server or a file.
 //!
-//! The *default key* is the key with which MinIO encrypts its own settings. A *sidecar* is a key
-//! server on the application's own host, which forwards its requests to the cluster.
+//! A *grant* is one run of `kes access grant`. It gives an application a policy, and writes the
+//! credentials and settings of one of the application's identities into a *directory*.
+//!
+//! The *default key* is the key with which MinIO encrypts its own settings. A policy can *record*
+//! that key's name in a rule. Without such a rule, the name is inferred from the policy's key
+//! pattern. A *sidecar* is a key server on the application's own host, which forwards its requests
+//! to the cluster.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +41,14 @@ pub(super) struct Plan {
     pub(super) is_assigned: bool,
 }
 
+impl Plan {
+    /// Returns whether files with variables were found, of this identity or of the application's
+    /// first one.
+    pub(super) fn has_former_files(&self) -> bool {
+        self.credentials.variables.client_kind().is_some()
+    }
+}
+
 impl Grant<'_> {
     /// Compares the flags with the server, and with the existing or generated `credentials`.
     pub(super) async fn plan(&self, mut credentials: Credentials) -> Result<Plan, Failure> {
@@ -45,35 +58,13 @@ impl Grant<'_> {
             policy => Some(policy.or_failure(&self.context)?),
         };
 
-        // A new identity inherits the settings of the application's first identity, if the
-        // directory of that one is available. Without a policy, the directory is either left from
-        // a revocation or belongs to another cluster, so inherit only if it names these servers.
-        let first_directory = usual_directory(self.name);
-        if credentials.is_new && (policy.is_some() || servers.are_those_of(&first_directory)) {
-            credentials.inherit_from(&first_directory, self.args)?;
+        let has_policy = policy.is_some();
+        if credentials.is_new {
+            self.inherit_settings(&mut credentials, &servers, has_policy)?;
         }
-
         let mut wanted = self.wanted(policy.as_ref(), &credentials.variables)?;
-        if credentials.sidecar.is_some()
-            && let Err(problem) = wanted.add_sidecar()
-        {
-            // No sidecar can serve the wanted rights. That is an error, unless the user has not
-            // asked for the sidecar, and it was only inherited from a revoked identity. In that
-            // case, continue without it.
-            let is_from_revoked_identity =
-                credentials.is_new && policy.is_none() && !self.asks_for_sidecar();
-            if !is_from_revoked_identity {
-                return Err(usage(problem));
-            }
-            credentials.sidecar = None;
-        }
-        // Clients other than MinIO may use the sidecar's Vault transit API, which must have the
-        // same mount paths as the nodes.
-        if let Some(sidecar) = &mut credentials.sidecar
-            && wanted.kind != ClientKind::Minio
-        {
-            sidecar.add_mounts_of(self.client).await;
-        }
+        self.prepare_sidecar(&mut credentials, &mut wanted, has_policy)
+            .await?;
 
         // Print these warnings before `rule_changes` refuses the grant, so that the user reads them
         // before repeating the command with '--force'.
@@ -100,14 +91,60 @@ impl Grant<'_> {
             wanted,
             credentials,
             servers,
-            has_policy: policy.is_some(),
+            has_policy,
             rule_changes,
             is_assigned,
         })
     }
 
-    fn asks_for_sidecar(&self) -> bool {
-        self.args.sidecar || self.args.sidecar_port.is_some()
+    /// Copies the settings of the application's first identity to the new `credentials`, if the
+    /// directory of that identity is available.
+    fn inherit_settings(
+        &self,
+        credentials: &mut Credentials,
+        servers: &Servers,
+        has_policy: bool,
+    ) -> Result<(), Failure> {
+        let first_directory = usual_directory(self.name);
+        // If the policy is missing, the directory is left from a revoked identity or belongs to
+        // another cluster. The servers that it names tell the two cases apart.
+        let is_of_this_cluster = has_policy || servers.are_those_of(&first_directory);
+        if is_of_this_cluster {
+            credentials.inherit_from(&first_directory, self.args)?;
+        }
+        Ok(())
+    }
+
+    /// If `credentials` have a sidecar, adds the rule and the mount paths that it needs.
+    ///
+    /// Fails if no sidecar can serve the `wanted` rights. But a sidecar that was merely inherited
+    /// from a revoked identity is dropped instead.
+    async fn prepare_sidecar(
+        &self,
+        credentials: &mut Credentials,
+        wanted: &mut Wanted,
+        has_policy: bool,
+    ) -> Result<(), Failure> {
+        let Some(sidecar) = &mut credentials.sidecar else {
+            return Ok(());
+        };
+
+        if let Err(problem) = wanted.add_sidecar() {
+            let is_requested = self.args.sidecar || self.args.sidecar_port.is_some();
+            let is_from_revoked_identity = credentials.is_new && !has_policy;
+            if is_from_revoked_identity && !is_requested {
+                credentials.sidecar = None;
+                return Ok(());
+            }
+            return Err(usage(problem));
+        }
+
+        // Clients other than MinIO may use the sidecar's Vault transit API, which must have the
+        // same mount paths as the nodes.
+        if wanted.kind != ClientKind::Minio {
+            sidecar.add_mounts_of(self.client).await;
+        }
+        Ok(())
     }
 
     /// Returns the default keys of the `files` and of the `policy` that the `wanted` one replaces.
@@ -123,11 +160,11 @@ impl Grant<'_> {
 
         let mut keys = BTreeSet::new();
         if let Some(policy) = policy {
-            // A default key that the policy records is replaced only with '--default-key'. Without
-            // that flag, it does not become a former key, even if the files name another one.
+            // Only '--default-key' replaces a recorded key, even if the files name another one.
             let keeps_recorded_key =
                 self.args.default_key.is_none() && recorded_default_key(&policy.allow).is_some();
             if !keeps_recorded_key {
+                // This is the recorded key, or else the inferred one.
                 keys.extend(default_keys::of_policy(policy));
             }
         }

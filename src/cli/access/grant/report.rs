@@ -2,6 +2,7 @@
 //!
 //! The *default key* is the key with which MinIO encrypts its own settings. A *login role* is an
 //! entry of the setting `transit.login`, which gives a policy to the clients that log in with it.
+//! A policy is *custom* if its rules are not those of a `--preset`.
 
 use keswick_access::authz::policy::Policy;
 use keswick_base::os::system;
@@ -52,14 +53,13 @@ impl Grant<'_> {
                 "login_roles": roles,
                 "overlaps": overlaps,
             });
-            output.print_json(&report, true)?;
+            output.print_json(&report, /* may_indent */ true)?;
         } else if outcome.is_granted {
             // For a new application, everything is new, so don't list the changes.
-            let has_former_files = plan.credentials.variables.client_kind().is_some();
             let is_first_identity =
-                plan.credentials.is_new && !plan.has_policy && !has_former_files;
+                plan.credentials.is_new && !plan.has_policy && !plan.has_former_files();
             let changes = (!is_first_identity).then_some(&outcome.changes[..]);
-            output.print(&self.summary(plan, changes, &outcome.loading))?;
+            output.print(&self.summary(plan, changes, &outcome.load_commands))?;
 
             if plan.credentials.sidecar.is_some() {
                 let is_further_identity = plan.credentials.is_new && !is_first_identity;
@@ -99,11 +99,12 @@ impl Grant<'_> {
     /// MinIO.
     fn warn_of_guesses(&self, plan: &Plan) {
         let wanted = &plan.wanted;
-        if !plan.has_policy || plan.credentials.variables.client_kind().is_some() {
+        if !plan.has_policy || plan.has_former_files() {
             return;
         }
 
         let Some(key) = &wanted.default_key else {
+            // A custom policy doesn't show whether its client is MinIO.
             if wanted.is_custom {
                 print_note(
                     "with these files, MinIO would have no KMS. If the client is MinIO, repeat \
@@ -147,13 +148,13 @@ impl Grant<'_> {
     }
 
     /// Formats the result as text. `changes` is `None` for a new application.
-    fn summary(&self, plan: &Plan, changes: Option<&[String]>, loading: &[String]) -> String {
+    fn summary(&self, plan: &Plan, changes: Option<&[String]>, load_commands: &[String]) -> String {
         let wanted = &plan.wanted;
         let client = wanted.kind.description(plan.credentials.sidecar.is_some());
         let changes = match changes {
             None => "",
             Some([]) => "Nothing has changed.\n",
-            Some(changes) if wanted.default_key.is_some() => &format!(
+            Some(changes) if wanted.may_be_minio() => &format!(
                 "Changes; restart the object store if its files or its access have changed:\n\n\
                  {}\n",
                 indented(changes)
@@ -164,9 +165,12 @@ impl Grant<'_> {
             ),
         };
 
-        let denied = (!wanted.rules.deny.is_empty())
-            .then(|| format!("It denies:\n\n{}\n", indented(&wanted.rules.deny.0)));
-        let default_key = wanted.default_key.as_ref().map(|key| {
+        let deny_section = if wanted.rules.deny.is_empty() {
+            String::new()
+        } else {
+            format!("It denies:\n\n{}\n", indented(&wanted.rules.deny.0))
+        };
+        let default_key_section = wanted.default_key.as_ref().map_or_else(String::new, |key| {
             format!(
                 "MinIO's default key is '{key}'.\n\
                  Give each bucket an encryption rule unless it has one, so that it never gets \
@@ -176,15 +180,14 @@ impl Grant<'_> {
         });
 
         format!(
-            "Identity {} has the policy {}, which allows:\n\n{}\n\
-             {}{changes}{client}\n\
+            "Identity {identity} has the policy {policy}, which allows:\n\n{allow_rules}\n\
+             {deny_section}{default_key_section}{changes}{client}\n\
              Keep its credentials secret. A service reads them from 'service.env'. Load \
-             them into a shell with:\n\n{}",
-            self.identity,
-            quote(self.name),
-            indented(&wanted.rules.allow.0),
-            denied.into_iter().chain(default_key).collect::<String>(),
-            indented(loading)
+             them into a shell with:\n\n{commands}",
+            identity = self.identity,
+            policy = quote(self.name),
+            allow_rules = indented(&wanted.rules.allow.0),
+            commands = indented(load_commands)
         )
     }
 
@@ -236,7 +239,7 @@ fn no_access(directory: &str) -> Failure {
 impl Wanted {
     /// Warns if an object store loses an existing key with which its `current` policy may decrypt.
     pub(super) async fn warn_of_withdrawn_keys(&self, client: &Client, current: &PolicyResponse) {
-        if self.default_key.is_none() || current.allow.0.is_subset(&self.rules.allow.0) {
+        if !self.may_be_minio() || current.allow.0.is_subset(&self.rules.allow.0) {
             return;
         }
 
@@ -307,37 +310,50 @@ impl Wanted {
     /// Warns if the rules allow encrypting with a signing key, or signing with an encryption key.
     /// Skips patterns and missing keys.
     async fn warn_of_wrong_purposes(&self, client: &Client) {
-        // Each entry has a route, whether that route needs a signing key, and the description of a
-        // key of the other type.
-        let purposes = [
-            (
-                routes::KEY_GENERATE,
-                false,
-                "a signing key, which needs '--preset sign'",
-            ),
-            (
-                routes::KEY_SIGN,
-                true,
-                "an encryption key, which cannot sign",
-            ),
-        ];
-
-        for (route, needs_signing_key, problem) in purposes {
-            let names = self
-                .rules
-                .allow
-                .0
-                .iter()
-                .filter_map(|rule| rule.strip_prefix(route));
-            for name in names.filter(|name| !name.contains('*')) {
-                let key = default_keys::existing_key(client, name).await;
-                if let Some(Some(key)) =
-                    key.or_report(&format!("the type of the key {}", quote(name)))
-                    && SigningKeyType::parse(&key.algorithm).is_some() != needs_signing_key
-                {
-                    print_labeled_error("WARNING:", &format!("{} is {problem}", quote(name)));
-                }
+        for name in self.keys_named_for(routes::KEY_GENERATE) {
+            if purpose_of(client, name).await == Some(KeyPurpose::Signing) {
+                let name = quote(name);
+                let warning = format!("{name} is a signing key, which needs '--preset sign'");
+                print_labeled_error("WARNING:", &warning);
             }
         }
+
+        for name in self.keys_named_for(routes::KEY_SIGN) {
+            if purpose_of(client, name).await == Some(KeyPurpose::Encryption) {
+                let warning = format!("{} is an encryption key, which cannot sign", quote(name));
+                print_labeled_error("WARNING:", &warning);
+            }
+        }
+    }
+
+    /// Returns the keys for which a rule without a wildcard allows `route`.
+    fn keys_named_for(&self, route: &str) -> Vec<&str> {
+        self.rules
+            .allow
+            .0
+            .iter()
+            .filter_map(|rule| rule.strip_prefix(route))
+            .filter(|name| !name.contains('*'))
+            .collect()
+    }
+}
+
+#[derive(PartialEq)]
+enum KeyPurpose {
+    Encryption,
+    Signing,
+}
+
+/// Looks up what the key `name` is for. Returns `None` if the key doesn't exist, or after reporting
+/// a failed lookup.
+async fn purpose_of(client: &Client, name: &str) -> Option<KeyPurpose> {
+    let key = default_keys::existing_key(client, name)
+        .await
+        .or_report(&format!("the type of the key {}", quote(name)))
+        .flatten()?;
+    if SigningKeyType::parse(&key.algorithm).is_some() {
+        Some(KeyPurpose::Signing)
+    } else {
+        Some(KeyPurpose::Encryption)
     }
 }

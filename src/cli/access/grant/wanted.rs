@@ -1,9 +1,12 @@
 //! Derives an application's rules and default key from the flags, its policy and its files.
 //!
-//! A flag overrides what the application has, and everything without a flag is kept. A *preset* is
-//! a template of rules, which patterns of key names and of KV secrets complete. A policy whose
-//! rules equal those of no preset is *custom*. The *default key* is the key with which MinIO
-//! encrypts its own settings.
+//! The *files* are those that an earlier `kes access grant` has written for the application. They
+//! set its environment variables, which differ between MinIO and other clients. A flag overrides
+//! what the application has, and everything without a flag is kept.
+//!
+//! A *preset* is a template of rules. It is filled in with patterns of key names (`--keys`) and of
+//! KV secrets (`--kv`). A policy whose rules equal those of no preset is *custom*. The *default
+//! key* is the key with which MinIO encrypts its own settings.
 //!
 //! A policy's rules for KV secrets are *inactive* if they are listed, but grant nothing until an
 //! admin writes the policy again. A *sidecar* is a key server on the application's own host, which
@@ -38,8 +41,8 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// Completes `given_preset` and the patterns `keys` and `kv` from the existing `policy` and
-    /// `files`, or returns a usage error.
+    /// Combines the flags `given_preset`, `keys` and `kv` with the existing `policy` and `files`,
+    /// or returns a usage error.
     pub(super) fn new<'a>(
         given_preset: Option<Preset>,
         mut keys: Vec<&'a str>,
@@ -48,85 +51,41 @@ impl Wanted {
         files: &VariableFiles,
     ) -> Result<Self, &'static str> {
         let former_kind = files.client_kind();
-        // Without a flag for rights, the existing policy keeps its rules.
         let has_rights_flags = given_preset.is_some() || !keys.is_empty() || !kv.is_empty();
-        let unchanged_policy = if has_rights_flags { None } else { policy };
-
-        // Take the preset from the flag, or else from the policy, or else from the files.
-        let preset_from_files =
-            (former_kind == Some(ClientKind::Minio)).then_some(Preset::ObjectStore);
-        let known_preset = given_preset
-            .or(policy.and_then(Preset::of))
-            .or(preset_from_files);
-        // If flags change a custom policy, its new rules come from the preset that it resembles
-        // most.
-        let preset = match (known_preset, policy) {
-            (Some(preset), _) => preset,
-            (None, Some(custom)) if has_rights_flags => Preset::underlying(custom)?,
-            (None, _) => Preset::Encrypt,
+        let preset = match given_preset {
+            Some(preset) => preset,
+            None => infer_preset(policy, former_kind, has_rights_flags)?,
         };
 
-        // Take the patterns that no flag gives from the policy.
-        let uses_keys = !matches!(preset, Preset::Monitor | Preset::Backup);
-        if keys.is_empty() && uses_keys {
-            keys = policy.map(preset::keys_of).unwrap_or_default();
-        }
-
-        // Don't take over inactive KV rules: writing them would activate them, which only '--kv'
-        // may do.
-        if kv.is_empty() && uses_keys {
-            let active_policy = policy.filter(|policy| !policy.kv_rules_inactive);
-            kv = active_policy.map(secrets::patterns_of).unwrap_or_default();
-        }
-
-        if let Some(policy) = policy
-            && has_rights_flags
-            && given_preset.is_none()
-        {
-            check_patterns_are_known(policy, &keys, &kv)?;
-        }
-
-        let (mut allow, deny) = match unchanged_policy {
-            Some(policy) => (policy.allow.clone(), policy.deny.clone()),
-            None => {
-                check_patterns_fit_preset(preset, &keys, &kv)?;
-                (preset.allowed_paths(&keys, &kv), Patterns::default())
+        if let Some(policy) = policy {
+            inherit_patterns(policy, preset, &mut keys, &mut kv);
+            if has_rights_flags && given_preset.is_none() {
+                check_patterns_are_known(policy, &keys, &kv)?;
             }
-        };
-
-        // Keep the rule for a sidecar's health check, because another identity of the application
-        // may have a sidecar.
-        if let Some(policy) = policy.filter(|policy| Preset::of(policy) == Some(preset)) {
-            allow.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
         }
 
-        // Keep the rule that records the name of the default key.
-        let recorded_default_key =
-            policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
-        if preset == Preset::ObjectStore {
-            allow
-                .0
-                .extend(recorded_default_key.map(preset::default_key_rule));
+        // Without a flag for rights, the existing policy keeps its rules.
+        let unchanged_policy = if has_rights_flags { None } else { policy };
+        let mut rules = match unchanged_policy {
+            Some(policy) => WritePolicyRequest {
+                allow: policy.allow.clone(),
+                deny: policy.deny.clone(),
+            },
+            None => rules_of_preset(preset, &keys, &kv)?,
+        };
+        if let Some(policy) = policy {
+            keep_optional_rules(policy, preset, &mut rules.allow);
         }
 
-        let custom = unchanged_policy.filter(|policy| Preset::of(policy).is_none());
-        let kind = match (given_preset, former_kind) {
-            // Files with MinIO's variables keep them, even if the policy was edited or deleted.
-            // Only '--preset' removes them.
-            (None, Some(kind @ (ClientKind::Minio | ClientKind::Unknown))) => kind,
-            _ if preset == Preset::ObjectStore => ClientKind::Minio,
-            // There are no files that would show whether the custom policy is that of a MinIO.
-            (None, None) if custom.is_some_and(preset::may_be_of_minio) => ClientKind::Unknown,
-            _ => ClientKind::Application,
-        };
-
+        let custom_policy = unchanged_policy.filter(|policy| Preset::of(policy).is_none());
+        let kind = choose_kind(given_preset, preset, former_kind, custom_policy);
         let mut wanted = Self {
             preset,
-            rules: WritePolicyRequest { allow, deny },
+            rules,
             kind,
             default_key: None,
             is_default_key_guessed: false,
-            is_custom: custom.is_some(),
+            is_custom: custom_policy.is_some(),
         };
         // A client that is or may be MinIO needs a default key.
         if kind != ClientKind::Application {
@@ -135,37 +94,38 @@ impl Wanted {
         Ok(wanted)
     }
 
-    /// Sets `default_key` and `is_default_key_guessed`. Takes the key from the `files` or the
-    /// `policy`, or else derives its name from `pattern`, the application's first key pattern.
+    /// Sets `default_key` and `is_default_key_guessed`. The first of these sources decides:
+    ///
+    /// 1. The `files`.
+    /// 2. The rule of the `policy` that records the key's name.
+    /// 3. The policy's only key pattern, if the new rules still allow the key that it implies.
+    /// 4. `pattern`, which is the application's first key pattern from now on.
     fn keep_default_key(
         &mut self,
         policy: Option<&PolicyResponse>,
         files: &VariableFiles,
         pattern: &str,
     ) {
-        // `recorded_key` is named in a rule of the policy. `policy_key` is that key too or, without
-        // such a rule, the key that follows from the policy's only key pattern.
-        let recorded_key = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
-        let policy_key = policy.and_then(default_keys::of_policy);
-        let derived_key = preset::default_key(pattern);
+        let from_policy = policy.and_then(default_keys::of_policy);
+        let from_pattern = preset::default_key(pattern);
+        let unedited_key = from_policy.as_deref().unwrap_or(&from_pattern);
 
-        // The files usually have the same default key. If they disagree, the user has edited one of
-        // them, so prefer the key that differs from what a grant would have written.
-        let file_keys = files.default_keys();
-        let expected_key = policy_key.as_ref().unwrap_or(&derived_key);
-        let edited_key = file_keys.iter().find(|key| *key != expected_key);
-        let file_key = edited_key.or(file_keys.first()).copied();
+        let known_key = default_key_in_files(files, unedited_key)
+            .or_else(|| preset::recorded_default_key(&policy?.allow))
+            .or_else(|| from_policy.as_deref().filter(|key| self.allows_key(key)));
+        self.is_default_key_guessed = known_key.is_none() && policy.is_some();
+        self.default_key = Some(known_key.unwrap_or(&from_pattern).to_owned());
+    }
 
-        let implied_key = policy_key.as_deref().filter(|key| self.allows_key(key));
-        let existing_key = file_key.or(recorded_key).or(implied_key);
-        self.is_default_key_guessed = existing_key.is_none() && policy.is_some();
-        self.default_key = Some(existing_key.unwrap_or(&derived_key).to_owned());
+    /// Returns whether the client is or may be MinIO. Only such a client has a default key.
+    pub(super) fn may_be_minio(&self) -> bool {
+        self.default_key.is_some()
     }
 
     /// Makes `key` MinIO's default key, or returns a usage error. With a custom policy, this is how
     /// the user says that the client is MinIO.
     pub(super) fn set_default_key(&mut self, key: &str) -> Result<(), String> {
-        if self.default_key.is_none() && !self.is_custom {
+        if !self.may_be_minio() && !self.is_custom {
             return Err("'--default-key' needs the preset 'object-store'".to_owned());
         }
         if !self.allows_key(key) {
@@ -213,9 +173,10 @@ impl Wanted {
             .0
             .iter()
             .any(|rule| rule.starts_with(SECRET_RIGHTS_PATH));
-        // A client with a default key may be MinIO, which can always have a sidecar. A custom
-        // policy passes this check because it counts as `encrypt`.
-        if self.default_key.is_none() && (self.preset != Preset::Encrypt || has_secrets) {
+        // This includes a custom policy, whose `preset` is `Encrypt` too.
+        let is_plain_encrypt = self.preset == Preset::Encrypt && !has_secrets;
+        let can_have_sidecar = self.may_be_minio() || is_plain_encrypt;
+        if !can_have_sidecar {
             return Err(
                 "a sidecar needs the preset 'object-store' or 'encrypt', or a custom policy, and \
                  serves no KV; '--no-sidecar' removes an existing one",
@@ -223,6 +184,112 @@ impl Wanted {
         }
         sidecar::allow_health_check(&mut self.rules)
     }
+}
+
+/// Chooses the preset if `--preset` is not given: from the existing `policy`, or else from the kind
+/// of client that the files are for.
+fn infer_preset(
+    policy: Option<&PolicyResponse>,
+    former_kind: Option<ClientKind>,
+    has_rights_flags: bool,
+) -> Result<Preset, &'static str> {
+    if let Some(preset) = policy.and_then(Preset::of) {
+        return Ok(preset);
+    }
+    if former_kind == Some(ClientKind::Minio) {
+        return Ok(Preset::ObjectStore);
+    }
+    match policy {
+        // If flags change a custom policy, its new rules come from the most similar preset.
+        Some(custom_policy) if has_rights_flags => Preset::underlying(custom_policy),
+        _ => Ok(Preset::Encrypt),
+    }
+}
+
+/// Fills `keys` and `kv` with the patterns of the existing `policy`, where no flag has given any.
+fn inherit_patterns<'a>(
+    policy: &'a PolicyResponse,
+    preset: Preset,
+    keys: &mut Vec<&'a str>,
+    kv: &mut Vec<&'a str>,
+) {
+    // These presets need neither keys nor secrets.
+    if matches!(preset, Preset::Monitor | Preset::Backup) {
+        return;
+    }
+
+    if keys.is_empty() {
+        *keys = preset::keys_of(policy);
+    }
+    // Don't inherit inactive KV rules: writing them would activate them, which only '--kv' may do.
+    if kv.is_empty() && !policy.kv_rules_inactive {
+        *kv = secrets::patterns_of(policy);
+    }
+}
+
+/// Returns the rules of `preset` for the patterns `keys` and `kv`, or a usage error.
+fn rules_of_preset(
+    preset: Preset,
+    keys: &[&str],
+    kv: &[&str],
+) -> Result<WritePolicyRequest, &'static str> {
+    check_patterns_fit_preset(preset, keys, kv)?;
+    Ok(WritePolicyRequest {
+        allow: preset.allowed_paths(keys, kv),
+        deny: Patterns::default(),
+    })
+}
+
+/// Copies the rules that an earlier grant has added to its preset from `policy` to `allow`.
+fn keep_optional_rules(policy: &PolicyResponse, preset: Preset, allow: &mut Patterns) {
+    // Keep the rule for a sidecar's health check, because another identity of the application may
+    // have a sidecar.
+    if Preset::of(policy) == Some(preset) && policy.allow.0.contains(SIDECAR_RULE) {
+        allow.0.insert(SIDECAR_RULE.to_owned());
+    }
+
+    // Keep the rule that records the name of the default key.
+    if preset == Preset::ObjectStore
+        && let Some(key) = preset::recorded_default_key(&policy.allow)
+    {
+        allow.0.insert(preset::default_key_rule(key));
+    }
+}
+
+/// Chooses the kind of client for the new files. `former_kind` is that of the existing files, and
+/// `custom_policy` is the application's policy if it is custom and stays unchanged.
+fn choose_kind(
+    given_preset: Option<Preset>,
+    preset: Preset,
+    former_kind: Option<ClientKind>,
+    custom_policy: Option<&PolicyResponse>,
+) -> ClientKind {
+    // Files with MinIO's variables keep them, even if the policy was edited or deleted. Only
+    // '--preset' removes them.
+    if given_preset.is_none()
+        && let Some(kind @ (ClientKind::Minio | ClientKind::Unknown)) = former_kind
+    {
+        return kind;
+    }
+
+    if preset == Preset::ObjectStore {
+        ClientKind::Minio
+    } else if former_kind.is_none() && custom_policy.is_some_and(preset::may_be_of_minio) {
+        // There are no files that would show whether the client is MinIO.
+        ClientKind::Unknown
+    } else {
+        ClientKind::Application
+    }
+}
+
+/// Returns the default key that the `files` name, or `None` if they name none.
+///
+/// If the files disagree, the user has edited one of them. The edited key wins, which is the one
+/// that differs from `unedited_key`, the key that a grant would have written.
+fn default_key_in_files<'a>(files: &'a VariableFiles, unedited_key: &str) -> Option<&'a str> {
+    let keys = files.default_keys();
+    let edited_key = keys.iter().find(|key| **key != unedited_key);
+    edited_key.or(keys.first()).copied()
 }
 
 /// Returns a usage error if `preset` needs patterns that `keys` and `kv` lack, or can't use the

@@ -2,7 +2,9 @@
 //!
 //! After one site has taken over from another, the nodes of the lost site may have keys that the
 //! cluster lacks. When such a node rejoins, it keeps this *old data* as snapshot files, compares
-//! them with the cluster in the background, and reports the results among its *facts*.
+//! them with the cluster in the background, and reports the results among its *facts*. A node
+//! with a *snapshot schedule* saves snapshots periodically. During a takeover, the newest of these
+//! counts as old data too.
 //!
 //! The facts are part of the report that a node provides for `kes diagnose`. A *survey* is the
 //! response of one server, with its own report and those of the members that it reaches.
@@ -69,7 +71,7 @@ pub(super) async fn compared_facts(
 }
 
 /// Returns whether a member has yet to compare `files` with the cluster as of the log index
-/// `required_index`. `None` stands for all of its files, including the scheduled snapshots.
+/// `required_index`. `None` stands for all of its old data.
 fn is_comparing(facts: &MemberFacts, required_index: u64, files: Option<&[PathBuf]>) -> bool {
     // A member without a site, or with an older release, never compares.
     let Some(data) = &facts.former_data else {
@@ -83,7 +85,7 @@ fn is_comparing(facts: &MemberFacts, required_index: u64, files: Option<&[PathBu
     };
     let lacks_file = match files {
         Some(files) => !files.iter().all(has_file),
-        // The member has scheduled snapshots, but had not listed them yet when it compared.
+        // The member has compared before it had listed the files of its snapshot schedule.
         None => data.awaits_listing,
     };
 
@@ -91,12 +93,17 @@ fn is_comparing(facts: &MemberFacts, required_index: u64, files: Option<&[PathBu
         return true;
     }
 
-    // A member that has looked for old data (`applied > 0`) and found none needn't catch up. The
-    // exception is a member with a snapshot schedule (`facts.snapshots`): it compares its newest
-    // scheduled snapshot too, but only after it has applied the takeover.
-    let has_nothing_to_compare =
-        data.applied > 0 && data.snapshots.is_empty() && facts.snapshots.is_none();
-    !has_nothing_to_compare && data.applied < required_index
+    // A member with a snapshot schedule may find old data later, once it has applied the takeover.
+    // For any other member, an empty search is final.
+    let compared_index = data.applied;
+    let has_searched = compared_index > 0;
+    let has_found_nothing = data.snapshots.is_empty();
+    let has_schedule = facts.snapshots.is_some();
+    if has_searched && has_found_nothing && !has_schedule {
+        return false;
+    }
+
+    compared_index < required_index
 }
 
 /// Returns the facts of the members by name, from the surveys of all configured servers.
@@ -110,7 +117,7 @@ async fn member_facts(
 ) -> Result<BTreeMap<String, MemberFacts>, NotYet> {
     let mut members = BTreeMap::new();
     let mut failure = None;
-    for response in client.survey_all(false).await {
+    for response in client.survey_all(/* with_files */ false).await {
         match response {
             Ok(survey) => {
                 let reports = survey

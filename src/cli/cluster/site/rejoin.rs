@@ -33,6 +33,17 @@ const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Time within which the servers must know of a removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How the node relates to the cluster when the command starts.
+#[derive(Clone, Copy, PartialEq)]
+enum Membership {
+    /// The node stays a member: an earlier run has added it, or the takeover has kept it.
+    Member,
+    /// The node is a member that rejects the leader. It must be removed before it can join again.
+    RejectsLeader,
+    /// The node is not a member.
+    Excluded,
+}
+
 /// Runs `kes cluster site rejoin` on the host of the node that `--config` describes.
 pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site rejoin";
@@ -54,34 +65,8 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
 
     let name = &node.name;
-    let data_path = node.path.display();
-    let member = status.members.iter().find(|member| member.name == *name);
-    let rejecting_member = member.filter(|member| rejects_leader(member, &node));
-
-    let mut steps = Vec::new();
-    if let Some(member) = rejecting_member {
-        // A member that rejects the leader must be removed before it can join again. This command
-        // does that only for a stopped learner. For any other member, the error says what to do.
-        if member.reachable || member.voter || data_directory::is_in_use(&node.path) {
-            return Err(rejected_leader(member));
-        }
-        steps.push(format!(
-            "remove {name}, which rejects the leader, from the cluster"
-        ));
-    }
-
-    // The node stays a member if an earlier run has added it, or if the takeover has kept it.
-    let is_member = member.is_some() && rejecting_member.is_none();
-    if !is_member {
-        steps.push(format!(
-            "move the old data in '{data_path}' aside, and save it as a snapshot"
-        ));
-        steps.push(format!(
-            "wait until you start {name}, and add it as a learner"
-        ));
-    }
-    steps.push("show how the old data differs from the cluster".to_owned());
-
+    let membership = membership_of(&node, &status)?;
+    let steps = plan(&node, membership);
     if !args
         .plan
         .confirm(&steps, &format!("Add {name} again?"))
@@ -90,52 +75,106 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         return Ok(());
     }
 
-    if rejecting_member.is_some() {
+    if membership == Membership::RejectsLeader {
         remove_member(&client, name).await?;
     }
 
+    let needs_join = membership != Membership::Member;
     // If this command is repeated, the node may be running already, with its new data directory.
-    let is_running = !is_member && data_directory::is_in_use(&node.path);
-    if !is_member && !is_running {
+    let needs_start = needs_join && !data_directory::is_in_use(&node.path);
+    if needs_start {
         // Move the old data directory aside, so that the node starts with an empty one.
-        reset::run(&client, &node.path, false).await?;
+        reset::run(&client, &node.path, /* if_removed */ false).await?;
     }
 
     // A failure to read the old data must not keep the node out of the cluster, so it is reported
     // last.
     let save_result = save_former_data(path, &node).await;
 
-    if is_member {
+    if needs_join {
+        join(&client, &node, needs_start).await?;
+        print_line(&format!("{name} is a member of the cluster."))?;
+    } else {
         print_line(&format!(
             "{name} is a member already, and keeps its data directory."
         ))?;
-    } else {
-        join(&client, &node, is_running).await?;
-        print_line(&format!("{name} is a member of the cluster."))?;
     }
 
     let status = current_status(&client).await?;
-    let rejoined_member = status.members.iter().find(|member| member.name == *name);
-    if rejoined_member.is_some_and(|member| !member.reachable) {
-        print_line(&format!(
-            "Start {name}. If it then rejects the leader, stop it, and repeat this command."
-        ))?;
-    } else if rejoined_member.is_some_and(|member| !member.voter)
-        && status
-            .members
-            .iter()
-            .any(|member| member.voter && member.site == node.site)
-    {
-        print_line(&format!(
-            "Its site has the voters, so make it one too: kes cluster promote {name}"
-        ))?;
-    }
+    print_member_advice(&node, &status)?;
 
     save_result?;
+    let data_path = node.path.display();
     match &former_directory::snapshots(&node.path, name)[..] {
         [] => print_line(&format!("There is no old data beside '{data_path}'.")),
         files => compare(&client, &status, name, files).await,
     }
+}
+
+/// Looks for `node` among the members. Fails if it rejects the leader and is not a stopped learner,
+/// because this command removes no other member. The error then says what to do.
+fn membership_of(node: &ClusterConfig, status: &ClusterStatus) -> Result<Membership, Failure> {
+    let Some(member) = status
+        .members
+        .iter()
+        .find(|member| member.name == node.name)
+    else {
+        return Ok(Membership::Excluded);
+    };
+    if !rejects_leader(member, node) {
+        return Ok(Membership::Member);
+    }
+
+    if member.reachable || member.voter || data_directory::is_in_use(&node.path) {
+        return Err(rejected_leader(member));
+    }
+    Ok(Membership::RejectsLeader)
+}
+
+/// Returns the steps that the operator is asked to confirm.
+fn plan(node: &ClusterConfig, membership: Membership) -> Vec<String> {
+    let name = &node.name;
+    let data_path = node.path.display();
+
+    let mut steps = Vec::new();
+    if membership == Membership::RejectsLeader {
+        steps.push(format!(
+            "remove {name}, which rejects the leader, from the cluster"
+        ));
+    }
+    if membership != Membership::Member {
+        steps.push(format!(
+            "move the old data in '{data_path}' aside, and save it as a snapshot"
+        ));
+        steps.push(format!(
+            "wait until you start {name}, and add it as a learner"
+        ));
+    }
+    steps.push("show how the old data differs from the cluster".to_owned());
+    steps
+}
+
+/// Tells the operator to start or to promote the rejoined `node`, if that is still needed.
+fn print_member_advice(node: &ClusterConfig, status: &ClusterStatus) -> Result<(), Failure> {
+    let name = &node.name;
+    let Some(member) = status.members.iter().find(|member| member.name == *name) else {
+        return Ok(());
+    };
+    let site_has_voters = status
+        .members
+        .iter()
+        .any(|other| other.voter && other.site == node.site);
+
+    if !member.reachable {
+        print_line(&format!(
+            "Start {name}. If it then rejects the leader, stop it, and repeat this command."
+        ))?;
+    } else if !member.voter && site_has_voters {
+        print_line(&format!(
+            "Its site has the voters, so make it one too: kes cluster promote {name}"
+        ))?;
+    }
+    Ok(())
 }
 
 /// Returns whether `member`, whose configuration is `node`, rejects the leader. That happens if it
@@ -152,7 +191,7 @@ fn rejects_leader(member: &MemberStatus, node: &ClusterConfig) -> bool {
 /// responds may be a follower, which learns of the removal later than the leader.
 async fn remove_member(client: &Client, name: &str) -> Result<(), Failure> {
     client
-        .remove_member(name, true)
+        .remove_member(name, /* force */ true)
         .await
         .or_failure("failed to remove the member: ")?;
 
@@ -224,12 +263,12 @@ async fn save_directory(
     ))
 }
 
-/// Asks the operator to start the node, unless it `is_running`, and retries adding it as a learner
+/// Asks the operator to start the node if it `needs_start`, and retries adding it as a learner
 /// until that succeeds.
-async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result<(), Failure> {
+async fn join(client: &Client, node: &ClusterConfig, needs_start: bool) -> Result<(), Failure> {
     let name = node.name.clone();
     let address = node.advertise.clone();
-    if !is_running {
+    if needs_start {
         print_line(&format!(
             "Start {name} now. If its root key has key shares, enter them with 'kes cluster \
              unseal'."
@@ -247,7 +286,7 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
         error.explained(|error| {
             format!(
                 "failed to add {}: {error}. If it runs with its old data, stop it, and repeat this \
-             command",
+                 command",
                 node.name
             )
         })
@@ -288,41 +327,30 @@ async fn compare(
 
     for file in files {
         // Compare the keys with a dry run of a merge.
-        let mut steps = Vec::new();
+        let mut key_advice = Vec::new();
         if !status.keys_elsewhere {
+            let is_dry_run = true;
             let summary = client
-                .merge_snapshot(file, true)
+                .merge_snapshot(file, is_dry_run)
                 .await
                 .or_failure("failed to compare the old data with the cluster: ")?;
             let output = Output::detect();
-            super::print_text(&snapshot::merge_text(&output, file, &summary, true))?;
-            steps = next_steps(&summary, file, can_restore);
+            super::print_text(&snapshot::merge_text(&output, file, &summary, is_dry_run))?;
+            key_advice = next_steps(&summary, file, can_restore);
         }
 
         // The member itself has compared the policies, identities and key states.
-        match snapshots
+        let comparison = snapshots
             .iter()
-            .find(|comparison| Path::new(&comparison.file).file_name() == file.file_name())
-        {
-            Some(comparison)
-                if comparison.error.is_none()
-                    && comparison.differences.is_empty()
-                    && steps.is_empty() =>
-            {
-                let subjects = if status.keys_elsewhere {
-                    "policies and identities"
-                } else {
-                    "keys, policies and identities"
-                };
-                print_line(&format!(
-                    "The cluster has all {subjects} of '{}'. Move this old data off the host; see \
-                     'Archive old data' in operate/backup.md.",
-                    file.display()
-                ))?;
+            .find(|comparison| Path::new(&comparison.file).file_name() == file.file_name());
+        match comparison {
+            Some(comparison) if comparison.error.is_none() => {
+                print_differences(comparison)?;
+                let is_identical = comparison.differences.is_empty() && key_advice.is_empty();
+                if is_identical {
+                    print_archive_advice(file, status)?;
+                }
             }
-            // The file differs from the cluster. If only its keys do, this arm prints nothing, and
-            // `steps` has the advice.
-            Some(comparison) if comparison.error.is_none() => print_differences(comparison)?,
             failed_or_missing => {
                 let reason = failed_or_missing
                     .and_then(|comparison| comparison.error.as_deref())
@@ -338,10 +366,24 @@ async fn compare(
             }
         }
 
-        steps.iter().try_for_each(|step| print_line(step))?;
+        key_advice.iter().try_for_each(|step| print_line(step))?;
     }
 
     Ok(())
+}
+
+/// Tells the operator that the cluster lacks nothing of the snapshot `file`.
+fn print_archive_advice(file: &Path, status: &ClusterStatus) -> Result<(), Failure> {
+    let subjects = if status.keys_elsewhere {
+        "policies and identities"
+    } else {
+        "keys, policies and identities"
+    };
+    print_line(&format!(
+        "The cluster has all {subjects} of '{}'. Move this old data off the host; see 'Archive old \
+         data' in operate/backup.md.",
+        file.display()
+    ))
 }
 
 /// Returns the advice for each kind of difference between the keys of the snapshot `file` and those

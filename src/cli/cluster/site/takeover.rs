@@ -17,6 +17,7 @@ use keswick_config::ClusterConfig;
 use keswick_node::{RecoveryMode, RecoveryPreview, data_directory, recover};
 use keswick_state_machine::level::SITES_LEVEL;
 use keswick_wire::cluster::ClusterStatus;
+use keswick_wire::diagnosis::MemberFacts;
 
 use super::args::{EndTakeoverArgs, TakeOverArgs};
 use super::former_data::{compared_facts, print_differences, print_uncompared};
@@ -49,7 +50,9 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", damage);
     }
 
+    // `remains` is what the node's data directory still records about its cluster.
     let name = &node.remains.member.name;
+    let other_members = &node.remains.others;
     // The site of each member by node ID, as the cluster has recorded it in its replicated state.
     let labels = &node.state.sites().labels;
     if node.state.level() < SITES_LEVEL || labels.get(&node.id) != Some(&site) {
@@ -59,15 +62,12 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
         )));
     }
 
-    // `remains.others` has the other members that the node knows. Select those of its own site.
-    let site_member_ids = node
-        .remains
-        .others
+    let site_member_ids = other_members
         .iter()
-        .map(|(id, _, _)| *id)
+        .map(|(id, _member, _is_voter)| *id)
         .filter(|id| labels.get(id) == Some(&site))
         .collect::<BTreeSet<_>>();
-    if site_member_ids.len() == node.remains.others.len() {
+    if site_member_ids.len() == other_members.len() {
         return print_line(&format!(
             "All members belong to site {site}; nothing was changed. Start {name}."
         ));
@@ -131,31 +131,35 @@ fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
 
 /// Returns the steps of a takeover by `node`. `site_member_ids` has the other members of its site.
 fn plan(node: &RecoveryPreview, site_member_ids: &BTreeSet<u64>) -> Vec<String> {
-    // Lists the other members of this site, which are kept, or else those of the lost site.
-    let names = |are_kept: bool| {
-        node.remains
-            .others
-            .iter()
-            .filter(|(id, _, _)| site_member_ids.contains(id) == are_kept)
-            .map(|(_, member, _)| member.name.as_str())
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
+    let stored_cluster = &node.remains;
+    let name = &stored_cluster.member.name;
+    let last_log_id = stored_cluster.last;
 
-    let name = &node.remains.member.name;
-    let last = node.remains.last;
+    let mut kept_names = Vec::new();
+    let mut excluded_names = Vec::new();
+    for (id, member, _is_voter) in &stored_cluster.others {
+        if site_member_ids.contains(id) {
+            kept_names.push(member.name.as_str());
+        } else {
+            excluded_names.push(member.name.as_str());
+        }
+    }
+
     let mut steps = vec![
-        format!("exclude {} from the cluster for good", names(false)),
+        format!(
+            "exclude {} from the cluster for good",
+            excluded_names.join(", ")
+        ),
         format!(
             "continue on {name} after entry {} of term {}; later changes, including revocations, \
              are missing",
-            last.index, last.leader_id.term
+            last_log_id.index, last_log_id.leader_id.term
         ),
     ];
     if !site_member_ids.is_empty() {
         steps.push(format!(
             "make {} voters as soon as {name} runs",
-            names(true)
+            kept_names.join(", ")
         ));
     }
 
@@ -248,15 +252,15 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
 /// Prints how the members' old data differs from the cluster. Returns the reasons why the takeover
 /// should not end yet.
 async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String>, Failure> {
-    let members = compared_facts(client, status, None).await?;
-    // This is only called with the names of current members. If the takeover has excluded such a
-    // member, it must have rejoined since.
-    let has_rejoined = |name: &String| status.takeover_excluded.contains(name);
-    let silent_members = status
+    // Only the members that respond have an entry.
+    let facts_by_member = compared_facts(client, status, /* single_member */ None).await?;
+    let was_excluded = |name: &String| status.takeover_excluded.contains(name);
+
+    let silent_rejoined_members = status
         .members
         .iter()
-        .filter(|member| has_rejoined(&member.name) && !members.contains_key(&member.name));
-    let mut reasons = silent_members
+        .filter(|member| was_excluded(&member.name) && !facts_by_member.contains_key(&member.name));
+    let mut reasons = silent_rejoined_members
         .map(|member| {
             format!(
                 "{} does not respond, so its old data was not compared; start it",
@@ -265,72 +269,90 @@ async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<S
         })
         .collect::<Vec<_>>();
 
-    for (name, facts) in members {
-        if facts.former_data.is_none() && has_rejoined(&name) {
-            print_labeled_error(
-                "WARNING:",
-                &format!(
-                    "{name} has not compared its old data: it runs an older release, or has no site"
-                ),
-            );
-        }
-
-        if facts
-            .snapshots
-            .as_ref()
-            .is_some_and(|schedule| schedule.files_are_unknown)
-        {
-            print_labeled_error(
-                "WARNING:",
-                &format!(
-                    "{name} cannot list its snapshots, which may have keys that the cluster lacks"
-                ),
-            );
-        }
-
-        // A member marks a scheduled snapshot as `lost-keys` if it has keys that the cluster has
-        // lost.
-        if let Some(schedule) = facts
-            .snapshots
-            .filter(|schedule| schedule.files_with_lost_keys > 0)
-        {
-            reasons.push(format!(
-                "{name} has snapshots marked as lost-keys in {}; merge each, and then move it \
-                 elsewhere; see 'Archive old data' in operate/backup.md",
-                shell_word(&schedule.directory)
-            ));
-        }
-
-        let data = facts.former_data.unwrap_or_default();
-        if has_rejoined(&name) {
-            // These former data directories have not been saved as snapshot files yet.
-            for directory in &data.unsaved {
-                reasons.push(format!(
-                    "{} on {name} was not compared; run 'kes cluster site rejoin' there",
-                    shell_word(directory)
-                ));
-            }
-        }
-
-        for snapshot in data.snapshots {
-            print_differences(&snapshot)?;
-            let file = shell_word(&snapshot.file);
-            if let Some(error) = snapshot.error {
-                reasons.push(format!("{name} cannot compare {file}: {error}"));
-            } else if snapshot.missing > 0 {
-                reasons.push(format!(
-                    "{name} has keys that the cluster lacks; run there: kes cluster snapshot merge \
-                     {file}"
-                ));
-            } else if snapshot.differing_secrets > 0 {
-                reasons.push(format!(
-                    "{name} has KV secrets that are deleted in the cluster, or differ, and their \
-                     clients may replace their keys; see 'After a takeover' in connect/kv.md"
-                ));
-            }
-        }
+    for (name, facts) in facts_by_member {
+        // A current member that was once excluded must have rejoined.
+        let has_rejoined = was_excluded(&name);
+        warn_of_uncompared_data(&name, &facts, has_rejoined);
+        reasons.extend(obstacles_of_member(&name, facts, has_rejoined)?);
     }
 
     print_uncompared(client).await?;
+    Ok(reasons)
+}
+
+/// Warns if the member `name` is unable to compare some of its old data.
+fn warn_of_uncompared_data(name: &str, facts: &MemberFacts, has_rejoined: bool) {
+    if facts.former_data.is_none() && has_rejoined {
+        print_labeled_error(
+            "WARNING:",
+            &format!(
+                "{name} has not compared its old data: it runs an older release, or has no site"
+            ),
+        );
+    }
+
+    if facts
+        .snapshots
+        .as_ref()
+        .is_some_and(|schedule| schedule.files_are_unknown)
+    {
+        print_labeled_error(
+            "WARNING:",
+            &format!(
+                "{name} cannot list its snapshots, which may have keys that the cluster lacks"
+            ),
+        );
+    }
+}
+
+/// Prints how the old data of the member `name` differs from the cluster. Returns the reasons why
+/// that data should keep the takeover from ending.
+fn obstacles_of_member(
+    name: &str,
+    facts: MemberFacts,
+    has_rejoined: bool,
+) -> Result<Vec<String>, Failure> {
+    let mut reasons = Vec::new();
+
+    // A member marks a scheduled snapshot as `lost-keys` if it has keys that the cluster has lost.
+    if let Some(schedule) = facts
+        .snapshots
+        .filter(|schedule| schedule.files_with_lost_keys > 0)
+    {
+        reasons.push(format!(
+            "{name} has snapshots marked as lost-keys in {}; merge each, and then move it \
+             elsewhere; see 'Archive old data' in operate/backup.md",
+            shell_word(&schedule.directory)
+        ));
+    }
+
+    let data = facts.former_data.unwrap_or_default();
+    if has_rejoined {
+        // These former data directories have not been saved as snapshot files yet.
+        for directory in &data.unsaved {
+            reasons.push(format!(
+                "{} on {name} was not compared; run 'kes cluster site rejoin' there",
+                shell_word(directory)
+            ));
+        }
+    }
+
+    for snapshot in data.snapshots {
+        print_differences(&snapshot)?;
+        let file = shell_word(&snapshot.file);
+        if let Some(error) = snapshot.error {
+            reasons.push(format!("{name} cannot compare {file}: {error}"));
+        } else if snapshot.missing > 0 {
+            reasons.push(format!(
+                "{name} has keys that the cluster lacks; run there: kes cluster snapshot merge \
+                 {file}"
+            ));
+        } else if snapshot.differing_secrets > 0 {
+            reasons.push(format!(
+                "{name} has KV secrets that are deleted in the cluster, or differ, and their \
+                 clients may replace their keys; see 'After a takeover' in connect/kv.md"
+            ));
+        }
+    }
     Ok(reasons)
 }

@@ -11,7 +11,7 @@ use keswick_providers::aws::inspection::{BucketRule, Gap, KmsStatus, ObjectState
 
 use super::checklist::{Outcome, advice};
 use super::counts::{BucketScan, ObjectGroup};
-use super::keys::STATIC_KEY;
+use super::keys::STATIC_KEY_ADVICE;
 use super::report::{Coverage, StoreReport};
 
 /// Advice for unreadable objects whose cause is unknown.
@@ -90,7 +90,7 @@ pub(super) fn check_objects(report: &StoreReport) -> Outcome {
 
 /// Checks whether the listing of `bucket` was complete.
 fn check_listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
-    let subject = match bucket.count() {
+    let subject = match bucket.object_count() {
         0 => "the objects".to_owned(),
         count => format!("the objects after the first {count}"),
     };
@@ -104,7 +104,7 @@ fn check_listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
         // The whole scan has stopped early, which `check_coverage` reports.
         None if !bucket.has_ended => Outcome::blocked(),
         // A mistyped prefix must not pass.
-        None if bucket.count() == 0 && !report.scope.prefix.is_empty() => {
+        None if bucket.object_count() == 0 && !report.scope.prefix.is_empty() => {
             let gap = Gap::new(Obstacle::NotFound, "none was found with this prefix");
             Outcome::not_checked("any object", &gap)
         }
@@ -114,7 +114,7 @@ fn check_listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
 
 /// Checks the objects of `bucket` that were read.
 fn check_read_objects(report: &StoreReport, bucket: &BucketScan) -> Outcome {
-    let total = counted(bucket.count(), "object");
+    let total = counted(bucket.object_count(), "object");
     let describe_share = |group: &ObjectGroup| match report.coverage {
         Coverage::Sample => format!("{} of a sample of {total}", group.count),
         _ => format!("{} of {total}", group.count),
@@ -165,7 +165,7 @@ fn unreadable_failure(report: &StoreReport, key: Option<&str>, message: String) 
         }
         _ => report.repair_of_objects(key.or(report.settings.default_key())),
     };
-    let action = action.unwrap_or_else(|| format!("{FIND_CAUSE}. {STATIC_KEY}"));
+    let action = action.unwrap_or_else(|| format!("{FIND_CAUSE}. {STATIC_KEY_ADVICE}"));
     Outcome::failed(Finding::new(
         Critical,
         "unreadable_objects",
@@ -177,7 +177,10 @@ fn unreadable_failure(report: &StoreReport, key: Option<&str>, message: String) 
 
 /// Names the store, and says which of its objects were read.
 fn check_coverage(report: &StoreReport) -> Outcome {
-    let objects = counted(report.buckets.iter().map(BucketScan::count).sum(), "object");
+    let objects = counted(
+        report.buckets.iter().map(BucketScan::object_count).sum(),
+        "object",
+    );
     let buckets = counted(report.buckets.len() as u64, "bucket");
     let totals = format!("{objects} in {buckets} at {}", report.address);
 

@@ -118,7 +118,7 @@ impl BucketScan {
     }
 
     /// Returns the number of objects that were counted.
-    pub(super) fn count(&self) -> u64 {
+    pub(super) fn object_count(&self) -> u64 {
         self.groups.values().map(|group| group.count).sum()
     }
 
@@ -152,7 +152,7 @@ mod tests {
 
         // The two extra groups are those of the other keys and of the empty object.
         assert_eq!(
-            (bucket.count(), bucket.groups.len()),
+            (bucket.object_count(), bucket.groups.len()),
             (1001, STATES_MAX + 2)
         );
         assert_eq!(bucket.groups[&ObjectState::Empty].count, 1);

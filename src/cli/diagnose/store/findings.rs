@@ -1,5 +1,8 @@
-//! Evaluates each part of the check. This file has the rules for the connection, the key server and
-//! the log; `key_findings` and `bucket_findings` have the others. They perform no I/O.
+//! Turns what `kes diagnose --store` has learned about an object store, usually MinIO, into
+//! findings.
+//!
+//! This file evaluates the connection to the store, the store's key server and the store's log.
+//! `key_findings` and `bucket_findings` evaluate the rest. None of them performs I/O.
 //!
 //! The *key server* is the server from which MinIO gets its keys, which should be this cluster.
 //! Instead of one, MinIO may have a single *static* key in its environment. A [`Gap`] is the reason
@@ -12,7 +15,7 @@ use keswick_providers::aws::inspection::{
 };
 
 use super::checklist::{Checklist, Outcome, Part, advice};
-use super::keys::{MERGE, RESTART, STATIC_KEY};
+use super::keys::{MERGE_ADVICE, RESTART_ADVICE, STATIC_KEY_ADVICE};
 use super::log::Logs;
 use super::report::StoreReport;
 use super::{bucket_findings, key_findings};
@@ -145,8 +148,10 @@ fn unreachable_key_server(severity: Severity, message: String) -> Outcome {
     ))
 }
 
-/// Checks MinIO's log for a failed start. If the log was not read, the status of the key server
-/// tells whether `--skip-log` is the reason.
+/// Checks MinIO's log for a failed start.
+///
+/// The log is read only if MinIO has a key server. If it has one and the log is still missing, the
+/// user has given `--skip-log`.
 fn check_log(report: &StoreReport) -> Outcome {
     match (&report.settings.kms, &report.settings.logs) {
         (_, Some(logs)) => check_start(report, logs).and(check_logs_are_complete(logs)),
@@ -171,20 +176,21 @@ fn check_start(report: &StoreReport, logs: &Logs) -> Outcome {
     let (effect, usual_action) = if log_message == TIERS_FAILURE {
         (
             "it may run without its remote tiers, whose objects are then unreadable",
-            format!("do not rotate the default key; {MERGE}. {RESTART}"),
+            format!("do not rotate the default key; {MERGE_ADVICE}. {RESTART_ADVICE}"),
         )
     } else {
         (
             "it may run without users or settings, and store new objects in plain text",
             format!(
                 "restart MinIO. If the message returns, bring back its former default key or \
-                 version; see 'After a repair, restart MinIO' in deploy/minio.md. {STATIC_KEY}"
+                 version; see 'After a repair, restart MinIO' in deploy/minio.md. \
+                 {STATIC_KEY_ADVICE}"
             ),
         )
     };
     let message = format!("MinIO has logged '{log_message}': {effect}");
-    // MinIO encrypts these settings with its default key. If the cluster shows what is wrong with
-    // that key, its repair is better advice than the general one.
+    // MinIO stores its settings as objects that are encrypted with its default key. If the cluster
+    // shows why objects of that key are unreadable, that advice is better than the general one.
     let action = report
         .repair_of_objects(report.settings.default_key())
         .unwrap_or(usual_action);

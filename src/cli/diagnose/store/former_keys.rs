@@ -2,6 +2,10 @@
 //!
 //! MinIO encrypts its users and settings with its default key, and reads them only at its start. If
 //! the former default key is unusable, nothing else shows the fault until the next restart.
+//!
+//! No server records former default keys, so they can only be guessed from two signs: the key's
+//! name, and the protection against removal that `kes access grant` gives a default key when it
+//! replaces it. In this file, *the store* is the examined object store, MinIO.
 
 use std::time::Duration;
 
@@ -56,17 +60,22 @@ impl FormerKeys {
         names.sort_unstable();
 
         let disabled = disabled_keys(client, &names).await?;
-        // A disabled key counts if its name suggests a default key, or if the cluster shows that an
-        // object store may need it. `warn_if_needed` returns the latter, and also prints a warning.
-        // It returns `true` as well if its check could not be finished.
-        let stores = DefaultKeys::find(client, &disabled).await;
-        self.disabled = disabled
-            .into_iter()
-            .filter(|name| is_named_as_default(name, default_key) || stores.warn_if_needed(name))
-            .collect();
+        let default_keys = DefaultKeys::find(client, &disabled).await;
+        for name in disabled {
+            if is_named_as_default(&name, default_key) {
+                self.disabled.push(name);
+                continue;
+            }
 
-        // The cluster recognizes a former default key by its protection against removal. A removed
-        // key has lost that protection, so only its name can show that it was a default key.
+            // A key whose check has failed or timed out also counts as possibly needed.
+            let may_be_needed_by_a_store = default_keys.warn_if_needed(&name);
+            if may_be_needed_by_a_store {
+                self.disabled.push(name);
+            }
+        }
+
+        // A removed key has lost its protection, so only its name can show that it was a default
+        // key.
         self.removed = client
             .deleted_keys("*")
             .await?
@@ -83,8 +92,7 @@ impl FormerKeys {
         Ok(())
     }
 
-    /// Reports the keys that were found. They are only warnings, because no server records former
-    /// default keys.
+    /// Reports the keys that were found. They are only warnings, because they are guesses.
     pub(super) fn outcome(&self) -> Outcome {
         let disabled = self
             .disabled

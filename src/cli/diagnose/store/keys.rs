@@ -16,16 +16,18 @@ use crate::concurrent_reads::ConcurrentReads;
 use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 
 /// Advice that follows every repair of a key.
-pub(super) const RESTART: &str =
+pub(super) const RESTART_ADVICE: &str =
     "Then restart the store; see 'After a repair, restart MinIO' in deploy/minio.md";
 
 /// Advice for a key version that the restore of an older snapshot has lost.
-pub(super) const MERGE: &str = "if a restore has lost a key version, try a newer snapshot with \
-                                'kes cluster snapshot merge --dry-run FILE', and then merge it";
+pub(super) const MERGE_ADVICE: &str = "if a restore has lost a key version, try a newer \
+                                       snapshot with 'kes cluster snapshot merge --dry-run FILE', \
+                                       and then merge it";
 
 /// Advice for a key that the cluster has never had.
-pub(super) const STATIC_KEY: &str = "If MinIO has had a static key (MINIO_KMS_SECRET_KEY), import \
-                                     it; see 'If MinIO started first' in deploy/from-static-key.md";
+pub(super) const STATIC_KEY_ADVICE: &str = "If MinIO has had a static key \
+                                            (MINIO_KMS_SECRET_KEY), import it; see 'If MinIO \
+                                            started first' in deploy/from-static-key.md";
 
 /// What the cluster knows about a key.
 pub(super) struct ClusterKey {
@@ -131,12 +133,13 @@ impl ClusterKey {
     /// Records whether one of the `removed` keys is a restorable key with this `name`, and whether
     /// the current key was created after its removal.
     fn add_removed(&mut self, name: &str, removed: &[DeletedKeyDescription]) {
-        let seconds = |time: &str| Timestamp::parse_rfc3339(time).map(|time| time.seconds);
-        // Only a key that can still be restored has a time until its purge. A time that cannot be
-        // parsed is `None`, which compares as earlier than all others.
+        // A time that cannot be parsed counts as earlier than all others.
+        let seconds =
+            |time: &str| Timestamp::parse_rfc3339(time).map_or(i64::MIN, |time| time.seconds);
+        let is_restorable = |key: &DeletedKeyDescription| key.purge_in_hours.is_some();
         let first_removal = removed
             .iter()
-            .filter(|key| key.name == name && key.purge_in_hours.is_some())
+            .filter(|key| key.name == name && is_restorable(key))
             .map(|key| seconds(&key.deleted_at))
             .min();
 
@@ -157,11 +160,11 @@ impl ClusterKey {
                 return Some(format!(
                     "if objects were encrypted with this key, bring it back with 'kes cluster \
                      snapshot merge', and do not create it. If none were, use 'kes key create'. \
-                     {STATIC_KEY}. {RESTART}"
+                     {STATIC_KEY_ADVICE}. {RESTART_ADVICE}"
                 ));
             }
         };
-        Some(format!("{step}. {RESTART}"))
+        Some(format!("{step}. {RESTART_ADVICE}"))
     }
 
     /// Returns a fingerprint of the key for the file of `--resume`: one string for the key itself,
@@ -175,12 +178,15 @@ impl ClusterKey {
         };
 
         let text = |state: &KeyState| String::from(state.clone());
-        // A key that was never rotated lists no version. Its version 1 must get the same string as
-        // after a rotation, so that string has no date. It is "1 " while the version is enabled,
-        // because the text of that state is empty.
-        let implicit_first_version = key.versions.is_empty().then(|| "1 ".to_owned());
+        // A key that was never rotated lists no versions, but has an enabled version 1. The first
+        // rotation must not change the string of that version, so it includes no date.
+        let first_version = |state: &KeyState| format!("1 {}", text(state));
+        let implicit_first_version = key
+            .versions
+            .is_empty()
+            .then(|| first_version(&KeyState::Enabled));
         let versions = key.versions.iter().map(|version| match version.version {
-            1 => format!("1 {}", text(&version.state)),
+            1 => first_version(&version.state),
             number => format!("{number} {} {}", version.created_at, text(&version.state)),
         });
         let key_state = format!("key {} {}", key.created_at, text(&key.state));
@@ -206,8 +212,12 @@ impl ClusterKey {
             .filter(|version| self.refused_versions.contains(&version.version))
             .find_map(|version| repair_of_version(name, version));
 
-        let removed_key_repair =
-            || format!("{MERGE}. Otherwise, {}", addition_of_removed_key(name));
+        let removed_key_repair = || {
+            format!(
+                "{MERGE_ADVICE}. Otherwise, {}",
+                addition_of_removed_key(name)
+            )
+        };
         version_repair.or_else(|| self.has_removed_key.then(removed_key_repair))
     }
 }
@@ -218,7 +228,7 @@ impl ClusterKey {
 pub(super) fn addition_of_removed_key(name: &str) -> String {
     format!(
         "if the store has used the removed key of this name, run 'kes key restore --add {name}'. \
-         That cannot be undone, so never add a compromised key. {RESTART}"
+         That cannot be undone, so never add a compromised key. {RESTART_ADVICE}"
     )
 }
 
@@ -227,9 +237,9 @@ pub(super) fn repair_of_version(name: &str, version: &KeyVersionDescription) -> 
     let number = version.version;
     let command = |verb| format!("'kes key version {verb} {name} {number}'");
     match version.state {
-        KeyState::Disabled => Some(format!("run {}. {RESTART}", command("enable"))),
+        KeyState::Disabled => Some(format!("run {}. {RESTART_ADVICE}", command("enable"))),
         KeyState::Removed => Some(format!(
-            "run {} and {}. {RESTART}",
+            "run {} and {}. {RESTART_ADVICE}",
             command("restore"),
             command("enable")
         )),

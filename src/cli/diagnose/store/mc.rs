@@ -64,7 +64,7 @@ pub(super) fn resolve(alias: &str, variable: Variables<'_>) -> Result<(Login, Ro
     };
     let (_, credentials) = &login;
     if !is_complete(credentials) {
-        return Err(refused(&format!(
+        return Err(store_flag_error(&format!(
             "the alias '{alias}' has no credentials; see 'mc alias set'"
         )));
     }
@@ -121,7 +121,7 @@ fn from_variables(alias: &str, variable: Variables<'_>) -> Result<Option<Login>,
     }
 
     let invalid = || {
-        refused(&format!(
+        store_flag_error(&format!(
             "{name} must have the form https://ACCESS:SECRET@HOST"
         ))
     };
@@ -165,7 +165,7 @@ fn from_directories<'a>(
         .map(file_in)
         .map(|file| file.display().to_string())
         .collect();
-    Err(refused(&format!(
+    Err(store_flag_error(&format!(
         "'{alias}' is no alias in {}, and MC_HOST_{alias} is not set",
         files.join(" or ")
     )))
@@ -183,7 +183,7 @@ fn from_file(alias: &str, file: &Path) -> Result<Option<Login>, Failure> {
 
     // Don't print the parser's message, which may quote a secret.
     let config: McConfig = serde_json::from_slice(&content).map_err(|error| {
-        refused(&format!(
+        store_flag_error(&format!(
             "{} is invalid in line {}",
             file.display(),
             error.line()
@@ -209,7 +209,8 @@ pub(super) fn is_complete(credentials: &StaticCredentials) -> bool {
     !credentials.access_key.expose().is_empty() && !credentials.secret_key.expose().is_empty()
 }
 
-pub(super) fn refused(problem: &str) -> Failure {
+/// Returns the failure for a `problem` with `--store` or with its options.
+pub(super) fn store_flag_error(problem: &str) -> Failure {
     Failure::Refused(format!("--store: {problem}"))
 }
 

@@ -5,7 +5,8 @@
 //!
 //! 1. `target` finds the store's address and credentials.
 //! 2. `settings` reads the store's key server, bucket rules and log.
-//! 3. `keys` and `former_keys` look up the store's keys in the cluster.
+//! 3. `keys` and `former_keys` look up the store's keys in the cluster. These include its former
+//!    *default keys*, with which MinIO has encrypted its own settings in the past.
 //! 4. `scan` reads a sample of the objects, or all of them. With `--resume`, `journal` records the
 //!    progress.
 //! 5. `findings` evaluates the resulting `report`, and gives each part of the `checklist` a result.
@@ -64,12 +65,14 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
     let (access, scope) = target::parse(text, &process_variable)?;
     let is_insecure = access.roots == Roots::Unverified;
     let store = InspectedStore::new(access, usize::from(args.parallel) + OTHER_REQUESTS)
-        .map_err(|error| mc::refused(&error.to_string()))?;
+        .map_err(|error| mc::store_flag_error(&error.to_string()))?;
     let client = connect::connect(&args.connection)?.client;
     if args.out.is_some() && args.out == args.resume {
-        return Err(mc::refused("'--out' and '--resume' need different files"));
+        return Err(mc::store_flag_error(
+            "'--out' and '--resume' need different files",
+        ));
     }
-    let problems = args.out.as_deref().map(ProblemFile::create).transpose()?;
+    let problem_file = args.out.as_deref().map(ProblemFile::create).transpose()?;
 
     // The first request, for the status of the store's key server, also tests the connection. Any
     // other error of it becomes part of the settings, and is reported with the findings.
@@ -81,19 +84,18 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         }
         kms => Box::pin(StoreSettings::read(&store, &scope, kms, args)).await,
     };
-    let (mut cluster_keys, can_protect_keys) = tokio::join!(
+    let (mut cluster_keys, cluster_stores_keys) = tokio::join!(
         keys::look_up(&client, settings.keys().into_keys().collect()),
-        can_protect_keys(&client)
+        cluster_stores_keys(&client)
     );
-    // Former default keys are searched among the disabled and removed keys, which only a cluster
-    // that stores its keys has. That is the same condition as for protecting keys.
-    let former_keys = if can_protect_keys {
+    // The search looks at disabled and removed keys, which an external keystore doesn't have.
+    let former_keys = if cluster_stores_keys {
         Box::pin(FormerKeys::find(&client, &settings)).await
     } else {
         FormerKeys::default()
     };
 
-    let scanner = Scanner::new(&store, &settings, &scope.prefix, args, problems);
+    let scanner = Scanner::new(&store, &settings, &scope.prefix, args, problem_file);
     let mut journal = args.resume.as_deref().map(Journal::open).transpose()?;
     let header = scan_header(&store, &scope, &cluster_keys, args);
     // Pass the results of earlier runs to the scanner. `continued_from` is the time at which the
@@ -103,30 +105,25 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         None => None,
     };
     let coverage = Box::pin(read_objects(&scanner, journal.as_mut(), args)).await?;
-    let problems = scanner.problems.map(RefCell::into_inner);
+    let problem_file = scanner.problem_file.map(RefCell::into_inner);
     let mut buckets: Vec<_> = scanner
         .buckets
         .into_iter()
         .map(RefCell::into_inner)
         .collect();
 
-    // Gather details about the problems that the scan has found. Skip that after Ctrl-C: waiting
-    // for another request would let the pending signal end the command without its report.
+    // Send no more requests after Ctrl-C. `block_on` has received that signal too, and would end
+    // the command without its report as soon as the command waits for anything.
     if coverage != Coverage::Interrupted {
-        drop_obsolete_replication_failures(&store, &mut buckets).await;
-        let mut names = keys_of_unreadable_objects(&buckets);
-        names.retain(|name| !cluster_keys.contains_key(*name));
-        cluster_keys.extend(keys::look_up(&client, names).await);
-        keys::add_refused_versions(&client, &mut cluster_keys).await;
+        Box::pin(follow_up_on_problems(
+            &store,
+            &client,
+            &mut buckets,
+            &mut cluster_keys,
+        ))
+        .await;
     }
-
-    // The response about the key server's status looked like that of another product, but later
-    // responses have shown that the store is MinIO. So that request has not reached MinIO's API,
-    // for example because a proxy has sent it to the web console.
-    if settings.kms == Ok(KmsStatus::OtherStore) && store.is_known_as_minio() {
-        let cause = "the store is MinIO, but the request has not reached its routes below /minio/";
-        settings.kms = Err(Gap::new(Obstacle::Console, cause));
-    }
+    correct_mistaken_product(&mut settings, &store);
 
     let report = StoreReport {
         address: store.url().to_owned(),
@@ -139,25 +136,51 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         continued_from,
         cluster_keys,
         former_keys,
-        can_protect_keys,
+        can_protect_keys: cluster_stores_keys,
     };
-    conclude(&report, problems, journal, args)
+    conclude(&report, problem_file, journal, args)
+}
+
+/// Gathers details about the problems that the scan has found in `buckets`. Adds the keys of
+/// unreadable objects to `cluster_keys`.
+async fn follow_up_on_problems(
+    store: &InspectedStore,
+    client: &Client,
+    buckets: &mut [BucketScan],
+    cluster_keys: &mut BTreeMap<String, ClusterKey>,
+) {
+    drop_obsolete_replication_failures(store, buckets).await;
+
+    let mut names = keys_of_unreadable_objects(buckets);
+    names.retain(|name| !cluster_keys.contains_key(*name));
+    cluster_keys.extend(keys::look_up(client, names).await);
+    keys::add_refused_versions(client, cluster_keys).await;
+}
+
+/// Turns `settings.kms` into a gap if it says that the store is another product, but later
+/// responses have shown that it is MinIO. The request for the status has then missed MinIO's API,
+/// for example because a proxy has sent it to the web console.
+fn correct_mistaken_product(settings: &mut StoreSettings, store: &InspectedStore) {
+    if settings.kms == Ok(KmsStatus::OtherStore) && store.is_known_as_minio() {
+        let cause = "the store is MinIO, but the request has not reached its routes below /minio/";
+        settings.kms = Err(Gap::new(Obstacle::Console, cause));
+    }
 }
 
 /// Completes the files, prints the report, and returns the result that sets the exit code.
 fn conclude(
     report: &StoreReport,
-    problems: Option<ProblemFile>,
+    problem_file: Option<ProblemFile>,
     journal: Option<Journal>,
     args: &DiagnoseArgs,
 ) -> Result<(), Failure> {
     // If a later run will continue this scan, keep the journal and write no file for `--out`. The
     // run that ends the scan writes the problems of all runs.
     let will_continue = report.is_resumable && report.is_unfinished();
-    if let Some(problems) = problems
+    if let Some(problem_file) = problem_file
         && !will_continue
     {
-        problems.finish()?;
+        problem_file.finish()?;
     }
 
     let checklist = findings::checklist(report);
@@ -171,9 +194,9 @@ fn conclude(
     checklist.diagnosis().result()
 }
 
-/// Returns whether the server can protect keys against removal, which only a cluster without an
-/// external keystore can. Assumes that it can if the request fails.
-async fn can_protect_keys(client: &Client) -> bool {
+/// Returns whether the server belongs to a cluster that stores its keys itself. Only such a cluster
+/// can protect keys against removal. Assumes `true` if the request fails.
+async fn cluster_stores_keys(client: &Client) -> bool {
     match client.survey_any().await {
         Ok(survey) => survey.server.cluster.is_some() && survey.server.keystore.is_none(),
         Err(_) => true,

@@ -39,7 +39,7 @@ enum KeyProbe {
     Key(String),
     /// MinIO reports the status of its key server.
     Status,
-    /// Only the read of an encrypted object shows it.
+    /// The key server can't be probed directly, so the probe reads an encrypted object instead.
     Object,
 }
 
@@ -129,29 +129,41 @@ impl<'a> Outages<'a> {
                 Some(problem) => Err(Gap::new(Obstacle::KeyServer, problem)),
                 None => Ok(()),
             },
-            KeyProbe::Status if is_offline(&Ok(self.store.kms_status().await?)) => {
-                let cause = "MinIO cannot reach its key server";
-                Err(Gap::new(Obstacle::KeyServer, cause))
+            KeyProbe::Status => {
+                let status = self.store.kms_status().await?;
+                if is_offline(&Ok(status)) {
+                    let cause = "MinIO cannot reach its key server";
+                    return Err(Gap::new(Obstacle::KeyServer, cause));
+                }
+                Ok(())
             }
-            KeyProbe::Status | KeyProbe::Object => Ok(()),
+            // `probe_objects` has covered this case.
+            KeyProbe::Object => Ok(()),
         }
     }
 
     /// Reads an object that was readable before. Without one, asks whether `bucket` responds.
     async fn probe_objects(&self, bucket: &str) -> Result<(), Gap> {
         let readable = self.readable.borrow().clone();
-        let Some((bucket, version)) = readable else {
+        let Some((readable_bucket, version)) = readable else {
             return self.probe_bucket(bucket).await;
         };
 
-        // An object that was deleted in the meantime shows no outage. An unreadable one shows an
-        // outage only if the key server can't be probed directly: otherwise, that probe decides.
-        let reading = self.store.read_object(&bucket, &version, false).await;
-        match reading.map(|reading| reading.state) {
-            Some(ObjectState::NotChecked(gap)) if gap.obstacle != Obstacle::NotFound => Err(gap),
-            Some(ObjectState::Unreadable { cause, .. })
-                if matches!(self.key_probe, KeyProbe::Object) =>
-            {
+        let reads_tiers = false;
+        let Some(reading) = self
+            .store
+            .read_object(&readable_bucket, &version, reads_tiers)
+            .await
+        else {
+            // The object was deleted in the meantime, which shows no outage.
+            return Ok(());
+        };
+
+        // An unreadable object counts as an outage only if the key server can't be probed directly.
+        let lacks_direct_probe = matches!(self.key_probe, KeyProbe::Object);
+        match reading.state {
+            ObjectState::NotChecked(gap) if gap.obstacle != Obstacle::NotFound => Err(gap),
+            ObjectState::Unreadable { cause, .. } if lacks_direct_probe => {
                 Err(Gap::new(Obstacle::KeyServer, cause))
             }
             _ => Ok(()),
@@ -165,7 +177,8 @@ impl<'a> Outages<'a> {
             Err(gap) if gap.is_temporary() => {}
             _ => return Ok(()),
         }
-        match self.store.versions(bucket, "", None, 1).await {
+        let (prefix, start, count) = ("", None, 1);
+        match self.store.versions(bucket, prefix, start, count).await {
             Err(gap) if gap.is_temporary() => Err(gap),
             _ => Ok(()),
         }

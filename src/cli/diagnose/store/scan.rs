@@ -64,10 +64,33 @@ impl From<FileError> for Stop {
     }
 }
 
+/// Why a request has failed, judging by its error and by the probes that followed it.
+#[derive(Clone, Copy)]
+enum FailureKind {
+    /// The probes have shown an outage of the store.
+    Outage,
+    /// The store works, but has turned the request away without trying to serve it.
+    Rejection,
+    /// The store works, and has failed to serve this request.
+    Real,
+}
+
+impl FailureKind {
+    fn of(was_outage: bool, rejection: Option<&Gap>) -> Self {
+        if was_outage {
+            Self::Outage
+        } else if rejection.is_some() {
+            Self::Rejection
+        } else {
+            Self::Real
+        }
+    }
+}
+
 /// A version that has no result yet.
 struct Pending {
     version: ObjectVersion,
-    /// Whether an attempt has failed although the store was working.
+    /// Whether an attempt has had a real failure since the last outage.
     has_failed: bool,
 }
 
@@ -84,7 +107,7 @@ pub(super) struct Scanner<'a> {
     /// Number of objects that have been read so far.
     pub(super) progress: Cell<u64>,
     /// Receives each object that has a problem.
-    pub(super) problems: Option<RefCell<ProblemFile>>,
+    pub(super) problem_file: Option<RefCell<ProblemFile>>,
 }
 
 impl<'a> Scanner<'a> {
@@ -94,7 +117,7 @@ impl<'a> Scanner<'a> {
         settings: &StoreSettings,
         prefix: &'a str,
         args: &DiagnoseArgs,
-        problems: Option<ProblemFile>,
+        problem_file: Option<ProblemFile>,
     ) -> Self {
         let buckets = settings.rules.keys().map(|name| BucketScan {
             name: name.clone(),
@@ -108,7 +131,7 @@ impl<'a> Scanner<'a> {
             outages: Outages::new(store, settings, args.all_objects),
             buckets: buckets.map(RefCell::new).collect(),
             progress: Cell::new(0),
-            problems: problems.map(RefCell::new),
+            problem_file: problem_file.map(RefCell::new),
         }
     }
 
@@ -121,7 +144,8 @@ impl<'a> Scanner<'a> {
         };
         let mut bucket = self.buckets[index].borrow_mut();
 
-        for (state, count) in &page.sound {
+        let healthy_counts = &page.sound;
+        for (state, count) in healthy_counts {
             bucket.add_healthy(state, *count);
             self.progress.set(self.progress.get() + count);
         }
@@ -158,26 +182,28 @@ impl<'a> Scanner<'a> {
         let name = bucket.borrow().name.clone();
         let mut start = None;
         let mut listed_count = 0;
-        let mut has_remote_content = false;
+        let mut has_skipped_remote_objects = false;
 
         loop {
-            let count = match listed_count {
+            let page_size = match listed_count {
                 0 => SAMPLE_ENTRIES,
                 _ => PAGE_ENTRIES.min(SAMPLE_ENTRIES_MAX - listed_count),
             };
-            let mut page = match self.list(&name, start.as_ref(), count).await? {
+            let mut page = match self.list(&name, start.as_ref(), page_size).await? {
                 Ok(page) => page,
                 Err(gap) => return Ok(Some(gap)),
             };
-            listed_count += count;
+            listed_count += page_size;
 
             page.versions.retain(|version| !version.is_empty);
-            has_remote_content |= page.versions.iter().any(|version| version.is_remote);
-            page.versions
-                .retain(|version| self.reads_tiers || !version.is_remote);
+            if !self.reads_tiers {
+                has_skipped_remote_objects |= page.versions.iter().any(|version| version.is_remote);
+                page.versions.retain(|version| !version.is_remote);
+            }
             // Read one object at a time, because the buckets are already sampled in parallel.
-            self.read(bucket, sample_of(page.versions), 1).await?;
-            if bucket.borrow().count() > 0 {
+            self.read(bucket, sample_of(page.versions), /* parallel */ 1)
+                .await?;
+            if bucket.borrow().object_count() > 0 {
                 return Ok(None);
             }
 
@@ -187,7 +213,7 @@ impl<'a> Scanner<'a> {
             }
         }
 
-        if has_remote_content && !self.reads_tiers {
+        if has_skipped_remote_objects {
             let cause = "the sample has found only objects in a remote tier";
             return Ok(Some(Gap::new(Obstacle::Tier, cause)));
         }
@@ -254,8 +280,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Lists one page, and retries once after a failure that is no outage. The inner error concerns
-    /// only this bucket.
+    /// Lists one page, and retries until two real failures follow each other directly. The inner
+    /// error concerns only this bucket.
     async fn list(
         &self,
         bucket: &str,
@@ -271,11 +297,11 @@ impl<'a> Scanner<'a> {
 
             let rejection = is_rejection(&gap).then_some(&gap);
             let was_outage = self.outages.wait(bucket, rejection).await?;
-            let is_real_failure = !was_outage && rejection.is_none();
-            if is_real_failure && has_failed {
-                break Err(gap);
-            }
-            has_failed = is_real_failure;
+            has_failed = match FailureKind::of(was_outage, rejection) {
+                FailureKind::Real if has_failed => break Err(gap),
+                FailureKind::Real => true,
+                FailureKind::Outage | FailureKind::Rejection => false,
+            };
         };
 
         self.outages.record_progress();
@@ -324,17 +350,17 @@ impl<'a> Scanner<'a> {
                     version,
                     has_failed,
                 } = item;
-                let is_real_failure = !was_outage && rejection_in(&reading).is_none();
-                if is_real_failure && has_failed {
-                    self.record(bucket, version, reading, &mut page)?;
-                    continue;
-                }
-
-                // An outage may also have caused the earlier failure, so start counting again.
-                let has_failed = if was_outage {
-                    false
-                } else {
-                    has_failed || is_real_failure
+                let kind = FailureKind::of(was_outage, rejection_in(&reading));
+                let has_failed = match kind {
+                    FailureKind::Real if has_failed => {
+                        self.record(bucket, version, reading, &mut page)?;
+                        continue;
+                    }
+                    FailureKind::Real => true,
+                    // The outage may also have caused the earlier failure, so start counting again.
+                    FailureKind::Outage => false,
+                    // Unlike in `list`, an earlier real failure still counts after a rejection.
+                    FailureKind::Rejection => has_failed,
                 };
                 pending.push_front(Pending {
                     version,
@@ -427,13 +453,13 @@ impl<'a> Scanner<'a> {
 
         self.progress.set(self.progress.get() + 1);
         bucket.add_healthy(&reading.state, 1);
-        match page
-            .sound
+        let healthy_counts = &mut page.sound;
+        match healthy_counts
             .iter_mut()
             .find(|(state, _)| *state == reading.state)
         {
             Some((_, count)) => *count += 1,
-            None => page.sound.push((reading.state, 1)),
+            None => healthy_counts.push((reading.state, 1)),
         }
         Ok(())
     }
@@ -441,7 +467,7 @@ impl<'a> Scanner<'a> {
     fn record_problem(&self, bucket: &mut BucketScan, problem: &Problem) -> Result<(), FileError> {
         self.progress.set(self.progress.get() + 1);
         bucket.add_problem(problem);
-        match &self.problems {
+        match &self.problem_file {
             Some(file) => file.borrow_mut().write(&bucket.name, problem),
             None => Ok(()),
         }

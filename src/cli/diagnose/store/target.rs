@@ -8,7 +8,7 @@ use keswick_http_client::Roots;
 use keswick_providers::aws::StaticCredentials;
 use keswick_providers::aws::inspection::StoreAccess;
 
-use super::mc::{self, Variables, is_complete, refused};
+use super::mc::{self, Variables, is_complete, store_flag_error};
 use crate::failure::Failure;
 
 /// Region for signatures, unless a variable or the store names another one.
@@ -38,7 +38,7 @@ pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess
         Some(("s3", path)) => {
             let endpoint = variable("AWS_ENDPOINT_URL_S3")
                 .or_else(|| variable("AWS_ENDPOINT_URL"))
-                .ok_or_else(|| refused("an s3:// URL needs AWS_ENDPOINT_URL"))?;
+                .ok_or_else(|| store_flag_error("an s3:// URL needs AWS_ENDPOINT_URL"))?;
             (
                 access_from_aws_variables(endpoint, &variable)?,
                 None,
@@ -61,7 +61,7 @@ pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess
 
     let (bucket, prefix) = split(&path);
     if matches!(&*bucket, "." | "..") || (bucket.is_empty() && !prefix.is_empty()) {
-        return Err(refused("the name of the bucket is invalid"));
+        return Err(store_flag_error("the name of the bucket is invalid"));
     }
 
     let scope = Scope {
@@ -84,7 +84,7 @@ fn access_from_aws_variables(
     };
     // An `@` means that the URL itself contains credentials, which is not supported.
     if endpoint.contains('@') || !is_complete(&credentials) {
-        return Err(refused(
+        return Err(store_flag_error(
             "a URL takes its credentials from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         ));
     }
@@ -101,7 +101,7 @@ fn access_from_aws_variables(
 fn access_from_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, Failure> {
     let is_name_char = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
     if alias.is_empty() || !alias.chars().all(is_name_char) {
-        return Err(refused(
+        return Err(store_flag_error(
             "name an alias of mc, or a URL with http://, https:// or s3://",
         ));
     }
