@@ -72,8 +72,8 @@ pub trait Replica: Send + Sync + 'static {
     /// [`keswick_raft::Reads::is_stale`].
     fn is_stale(&self) -> bool;
 
-    /// Returns the state with which a node that has long been without a quorum still decrypts.
-    /// Returns `None` unless this node is in that phase, `decrypt only`. See
+    /// Returns the state to decrypt with in the phase `decrypt only`, or `None` in any other phase.
+    /// A node enters that phase when it has long been without a quorum. See
     /// [`keswick_raft::ReadsWithoutQuorum::state`].
     fn state_without_quorum(&self) -> Option<Arc<UnconfirmedState>> {
         None
@@ -174,7 +174,8 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns the name of this node.
     fn node_name(&self) -> String;
 
-    /// Returns whether the cluster would remember this node as a former member after removing it.
+    /// Returns whether the replicated state has a record of this node. Only then does the cluster
+    /// remember the node as a former member after removing it.
     fn has_member_record(&self) -> bool {
         false
     }
@@ -307,8 +308,10 @@ impl Replica for RaftHandle {
             // know that they have keys to wipe. A member without a report counts as not wiped.
             reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));
 
-            // A member reports a wiped disk by reporting the epoch (sequence number) of the current
-            // root key as its *clean epoch*.
+            // A purge and a rotation of the root key both leave *old records* on the disks, so
+            // members use one report for both. Once its disk is wiped, a member reports the epoch
+            // (sequence number) of the current root key as its *clean epoch*. The number of purges
+            // only shows whether there has ever been anything to wipe.
             let (epoch, purges) = self.local().with_state(|state| {
                 let epoch = state.current_root().map_or(0, |root| root.epoch);
                 (epoch, state.purge_count())

@@ -12,7 +12,7 @@ use keswick_keystore::migration::CopyState;
 use keswick_raft::{
     ClusterError, ClusterView, FeatureLevelStatus, OtherCopies, ReportedMemberStatus,
 };
-use keswick_state_machine::{KeyLocation, RecordCounts, Sites};
+use keswick_state_machine::{KeyLocation, RecordCounts, Sites, State};
 use keswick_storage::NodeId;
 use keswick_wire::cluster::SiteLag;
 
@@ -61,8 +61,9 @@ pub struct ClusterStatusView {
     pub place: KeyLocation,
     /// Key copying progress, if this node is copying keys for a migration.
     pub copying: Option<CopyState>,
-    /// Epoch and ID of the current root key, and whether an older root key is still in use. The
-    /// epoch increases with each rotation. `None` if the cluster has no root key yet.
+    /// The current root key as `(epoch, id, is_rotating)`, or `None` if the cluster has none yet.
+    /// The epoch increases with each rotation. `is_rotating` is true while an older root key is
+    /// still in use.
     pub root: Option<(Epoch, RootKeyId, bool)>,
     /// Error message if a root key has been lost, which would prevent this node from restarting.
     pub root_problem: Option<String>,
@@ -96,8 +97,9 @@ pub struct ClusterStatusView {
     pub problem: Option<String>,
     /// Whether this node's data directory was deleted or moved.
     pub is_directory_lost: bool,
-    /// Names of the keys that are marked for use without a quorum. The flag is true if the mark has
-    /// been ended, so that nodes may no longer rely on it.
+    /// The keys that nodes may encrypt with without a quorum, as `(name, is_withdrawn)`. A key for
+    /// which the operator has withdrawn that permission stays listed until all nodes have confirmed
+    /// the withdrawal.
     pub essential_keys: Vec<(String, bool)>,
     /// The sites (data centers) of the members, and the takeover if one site has replaced the lost
     /// voters of another.
@@ -154,7 +156,7 @@ impl ClusterAdmin {
         let is_restoring = state.restore_in_progress().is_some();
 
         let root_problem = self.availability.problem();
-        let problem = self
+        let fault = self
             .directory_problem()
             .or_else(|| self.problem())
             .or_else(|| self.availability.join_secret_problem());
@@ -185,7 +187,7 @@ impl ClusterAdmin {
             Ok(_) if disks.is_any_full() => Health::DiskFull,
             Ok(_) if is_restoring => Health::Restoring,
             Ok(_) if is_any_unreachable || is_any_not_serving => Health::Degraded,
-            Ok(_) if root_problem.is_some() || problem.is_some() => Health::Degraded,
+            Ok(_) if root_problem.is_some() || fault.is_some() => Health::Degraded,
             Ok(_) if is_any_member_lagging(&view) => Health::Degraded,
             Ok(_) => Health::Healthy,
         };
@@ -224,18 +226,24 @@ impl ClusterAdmin {
             sites: state.sites().clone(),
             site_lags: self.raft.members().site_lags(),
             complete_as_of: self.complete_as_of(),
-            // Report the first message that applies. Of these, only the local variable `problem`
-            // has made the health `Degraded` above. The others need not be faults: different
-            // settings, for example, also occur during a rolling restart.
-            problem: problem
+            problem: fault
                 .or(stopped_reads)
-                .or_else(|| self.raft.bootstrapper().bootstrap_wait_reason())
-                .or_else(|| self.raft.reads().read_deadline_warning())
-                .or_else(|| self.raft.members().settings_difference())
-                .or_else(|| memory_shortage(&self.raft))
-                .or_else(|| key_limit_warning(state.counts().keys))
-                .or_else(|| secret_limit_warning(&state)),
+                .or_else(|| self.first_warning(&state)),
         }
+    }
+
+    /// Returns the most important warning, if there is one. A warning doesn't degrade the health,
+    /// because it need not be a fault: different settings, for example, also occur during a rolling
+    /// restart.
+    fn first_warning(&self, state: &State) -> Option<String> {
+        self.raft
+            .bootstrapper()
+            .bootstrap_wait_reason()
+            .or_else(|| self.raft.reads().read_deadline_warning())
+            .or_else(|| self.raft.members().settings_difference())
+            .or_else(|| memory_shortage(&self.raft))
+            .or_else(|| key_limit_warning(state.counts().keys))
+            .or_else(|| secret_limit_warning(state))
     }
 }
 

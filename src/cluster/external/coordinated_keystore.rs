@@ -86,8 +86,8 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
     /// Verifies before a cut-over that all nodes use the same external keystore. `None` if key
     /// migration is not configured.
     shared: Option<Arc<SharedKeyStore>>,
-    /// Access to the removed keys, which are deleted but can still be restored. The cluster keeps
-    /// them from the time when it stored the keys itself.
+    /// Access to the removed keys, which are deleted but can still be restored. They are left over
+    /// from before the migration to the external keystore.
     removed: RaftKeyStore<R>,
     claims: Arc<Claims<R>>,
     deletions: Arc<Deletions>,
@@ -368,8 +368,9 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // `get` is enough, because only client requests read from this keystore, and `get` itself
-        // reads the newest value of a key that may have been deleted recently.
+        // `get_newest` must not return a deleted key that a replica of the external keystore still
+        // has. `get` already guards against that: it queries the primary server for every key that
+        // may have been deleted recently.
         self.get(name)
     }
 }
@@ -383,8 +384,7 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
         Box::pin(async move {
             let replica = self.claims.replica();
             // Catch up with the leader. A node claims a name before it deletes the key, so this
-            // node then sees either that claim or its release. A release drops the key from the
-            // cache, so it is unseen only while the cache lags behind the state.
+            // node then sees either that claim or its release.
             replica.read_barrier().await.map_err(unavailable)?;
 
             let is_claimed = |state: &State| {
@@ -392,7 +392,15 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
                     .claims()
                     .any(|(claimed_name, _)| claimed_name.eq_ignore_ascii_case(name.as_str()))
             };
-            Ok(replica.with_state(is_claimed) || !replica.until_key_cache_is_current().await)
+            if replica.with_state(is_claimed) {
+                // A deletion may be in progress.
+                return Ok(true);
+            }
+
+            // Any deletion has ended, but a cache that lags behind the state may still have the
+            // key.
+            let is_cache_current = replica.until_key_cache_is_current().await;
+            Ok(!is_cache_current)
         })
     }
 

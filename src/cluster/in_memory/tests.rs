@@ -23,6 +23,7 @@ use keswick_base::clock::Timestamp;
 use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::random;
+use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_crypto::versioned_key::VersionedKey;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::{Change, Deleted, KeyOrigin, PurgePrecondition, RestoreMode};
@@ -114,7 +115,9 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
     ] {
         let seals = test_samples::seals(&[1]);
         let replica = SingleReplica::default();
-        let bootstrap_op = seals.bootstrap_op(false).expect("random bytes");
+        let bootstrap_op = seals
+            .bootstrap_op(/* keys_elsewhere */ false)
+            .expect("random bytes");
         replica.apply(1, bootstrap_op).expect("founded");
         if level > 0 {
             replica.apply(2, Op::RaiseLevel { level }).expect("raised");
@@ -186,7 +189,9 @@ impl ModelHarness {
     fn new() -> Self {
         let seals = test_samples::seals(&[1]);
         let replica = SingleReplica::default();
-        let bootstrap_op = seals.bootstrap_op(false).expect("random bytes");
+        let bootstrap_op = seals
+            .bootstrap_op(/* keys_elsewhere */ false)
+            .expect("random bytes");
         replica.apply(1, bootstrap_op).expect("founded");
         Self {
             store: RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES),
@@ -204,7 +209,7 @@ impl ModelHarness {
     }
 
     fn key(&self, key_name: &str) -> Option<VersionedKey> {
-        match expect_ready(self.store.get_all(name(key_name), 1)) {
+        match expect_ready(self.store.get_all(name(key_name), FIRST_VERSION)) {
             Ok(stored) => Some(stored.decode().expect("a key")),
             Err(StoreError::NotFound) => None,
             Err(error) => panic!("{error}"),
@@ -266,7 +271,8 @@ impl ModelHarness {
             }
             Step::Backup => {
                 let opened = self.replace_with_empty_cluster();
-                for op in opened.batches(7).flatten() {
+                let any_restore_id = 7;
+                for op in opened.batches(any_restore_id).flatten() {
                     self.propose(op).expect("restored");
                 }
             }
@@ -330,7 +336,9 @@ impl ModelHarness {
         let opened =
             OpenedSnapshot::open(content.as_slice(), &State::default(), &seals).expect("a backup");
         let replica = SingleReplica::default();
-        let bootstrap_op = seals.bootstrap_op(false).expect("random bytes");
+        let bootstrap_op = seals
+            .bootstrap_op(/* keys_elsewhere */ false)
+            .expect("random bytes");
         replica.apply(1, bootstrap_op).expect("founded");
         if self.store.raft.with_state(State::level) > 0 {
             let level = supported();
@@ -351,10 +359,13 @@ impl ModelHarness {
                     .expect("a plan")
                     .steps
             };
-            // A key may need several rounds of planning.
-            for step in (0..3).flat_map(|_| plan()) {
-                let id = step.request_id.map_or_else(request_id, Ok);
-                raft.apply(id.expect("an ID"), step.op).expect("merged");
+            // Up to three plans are needed: to create the key, to add its versions, and to activate
+            // them. Each plan builds on the steps of the one before.
+            for _ in 0..3 {
+                for step in plan() {
+                    let id = step.request_id.map_or_else(request_id, Ok);
+                    raft.apply(id.expect("an ID"), step.op).expect("merged");
+                }
             }
             assert!(plan().is_empty(), "{name}");
         }
@@ -464,8 +475,9 @@ fn a_removed_version_of_an_added_key_can_be_restored_until_it_is_erased() {
 
 #[test]
 fn a_key_that_has_too_many_parts_to_be_added_can_be_restored_under_another_name() {
-    // At most four keys can be added to another one, so the fifth attempt is refused. The key that
-    // it has removed can decrypt the first five ciphertexts.
+    // Each round adds the former key to a new one, together with its *parts*: the keys that were
+    // added to it in earlier rounds. A key can have at most four parts, so the fifth addition is
+    // refused. The key that stays removed has four parts, and thus decrypts five ciphertexts.
     let mut steps: Vec<&[Step]> = vec![&[Step::Create("a"), Step::Encrypt("a")]];
     steps.extend([&REPLACE_AND_ADD[..]; 5]);
     let restore = [Step::Restore("a", 0, model::RestoreMode::As("b"))];

@@ -1,4 +1,7 @@
 //! Erases deleted and expired keys from the members' disks on request.
+//!
+//! A *removed* key or version is deleted, but can still be restored, so it is not erased. A removed
+//! key can also be *added* to a newer key of the same name, which then decrypts its ciphertexts.
 
 use std::collections::BTreeSet;
 
@@ -22,12 +25,12 @@ impl<R: Replica> RaftKeyStore<R> {
     pub async fn erase_deleted_keys(&self) -> Result<ErasureSummary, StoreError> {
         self.propose_change(Op::EraseDeletedKeys).await?;
         let state = self.raft.with_state(State::clone);
-        let pending = self.raft.until_wiped().await;
+        let unwiped_members = self.raft.until_wiped().await;
 
         let summary = self.raft.run_blocking(move || {
             let kept = restorable_names(&state);
             ErasureSummary {
-                pending,
+                pending: unwiped_members,
                 kept_count: kept.len(),
                 kept: kept
                     .into_iter()
@@ -42,21 +45,23 @@ impl<R: Replica> RaftKeyStore<R> {
 
 /// Returns the names that have a removed key or version which can still be restored.
 fn restorable_names(state: &State) -> BTreeSet<&str> {
-    let keys = state
+    // An added key is in use again, so it doesn't wait to be restored.
+    let with_removed_key = state
         .removed_keys_from("")
-        .filter(|(_, _, key)| key.stage.added_to().is_none());
+        .filter(|(_name, _id, key)| key.stage.added_to().is_none())
+        .map(|(name, ..)| name);
 
-    let current = state
+    // Single versions can be removed too, also those of a key that is itself removed or added.
+    let versions_of_current_keys = state
         .versions_from("")
-        .map(|(name, _, version)| (name, version.stage));
-    let added = state
+        .map(|(name, _number, version)| (name, version.stage));
+    let versions_of_removed_keys = state
         .removed_versions_from("")
-        .map(|(name, _, _, version)| (name, version.stage));
-    let versions = current
-        .chain(added)
-        .filter(|(_, stage)| matches!(stage, VersionStage::Removed { .. }));
+        .map(|(name, _id, _number, version)| (name, version.stage));
+    let with_removed_version = versions_of_current_keys
+        .chain(versions_of_removed_keys)
+        .filter(|(_, stage)| matches!(stage, VersionStage::Removed { .. }))
+        .map(|(name, _)| name);
 
-    keys.map(|(name, ..)| name)
-        .chain(versions.map(|(name, _)| name))
-        .collect()
+    with_removed_key.chain(with_removed_version).collect()
 }

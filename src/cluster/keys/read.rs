@@ -38,13 +38,23 @@ impl<R: Replica> RaftKeyStore<R> {
 
         self.raft.read_barrier().await.map_err(unavailable)?;
         match (self.read_local(open)?, self.raft.duplicate_cluster_error()) {
-            // A second site has taken over the cluster, and the former site may have the key.
-            (None, _) if self.raft.with_state(State::awaits_merge) => Err(awaits_merge()),
             (Some(found), _) => Ok(found),
+            // The members in a second site (data center) have replaced those of a lost site. The
+            // lost site may have had the key, and its keys have not been merged in yet.
+            (None, _) if self.raft.with_state(State::awaits_merge) => Err(awaits_merge()),
             // A second cluster with the same ID exists, and it may have the key.
             (None, Some(duplicate)) => Err(unavailable(duplicate)),
             (None, None) => Err(StoreError::NotFound),
         }
+    }
+
+    /// Like [`Self::load`], but accepts whatever `find` returns. Fails with `NotFound` if `find`
+    /// returns `None` even after this node has caught up.
+    pub(crate) async fn load_or_not_found<T>(
+        &self,
+        find: impl Fn(&State) -> Result<Option<T>, SealError>,
+    ) -> Result<T, StoreError> {
+        self.load(find, |_| true).await
     }
 
     /// Reads from the state. Catches up with the leader first if `freshness` demands it, or if this

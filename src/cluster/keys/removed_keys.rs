@@ -30,7 +30,7 @@ use keswick_state_machine::{
 use crate::error::{failed, propose_error, unavailable};
 use crate::keys::added_versions::restorable_versions;
 use crate::keys::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use crate::keys::versions::{open_version, seal_version};
+use crate::keys::versions::{first_version, open_version, seal_version};
 use crate::replica::{Replica, check_name_level};
 use crate::root_key::seals::{RecordSealer, SealError};
 
@@ -80,9 +80,11 @@ impl<R: Replica> RaftKeyStore<R> {
     /// period in hours.
     pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
-        // `load` fails with `NotFound` if the closure returns `None`, because there is no such key.
-        let check_space = |state: &State| Ok(state.key(name).map(|_| state.can_keep_removed(name)));
-        let has_space = self.load(check_space, |_| true).await?;
+        let check_space = |state: &State| {
+            let exists = state.key(name).is_some();
+            Ok(exists.then(|| state.can_keep_removed(name)))
+        };
+        let has_space = self.load_or_not_found(check_space).await?;
 
         let hours = self.configured_retention();
         let level = self.raft.with_state(State::level);
@@ -118,7 +120,8 @@ impl<R: Replica> RaftKeyStore<R> {
             }
         } else if has_space {
             // Older members only know this operation, which deletes the key for good if there is no
-            // space. The check above leaves a reserve of space for concurrent removals.
+            // space. `has_space` may be outdated by now, but `can_keep_removed` leaves a reserve
+            // for concurrent removals.
             Op::RemoveKey {
                 name,
                 deleted_at,
@@ -150,15 +153,16 @@ impl<R: Replica> RaftKeyStore<R> {
             let prefix = prefix.as_str();
             let start = start.as_deref();
 
-            // Removed keys are sorted by ID, which is the name followed by a dot and a suffix. The
-            // listing keeps this order, so `my-key.…` precedes `my.…`, because a hyphen sorts
-            // before a dot. Keys whose name equals the prefix are listed first, because a
-            // continuation token can't point to them.
+            // List the keys named exactly `prefix` on the first page. A later page can't start with
+            // them, because a continuation token needs at least one character after the prefix.
             let mut summaries = match start {
                 Some(_) => Vec::new(),
                 None => removed_keys_newest_first(state, prefix),
             };
 
+            // The other names follow in the order of their record IDs, which are the name, a dot
+            // and a suffix. So `my-key` precedes `my`, because a hyphen sorts before a dot.
+            //
             // `deleted_names` repeats a name for each of its removed keys. List each name once.
             let mut last_name = prefix;
             for name in state.deleted_names(prefix, start) {
@@ -246,9 +250,10 @@ impl<R: Replica> RaftKeyStore<R> {
                 .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
             let key = &found.ok_or(StoreError::NotFound)?.key;
 
-            // `latest` returns the first version, which is the only one in the key's own record.
-            match key.record.latest() {
-                Some(first) if key.fits_one_value(&removed_keys) => {
+            // An external keystore stores one plain value for each key, and nothing else.
+            let fits_external_keystore = key.fits_one_value(&removed_keys);
+            match first_version(&key.record) {
+                Ok(first) if fits_external_keystore => {
                     open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed)
                         .map_err(failed)
                 }
@@ -288,7 +293,7 @@ impl<R: Replica> RaftKeyStore<R> {
     async fn check_removed_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
         let find_record = |state: &State| Ok(state.removed_record(name, id).map(drop));
-        self.load(find_record, |()| true).await
+        self.load_or_not_found(find_record).await
     }
 
     /// Restores a removed key under the name `to`. The key is re-encrypted with the root key,

@@ -1,15 +1,17 @@
 //! Rotates keys in the cluster, and encrypts, decrypts and purges their stored versions. Also has
 //! the checks of the feature level and the helpers with which other modules propose a change.
 //!
-//! A rotation has two steps. The new version is first added for decryption only. Once all reachable
-//! members have it, it is used for encryption. Only a node that was unreachable can therefore
-//! receive a ciphertext with an unknown version, and that node catches up before decrypting.
+//! A rotation has two steps. The new version is first stored for decryption only, in the stage
+//! `VersionStage::Added`. Once all reachable members have it, it is used for encryption. Only a
+//! node that was unreachable can therefore receive a ciphertext with an unknown version, and that
+//! node catches up before decrypting.
 //!
 //! The first version of a key is stored in the key's own record, and each later version has a
-//! record of its own. `KeyRecord::latest` therefore returns the *first* version.
+//! record of its own.
 //!
 //! A *removed* key is deleted, but can be restored until it is *purged*. It can also be *added* to
-//! the current key of the same name, which then decrypts its ciphertexts too.
+//! the current key of the same name, which then decrypts its ciphertexts too. Such an *added key*
+//! has nothing to do with `VersionStage::Added`.
 //!
 //! The *feature level* is a number in the replicated state that says which operations the cluster
 //! may use. It is raised only when all members run a release that can read those operations.
@@ -35,7 +37,8 @@ use keswick_raft::{ProposeError, request_id};
 use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
     KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, RECORDING_START,
-    Rejection, RequestId, Sealed, State, VersionRecord, VersionStage, WholeKey, version_id,
+    Rejection, RequestId, Sealed, SealedVersion, State, VersionRecord, VersionStage, WholeKey,
+    version_id,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -52,6 +55,10 @@ const VERSION_KIND: &str = "key version";
 
 /// How long a rotation waits for other rotations of its key.
 const ROTATION_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Number of attempts to add a version that are made even after `ROTATION_WAIT_MAX`. A rotation of
+/// the root key alone can make that many necessary.
+const ROTATION_ATTEMPTS_MIN: usize = SEAL_ATTEMPTS_MAX;
 
 /// Maximum number of attempts to add a version. An attempt fails if another node has added one
 /// first.
@@ -92,6 +99,12 @@ pub(crate) fn open_version(
 ) -> Result<SecretBytes, SealError> {
     let (kind, id) = binding(name, number);
     seals.open(state, kind, &id, sealed)
+}
+
+/// Returns the encrypted first version of a key, which is the only version in the key's `record`. A
+/// record without one is damaged, and fails like a ciphertext that names no root key.
+pub(super) fn first_version(record: &KeyRecord) -> Result<&SealedVersion, SealError> {
+    record.latest().ok_or(SealError::UnknownEpoch(None))
 }
 
 /// Key ID and number of a version that is about to be added.
@@ -140,14 +153,15 @@ impl<R: Replica> RaftKeyStore<R> {
         };
 
         let mut added = Vec::new();
-        for (id, deleted) in state.added_keys(name, key.id()) {
-            let Some(mut removed) = state.removed_key(name, id) else {
+        for (id, record) in state.added_keys(name, key.id()) {
+            let Some(mut added_key) = state.removed_key(name, id) else {
                 continue;
             };
             // Only the settings of the current key apply.
-            removed.key.settings = KeySettings::default();
-            let opened = self.open_key(state, name, removed.key)?;
-            added.push((opened, deleted.provides_hmac_key()));
+            added_key.key.settings = KeySettings::default();
+            let opened = self.open_key(state, name, added_key.key)?;
+            let provides_hmac_key = record.provides_hmac_key();
+            added.push((opened, provides_hmac_key));
         }
 
         let mut opened = self.open_key(state, name, key)?;
@@ -176,8 +190,8 @@ impl<R: Replica> RaftKeyStore<R> {
             Some(last_use(last_uses.get(index)?.1))
         };
 
-        let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
-        let value = self.seals.open(state, KEY_KIND, name, &first.sealed)?;
+        let sealed = &first_version(&record)?.sealed;
+        let value = self.seals.open(state, KEY_KIND, name, sealed)?;
         let mut opened = StoredKey {
             first_use: last_use_of(FIRST_VERSION),
             is_disabled: settings.is_disabled,
@@ -190,10 +204,10 @@ impl<R: Replica> RaftKeyStore<R> {
         };
 
         for (number, version) in versions {
-            let stage = version_state(state, version.stage);
+            let visible_state = version_state(state, version.stage);
             // A version record of the first version holds only its stage. Its value was read above.
             if number == FIRST_VERSION {
-                opened.first = stage;
+                opened.first = visible_state;
                 continue;
             }
 
@@ -212,7 +226,7 @@ impl<R: Replica> RaftKeyStore<R> {
             opened.later.push(StoredVersion {
                 number,
                 value,
-                state: stage,
+                state: visible_state,
                 created_at: version.created_at,
                 last_use: last_use_of(number),
             });
@@ -252,30 +266,29 @@ impl<R: Replica> RaftKeyStore<R> {
             .rotations
             .lock(KeyName::parse(name).ok_or(StoreError::NotFound)?);
         let deadline = Instant::now() + ROTATION_WAIT_MAX;
-        // Wait for this node's other rotations of the key, with a timer only if the lock is taken.
-        // After the deadline, continue without the lock: if the others hang because the cluster is
-        // unavailable, this rotation then fails with that error too.
+        // Wait for this node's other rotations of the key.
         let mut lock = pin!(lock);
         let _guard = match lock.as_mut().now_or_never() {
-            None => timeout_at(deadline, lock).await.ok(),
+            // The lock was free, so no timer is needed.
             Some(guard) => Some(guard),
+            // After the deadline, continue without the lock. The other rotations may hang because
+            // the cluster is unavailable, and this one should then report that error.
+            None => timeout_at(deadline, lock).await.ok(),
         };
 
         let request_id = request_id().map_err(propose_error)?;
-        // `value` is an encryption key, which has no signing type. For a signing key, the loop
-        // replaces it with a new key pair of the right type.
-        let mut new_value = value.clone();
-        let mut value_type = None;
+        // The caller's `value` suits an encryption key. If the key turns out to be a signing key,
+        // the loop generates a key pair of that type instead.
+        let mut material = value.clone();
+        let mut material_signing_type = None;
         for attempt in 0..ROTATION_ATTEMPTS_MAX {
-            // Make the first few attempts even if the wait for the lock has used up the time. A
-            // rotation of the root key alone can make that many necessary.
-            if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
+            if attempt >= ROTATION_ATTEMPTS_MIN && Instant::now() > deadline {
                 break;
             }
 
             self.until_bootstrapped().await?;
             let next = self
-                .load(|state| Ok(next_version(state, name)), |_| true)
+                .load_or_not_found(|state| Ok(next_version(state, name)))
                 .await?;
             let number = next.number;
             if number > next.number_max {
@@ -284,14 +297,14 @@ impl<R: Replica> RaftKeyStore<R> {
             check_memory(&self.raft).await?;
 
             // Check the type in every attempt, because another key may have taken the name.
-            if next.signing_type != value_type {
-                new_value = new_version(next.signing_type, value).await?;
-                value_type = next.signing_type;
+            if next.signing_type != material_signing_type {
+                material = new_version(next.signing_type, value).await?;
+                material_signing_type = next.signing_type;
             }
 
             let sealed = self.raft.with_state(|state| {
                 require_level(state, KEY_VERSIONS_LEVEL)?;
-                seal_version(&self.seals, state, name, number, &new_value).map_err(failed)
+                seal_version(&self.seals, state, name, number, &material).map_err(failed)
             });
             let op = Op::AddVersion {
                 name: name.to_owned(),
@@ -329,7 +342,7 @@ pub(crate) fn decode_first_version(
     name: &str,
     record: &KeyRecord,
 ) -> Result<Option<KeyVersion>, SealError> {
-    let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
+    let first = first_version(record)?;
     let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
     Ok(KeyVersion::decode(value.expose()).ok())
 }
@@ -387,7 +400,7 @@ impl<R: Replica> RaftKeyStore<R> {
     pub(crate) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
         self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
         let find_id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
-        self.load(find_id, |_| true).await
+        self.load_or_not_found(find_id).await
     }
 
     /// Looks up the current key's ID, builds an operation for it with `op`, and proposes that
@@ -528,7 +541,7 @@ pub(crate) fn erased_first_version(
     name: &str,
     record: &KeyRecord,
 ) -> Result<Sealed, SealError> {
-    let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
+    let first = first_version(record)?;
     let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
 
     // A KV secret is stored like a key, but has its own encoding.

@@ -4,6 +4,9 @@
 //! *complete* once both have the same keys. The *cut-over* then switches to the new keystore,
 //! whereas a *roll-back* returns to the old one. Either takes effect only when all pending key
 //! changes have released their *claims*, which are locks on key names.
+//!
+//! After a cut-over to the external keystore, the cluster normally keeps its own copies for 30 days
+//! as *removed keys*, which an operator can restore.
 
 use std::time::Duration;
 
@@ -50,16 +53,15 @@ pub enum MigrationError {
         .0.len(), join_truncated(.0)
     )]
     Rotated(Vec<String>),
-    /// These keys are essential, so a node without a quorum would keep using them after the
-    /// migration.
+    /// These keys are essential, which means that a node may encrypt with them without a quorum.
+    /// Such a node would keep using them after the migration.
     #[error(
         "essential keys cannot be migrated; first run 'kes cluster essential-key rm' for {}",
         join_truncated(.0)
     )]
-    /// These keys are essential, which means that a node may encrypt with them without a quorum.
-    /// Such a node would keep using them after the migration.
     Essential(Vec<String>),
-    /// The cluster can't keep its keys as removed keys after a cut-over to the external keystore.
+    /// The cluster would have no restorable copies of the keys after a cut-over to the external
+    /// keystore.
     #[error(
         "the cluster cannot keep its keys for 30 days after the cut-over: that needs feature level \
          {KEPT_AFTER_MIGRATION_LEVEL}, and space for as many removed keys. Run 'kes cluster \
@@ -109,7 +111,8 @@ pub enum MigrationError {
     /// The roll-back would lose keys, or that could not be ruled out.
     #[error(transparent)]
     NotRolledBack(#[from] RollBackError),
-    /// The roll-back is committed with this result, but waits for this many pending key changes.
+    /// The roll-back is committed, but waits for pending key changes. Holds their number, and the
+    /// report of the roll-back. The message shows at most 20 key names of each list in the report.
     #[error(
         "{0} key changes are still pending; the roll-back finishes once the keystore completes \
          them; {1:.20}"
@@ -144,6 +147,7 @@ impl ClusterAdmin {
             .map_err(ProposeError::from)?;
         match raft.local().with_state(State::key_location) {
             KeyLocation::Migrating(_) => return Err(MigrationError::InProgress),
+            // The keys are already in the requested location.
             KeyLocation::InCluster if into_cluster => return Err(MigrationError::There),
             KeyLocation::Elsewhere if !into_cluster => return Err(MigrationError::There),
             KeyLocation::InCluster | KeyLocation::Elsewhere => {}
@@ -157,6 +161,7 @@ impl ClusterAdmin {
                 .collect::<Vec<_>>()
         });
         if !into_cluster && !multi_value_keys.is_empty() {
+            // An external keystore can't store these keys, for example because they were rotated.
             return Err(MigrationError::Rotated(multi_value_keys));
         }
 
@@ -188,6 +193,7 @@ impl ClusterAdmin {
             .await
         {
             Ok(_) => Ok(()),
+            // The location of the keys has changed since the check above.
             Err(ProposeError::Rejected(Rejection::OtherPlace)) => Err(MigrationError::InProgress),
             Err(error) => Err(error.into()),
         }
@@ -197,8 +203,8 @@ impl ClusterAdmin {
     /// and reports the entries that were left out.
     ///
     /// In a migration into the cluster, `force` skips the comparison if the old keystore is
-    /// unreachable. In the other direction, it allows a cut-over after which the cluster can't keep
-    /// its keys.
+    /// unreachable. In the other direction, it allows the cut-over even if the cluster can't keep
+    /// restorable copies of the keys.
     ///
     /// # Errors
     ///
@@ -252,7 +258,7 @@ impl ClusterAdmin {
                     let skipped = progress.cut_over.skipped();
                     Ok(MigrationReport { skipped, ..MigrationReport::default() })
                 }
-                // The migration was rolled back in the meantime.
+                // The migration was rolled back in the meantime, so none is in progress.
                 Ok(()) => Err(MigrationError::None),
                 // The wait has timed out, and the migration is still in the same step, so the
                 // comparison has not finished.
@@ -323,6 +329,7 @@ async fn propose_roll_back(raft: &RaftHandle, id: RequestId) -> Result<(), Migra
         .await
     {
         Ok(_) => Ok(()),
+        // The migration is no longer in progress.
         Err(ProposeError::Rejected(Rejection::Changed)) => Err(MigrationError::None),
         Err(error) => Err(error.into()),
     }

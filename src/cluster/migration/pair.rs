@@ -7,8 +7,9 @@
 //!
 //! * A creation writes to the target first. Reads use the source, so no client sees a key that the
 //!   target rejects.
-//! * A deletion removes from the target first, because only the source's value shows whether the
-//!   target's key is a copy. If the deletion stops there, no client has seen the key disappear.
+//! * A deletion removes the target's key only if it equals the source's key. That comparison needs
+//!   the source's key, so the source is changed last. If the deletion stops in between, no client
+//!   has seen the key disappear.
 //! * A node that takes over an abandoned deletion or copy makes the target match the source.
 
 use keswick_base::name::KeyName;
@@ -311,14 +312,16 @@ impl<R: Replica> MigrationPair<'_, R> {
         let target_key = self.to.get_key(claim, name).await;
 
         let comparison = KeyComparison::of(source_key, target_key)?;
-        let may_remove_copy = may_remove && self.target_has_only_copies;
+        // Decides whether a key that only the target has is removed. Its value doesn't matter.
+        let is_removable = |_value: &SecretBytes| may_remove && self.target_has_only_copies;
 
-        match ReconcileStep::of(comparison, |_| may_remove_copy)? {
+        match ReconcileStep::of(comparison, is_removable)? {
             ReconcileStep::None(outcome) => return Ok(outcome),
             ReconcileStep::Remove(_) => ignore_not_found(self.to.delete(claim, name).await)?,
             ReconcileStep::Copy(value) => self.to.write_copy(claim, name, &value).await?,
         }
 
+        // `Copied` stands for any change of the target, including a removal.
         Ok(ReconcileOutcome::Copied)
     }
 

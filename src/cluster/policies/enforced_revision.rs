@@ -28,6 +28,12 @@ impl EnforcedRevisionTracker {
         Self { raft, revision }
     }
 
+    /// Returns the revision of the latest policy change that this node has applied.
+    fn applied_revision(&self) -> u64 {
+        let (_, changes) = self.raft.local().state_of_policies();
+        changes.revision()
+    }
+
     /// Waits until every policy change that was committed before this call is in force.
     pub(super) async fn catch_up(&self) -> Result<(), ClusterError> {
         self.raft.reads().read_barrier().await?;
@@ -36,8 +42,7 @@ impl EnforcedRevisionTracker {
 
     /// Waits until every policy change that this node has applied is in force.
     pub(super) async fn until_applied(&self) -> Result<(), ClusterError> {
-        let (_, changes) = self.raft.local().state_of_policies();
-        let applied = changes.revision();
+        let applied = self.applied_revision();
 
         let mut revision = self.revision.clone();
         let wait = revision.wait_for(|enforced| *enforced >= applied);
@@ -55,11 +60,16 @@ impl ClusterPolicySource for EnforcedRevisionTracker {
     }
 
     fn allows_without_quorum(&self, identity: &Identity, policy: &str) -> bool {
-        self.raft.without_quorum().state().is_some_and(|state| {
-            let (_, applied) = self.raft.local().state_of_policies();
-            *self.revision.borrow() >= applied.revision()
-                && state.keeps_rights(identity.as_str(), policy)
-        })
+        // This state exists only while the node has long been without a quorum, and only decrypts.
+        let Some(state) = self.raft.without_quorum().state() else {
+            return false;
+        };
+
+        let applied = self.applied_revision();
+        let is_latest_revision_enforced = *self.revision.borrow() >= applied;
+        // The node can't tell whether the last entries in its log are committed. `keeps_rights`
+        // therefore denies access if one of them restricts the identity or its policy.
+        is_latest_revision_enforced && state.keeps_rights(identity.as_str(), policy)
     }
 
     fn is_member(&self) -> bool {

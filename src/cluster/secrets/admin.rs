@@ -2,6 +2,15 @@
 //!
 //! Clients can *remove* a whole secret, or *destroy* one version. The admin can restore both until
 //! they are purged. A version that is only *deleted* needs no admin: a client can undelete it.
+//!
+//! Secrets are stored like keys, so the types have other words for these states:
+//!
+//! | state | type |
+//! |---|---|
+//! | removed secret | `Deleted::Key` |
+//! | destroyed version | `Deleted::Version`, `VersionStage::Removed` |
+//! | deleted version | `VersionStage::Disabled` |
+//! | purged version | `VersionStage::Erased` |
 
 use keswick_base::secret_path::SecretPath;
 use keswick_base::stored_name::StoredName;
@@ -101,9 +110,10 @@ impl<R: Replica> SecretStore<R> {
 
     /// Restores a removed secret, or turns a destroyed version into a deleted one.
     ///
-    /// After a second site has taken over the cluster, clients get a retryable error for a missing
-    /// secret, and 404 only once the takeover has been ended. Unlike other changes, a restore works
-    /// during that time, so the admin can bring a secret back before any client gets 404.
+    /// Unlike other changes, a restore doesn't call `check_has_all_changes`. It therefore works
+    /// while the cluster waits for the data of a lost site (data center). During that time, clients
+    /// get a retryable error for a missing secret, so the admin can bring it back before any client
+    /// gets 404.
     ///
     /// # Errors
     ///
@@ -144,22 +154,23 @@ impl<R: Replica> SecretStore<R> {
     ) -> Result<Vec<String>, SecretError> {
         let name = path.stored_name();
         let restorable = self.find_restorable(name, target).await?;
-        self.with_state(|state| self.check_complete(state))?;
+        self.with_state(|state| self.check_has_all_changes(state))?;
 
         // A purge can't be undone, so any member may object. Unlike the purge of a key, this one
         // doesn't need all members to respond, because a member that is cut off serves no secrets.
         let objection = self.0.raft.check_objections().await;
         objection.map_err(|objection| SecretError::Conflict(objection.to_string()))?;
 
+        // Make the nodes also wipe leftover data of the secret from their disks.
+        let wipes = true;
         let op = match restorable {
             Restorable::Version { key, number } => {
-                let wipes = true;
                 self.0.version_purge_op(name, key, number, wipes)?
             }
             Restorable::Secret { key } => Op::PurgeKey {
                 name: name.to_owned(),
                 key,
-                wipes: true,
+                wipes,
             },
         };
         self.0.propose_change(op).await?;

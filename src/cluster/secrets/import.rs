@@ -46,7 +46,7 @@ impl<R: Replica> SecretStore<R> {
             let id = request_id()?;
             let op = self
                 .with_current_state(|state| {
-                    self.check_complete(state)?;
+                    self.check_has_all_changes(state)?;
                     if state.key(name).is_some() {
                         self.check_same_versions(state, name, versions)?;
                         return Ok(None);

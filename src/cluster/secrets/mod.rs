@@ -147,7 +147,7 @@ impl<R: Replica> SecretStore<R> {
     ///
     /// Such changes can exist if a second site has taken over the cluster and the data of the first
     /// site still awaits a merge, or if a second cluster with the same ID is running.
-    fn check_complete(&self, state: &State) -> Result<(), SecretError> {
+    fn check_has_all_changes(&self, state: &State) -> Result<(), SecretError> {
         if state.awaits_merge() {
             return Err(awaits_merge().into());
         }
@@ -161,7 +161,7 @@ impl<R: Replica> SecretStore<R> {
     /// Returns the error for a secret that `state` lacks: `Absent` only if no other site or cluster
     /// can have it.
     fn absence_error(&self, state: &State) -> SecretError {
-        match self.check_complete(state) {
+        match self.check_has_all_changes(state) {
             Ok(()) => SecretError::Absent,
             Err(error) => error,
         }

@@ -67,7 +67,7 @@ impl<R: Replica> SecretStore<R> {
                 VersionStatus::Readable => Ok((version, Some(self.open(state, name, number)?))),
                 // The client treats a deleted version like an absent one. So report the deletion
                 // only if no other site or cluster can have newer changes.
-                _ => self.check_complete(state).map(|()| (version, None)),
+                _ => self.check_has_all_changes(state).map(|()| (version, None)),
             }
         })
         .await

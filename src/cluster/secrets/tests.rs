@@ -1,7 +1,6 @@
 //! Tests of secrets on a replica without Raft, for states and races that real nodes reach rarely.
 //!
-//! Most tests use the secret `a` in the mount `m`, whose path is `m/a`. Reading version 0 returns
-//! the highest version.
+//! Most tests use the secret `a` in the mount `m`, whose path is `m/a`.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,6 +12,7 @@ use keswick_wire::kv::ListingKind;
 use keswick_wire::transit::kv::SecretWrite;
 
 use super::*;
+use crate::root_key::seals::RecordSealer;
 use crate::snapshot::coverage::{BackupCoverage, SavedKeys};
 use crate::snapshot::restore::merge_plan::plan;
 use crate::test_samples;
@@ -90,14 +90,23 @@ type Store = SecretStore<TestReplica>;
 /// Name under which the state stores the secret `m/a`.
 const NAME: &str = "/m/a";
 
+/// Version number with which a read gets the highest version.
+const HIGHEST: u32 = 0;
+
 fn path(text: &str) -> SecretPath {
     SecretPath::parse(text).unwrap()
+}
+
+/// Returns a sealer with the sample root key 1.
+fn seals() -> RecordSealer {
+    test_samples::seals(&[1])
 }
 
 impl Store {
     /// Returns a store with the key `key-0`.
     fn new() -> Self {
-        let mut state = test_samples::cluster(&test_samples::seals(&[1]), 1, 8);
+        let (key_count, key_bytes) = (1, 8);
+        let mut state = test_samples::cluster(&seals(), key_count, key_bytes);
         let level = SECRETS_LEVEL;
         test_samples::apply(&mut state, RequestId::MAX, Op::RaiseLevel { level });
         Self::with(state)
@@ -108,10 +117,7 @@ impl Store {
             state: state.into(),
             ..TestReplica::default()
         };
-        Self(RaftKeyStore::new(
-            replica,
-            Arc::new(test_samples::seals(&[1])),
-        ))
+        Self(RaftKeyStore::new(replica, Arc::new(seals())))
     }
 
     fn state(&self) -> State {
@@ -127,7 +133,8 @@ impl Store {
         Ok(self.write(&path(secret_path), &write).await?.number)
     }
 
-    /// Reads a version of `m/a`, and returns its number if it is readable.
+    /// Reads a version of `m/a`. Returns its number, or `None` if the version is deleted or
+    /// destroyed.
     async fn get(&self, number: u32) -> Result<Option<u32>, SecretError> {
         let (version, value) = self.read(&path("m/a"), number).await?;
         Ok(value.map(|_| version.number))
@@ -174,10 +181,12 @@ async fn a_repeated_write_does_not_bring_back_a_removed_or_purged_secret() {
         let result = store.put("m/a", "{}").await;
         assert_eq!(is_unavailable(&result), is_purged);
         assert_eq!(result.ok(), (!is_purged).then_some(2));
-        assert!(matches!(store.get(0).await, Err(SecretError::Absent)));
+        assert!(matches!(store.get(HIGHEST).await, Err(SecretError::Absent)));
     }
 }
 
+/// A second cluster with the same ID may have other changes. While it exists, nothing is reported
+/// as absent or deleted, and all changes fail.
 #[tokio::test]
 async fn nothing_is_absent_or_changes_beside_a_duplicate_cluster() {
     let mut store = Store::new();
@@ -197,6 +206,7 @@ async fn nothing_is_absent_or_changes_beside_a_duplicate_cluster() {
     assert!(is_unavailable(&store.remove(&path("m/b")).await));
 }
 
+/// A merge copies the versions that the cluster lacks from a snapshot, one step at a time.
 #[tokio::test]
 async fn an_interrupted_merge_shows_neither_an_older_version_nor_absence() {
     let source = Store::new();
@@ -213,7 +223,8 @@ async fn an_interrupted_merge_shows_neither_an_older_version_nor_absence() {
         let mut merge_plan = plan(&source.state(), &store.state(), &store.0.seals, NAME).unwrap();
         assert_eq!(store.apply(merge_plan.steps.remove(0).op), Outcome::Done);
 
-        assert_eq!(store.get(0).await.unwrap(), None);
+        // The highest version is reported as deleted, and the missing version 2 as unavailable.
+        assert_eq!(store.get(HIGHEST).await.unwrap(), None);
         assert!(is_unavailable(&store.get(2).await));
         assert_eq!(store.put("m/a", "{}").await.unwrap(), 5);
     }
@@ -224,6 +235,7 @@ async fn the_state_machine_keeps_keys_and_secrets_apart() {
     let store = Store::new();
     store.put("m/a", "{}").await.unwrap();
     let state = store.state();
+    // The cluster records the uses of keys, but not of secrets.
     assert!(!state.needs_recording_start(NAME) && state.needs_recording_start("key-0"));
 
     // Try to give a key the name of a secret, and a secret the name of a key.
@@ -247,6 +259,7 @@ async fn the_state_machine_keeps_keys_and_secrets_apart() {
                 to: to.into(),
                 sealed,
             },
+            // Only keys can be combined, so the name of a secret is rejected whatever the IDs are.
             Op::AddRemovedKey {
                 name: NAME.into(),
                 key,
@@ -286,21 +299,25 @@ async fn version_5001_is_refused_after_a_warning() {
             .contains("'m/a' has 5000 of")
     );
 
-    // The first round removes the secret, which ends the warning. The state must survive being
-    // written to an image both before and after that.
-    for is_near_limit in [true, false] {
-        let mut bytes = Vec::new();
-        image::write(&store.state(), &mut bytes).unwrap();
-        // The format version follows the 8 magic bytes.
-        assert_eq!(bytes[8], 7, "older releases must reject the image");
-        assert_eq!(image::read(&mut &bytes[..]).unwrap(), store.state());
+    assert_survives_image(&store.state());
 
-        assert_eq!(
-            secret_limit_warning(&store.state()).is_some(),
-            is_near_limit
-        );
-        store.remove(&path("m/a")).await.unwrap();
-    }
+    // Removing the secret ends the warning.
+    store.remove(&path("m/a")).await.unwrap();
+    assert!(secret_limit_warning(&store.state()).is_none());
+    assert_survives_image(&store.state());
+
+    // Removing it again is no error.
+    store.remove(&path("m/a")).await.unwrap();
+}
+
+/// Checks that `state` is unchanged after it was serialized to an image and read back.
+fn assert_survives_image(state: &State) {
+    let mut bytes = Vec::new();
+    image::write(state, &mut bytes).unwrap();
+    // The format version follows the 8 magic bytes.
+    let format_version = bytes[8];
+    assert_eq!(format_version, 7, "older releases must reject the image");
+    assert_eq!(image::read(&mut &bytes[..]).unwrap(), *state);
 }
 
 #[tokio::test]

@@ -1,4 +1,7 @@
 //! The changes that clients make to secrets.
+//!
+//! Secrets are stored like keys, so the operations are named after keys. Their field `key` is the
+//! ID of the secret, which is the ID of the request that created it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -101,13 +104,14 @@ impl<R: Replica> SecretStore<R> {
             Err(error) => return Err(error.into()),
         }
 
-        // A proposal is sent again if its response is lost, so the rejection may be for a
-        // repetition of a proposal that has succeeded. While the secret exists, the state machine
-        // recognizes a repetition by the request ID in the version. If the secret has been purged
-        // since, the outcome is unknown. Report a timeout then, because another attempt could bring
-        // the secret back.
+        // If the secret still exists, even as a removed one, the rejection is genuine. If it has
+        // been purged, the write may have succeeded: a proposal is sent again if its response is
+        // lost, and the state machine needs the secret to recognize the repetition. Report a
+        // timeout in that case, because another attempt could bring the secret back.
         self.with_state(|state| match secret_id {
-            Some(key) if !state.has_key(name, key) => Err(ClusterError::TimedOut.into()),
+            Some(secret_id) if !state.has_key(name, secret_id) => {
+                Err(ClusterError::TimedOut.into())
+            }
             _ => Ok(None),
         })
     }
@@ -120,7 +124,7 @@ impl<R: Replica> SecretStore<R> {
         name: &str,
         write: &SecretWrite<'_>,
     ) -> Result<(Op, VersionMetadata), SecretError> {
-        self.check_complete(state)?;
+        self.check_has_all_changes(state)?;
         let highest = state.latest_version(name).unwrap_or(0);
         // `cas` (check-and-set) is the highest version that the client expects, or 0 for no secret.
         if write.cas.is_some_and(|cas| cas != i64::from(highest)) {
@@ -183,17 +187,17 @@ impl<R: Replica> SecretStore<R> {
 
         let affected = self
             .with_current_state(|state| {
-                self.check_complete(state)?;
+                self.check_has_all_changes(state)?;
                 affected_versions(state, name, numbers, change)
             })
             .await?;
-        let Some((key, numbers)) = affected else {
+        let Some((secret_id, numbers)) = affected else {
             return Ok(Vec::new());
         };
 
         let proposals = new_proposals(numbers.iter().map(|&number| Op::ChangeVersion {
             name: name.to_owned(),
-            key,
+            key: secret_id,
             number,
             change,
         }))?;
@@ -222,7 +226,7 @@ impl<R: Replica> SecretStore<R> {
         let name = path.stored_name();
         let exists = self
             .with_current_state(|state| {
-                self.check_complete(state)?;
+                self.check_has_all_changes(state)?;
                 Ok(state.key(name).is_some())
             })
             .await?;
@@ -258,7 +262,8 @@ fn affected_versions(
     let mut affected = Vec::new();
     for &number in numbers.range(FIRST_VERSION..=highest) {
         let stage = stage_of(state, name, number)?;
-        if change.stage_of_secret(state, stage).is_some() {
+        let changes_stage = change.stage_of_secret(state, stage).is_some();
+        if changes_stage {
             affected.push(number);
         }
     }

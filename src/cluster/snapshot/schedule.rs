@@ -52,6 +52,7 @@ pub use self::pause::override_early_pause_for_tests;
 use self::predecessor::PredecessorSearch;
 pub use self::retention::scheduled_snapshot_time;
 use self::retention::{CleanupFailure, ClusterSnapshots, FileKind, SnapshotFileError};
+use self::shortage::NO_NEW_FILE;
 use self::storage::SnapshotStorage;
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::coverage::BackupCoverage;
@@ -82,6 +83,38 @@ pub struct SnapshotSchedule {
     pub keep: usize,
 }
 
+/// A file that this node has written.
+#[derive(Clone, Copy)]
+struct WrittenFile {
+    /// Unix time in the name of the file.
+    time: i64,
+    /// Time on the [`BootClock`] up to which the file has all acknowledged changes.
+    as_of: Duration,
+}
+
+/// What the scheduler has learned by reading its newest file.
+#[derive(Default)]
+struct CoveredFile {
+    /// Path and size of the file, or `None` if no file has been read.
+    path_and_size: Option<(String, u64)>,
+    /// Whether this node could not restore the file.
+    is_unusable: bool,
+    /// The cluster's only root key when the file was read, or `None` during a rotation.
+    cluster_root_key: Option<RootKeyId>,
+    /// Whether the file needs another root key than `cluster_root_key`.
+    is_outdated: bool,
+    /// Set if the object store may encrypt the file with a key of this very cluster. The file would
+    /// then be unreadable once the cluster is lost.
+    bucket_encryption: Option<BucketEncryption>,
+}
+
+/// The files in the directory or bucket, newest first.
+struct Listing {
+    /// Unix time of the listing.
+    listed_at: i64,
+    files: Vec<SnapshotFile>,
+}
+
 /// Writes this node's share of the scheduled snapshot files.
 pub struct SnapshotScheduler<N = RaftHandle> {
     node: N,
@@ -92,22 +125,10 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     overview: Published<Option<ScheduledSnapshots>>,
     coverage: BackupCoverage,
     offered: OfferedSnapshots,
-    /// Unix time in the name of this node's last file, and the time on the [`BootClock`] at which
-    /// the state for that file was requested.
-    last_written: Option<(i64, Duration)>,
-    /// Path and size of the file whose keys `coverage` has, or `None` if it has none.
-    covered_file: Option<(String, u64)>,
-    /// Whether this node has read `covered_file`, and could not restore it.
-    is_covered_file_unusable: bool,
-    /// The cluster's only root key when `covered_file` was read, or `None` during a rotation.
-    root_key: Option<RootKeyId>,
-    /// Whether `covered_file` needs another root key than `root_key`.
-    is_covered_file_outdated: bool,
-    /// Set if the object store may encrypt `covered_file` with a key of this very cluster. The file
-    /// would then be unreadable once the cluster is lost.
-    bucket_encryption: Option<BucketEncryption>,
-    /// Unix time and result of the last listing, or `None` if the files have changed since.
-    listing: Option<(i64, Vec<SnapshotFile>)>,
+    last_written: Option<WrittenFile>,
+    covered_file: CoveredFile,
+    /// The last listing, or `None` if the files have changed since.
+    listing: Option<Listing>,
     /// What this node announces to the other members.
     status: SnapshotStatus,
     /// Whether the node could not get the latest state at its last attempt.
@@ -153,10 +174,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             coverage,
             offered: OfferedSnapshots::default(),
             last_written: None,
-            covered_file: None,
-            root_key: None,
-            is_covered_file_outdated: false,
-            bucket_encryption: None,
+            covered_file: CoveredFile::default(),
             listing: None,
             status: SnapshotStatus::default(),
             is_cut_off: false,
@@ -165,7 +183,6 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             is_unreadable: false,
             unlisted_file: None,
             cleanup_failure: None,
-            is_covered_file_unusable: false,
             clock_correction: 0,
             write_duration: Duration::ZERO,
             predecessor: None,
@@ -190,10 +207,11 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 self.predecessor = None;
             }
 
+            let has_schedule = current.is_some();
             let (Some(current), Some(cluster)) = (&*current, self.node.cluster_id()) else {
                 self.node.announce(None);
                 self.overview.publish(None);
-                self.offered.withdraw(current.is_some());
+                self.offered.withdraw(has_schedule);
                 self.update_coverage(None).await;
                 sleep(Duration::from_secs(1)).await;
                 continue;
@@ -225,7 +243,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.predecessor = None;
     }
 
-    /// Looks for snapshots of an earlier cluster, until a search finds none that is still needed.
+    /// Looks for a snapshot of an earlier cluster that has keys which this cluster lacks. Does
+    /// nothing if the last search has found no such file.
     async fn search_predecessor(&mut self, schedule: &SnapshotSchedule) {
         let last_search = self.predecessor.clone();
         let is_settled = last_search
@@ -241,9 +260,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let storage = self.storage(&schedule.destination);
         let seals = Arc::clone(&self.seals);
         let search = move || {
-            Ok(last_search
-                .unwrap_or_default()
-                .repeat(&*storage, &state, &seals))
+            // `repeat` searches again only if something has changed since `previous`.
+            let previous = last_search.unwrap_or_default();
+            Ok(previous.repeat(&*storage, &state, &seals))
         };
         // After an error, keep the last result. The files of another cluster may be unreadable,
         // which must not count as a failure of this cluster's snapshots.
@@ -263,7 +282,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.predecessor = Some(search);
     }
 
-    /// Writes a file if one is due and it is this node's turn.
+    /// Runs one round of the schedule: frees disk space, refreshes what is known about the files
+    /// and the other members, and writes a regular or an early file if it is this node's turn.
     async fn check(&mut self, schedule: &SnapshotSchedule, cluster: ClusterId) {
         let snapshots = ClusterSnapshots {
             storage: self.storage(&schedule.destination),
@@ -293,39 +313,48 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         // Read the clock first, so that the state has every change that was acknowledged before
         // `as_of`.
         let as_of = BootClock.elapsed();
-        let state = self.node.confirmed_state().await;
-        self.is_cut_off = state.is_none();
-        self.announce_idle(state.is_some());
-
-        // Write no file for a cluster that has never stored anything. It may be waiting for a
-        // restore, and its empty file would look like the latest snapshot of the old cluster.
-        self.is_unused = state.as_ref().is_some_and(State::is_unused);
-        if self.is_unused {
-            return;
-        }
-        // Stop if the node is cut off, or if a restore has replaced the cluster in the meantime.
-        let Some(state) = state.filter(|state| state.cluster_id() == Some(cluster)) else {
+        let Some(state) = self.state_to_save(cluster).await else {
             return;
         };
 
-        if is_due && self.is_first(&others) {
-            // Announce first and query afterwards, so that of two members that begin together at
-            // least one sees the other.
-            self.announce_writing();
-            if self.is_due(&self.node.others().await) {
-                self.write(FileKind::Regular, &snapshots, state, as_of)
-                    .await;
-            }
+        let kind = if is_due && self.is_first(&others) {
+            FileKind::Regular
         } else if may_write_early && self.needs_early_file(&state).await {
-            self.announce_writing();
-            self.write(FileKind::Early, &snapshots, state, as_of).await;
+            FileKind::Early
         } else {
             return;
+        };
+
+        // Announce first and query afterwards, so that of two members that begin a regular file
+        // together at least one sees the other.
+        self.announce_writing();
+        let is_still_needed = kind == FileKind::Early || self.is_due(&self.node.others().await);
+        if is_still_needed {
+            self.write(kind, &snapshots, state, as_of).await;
         }
 
         // List the files again, and announce that this node has finished writing.
         self.listing = None;
         self.refresh(schedule, &snapshots).await;
+    }
+
+    /// Returns the latest state of `cluster`, or `None` if no file may be written now. Also updates
+    /// `is_cut_off` and `is_unused`.
+    async fn state_to_save(&mut self, cluster: ClusterId) -> Option<State> {
+        let state = self.node.confirmed_state().await;
+        self.is_cut_off = state.is_none();
+        let is_candidate = !self.is_cut_off;
+        self.announce_idle(is_candidate);
+
+        // Write no file for a cluster that has never stored anything. It may be waiting for a
+        // restore, and its empty file would look like the latest snapshot of the old cluster.
+        self.is_unused = state.as_ref().is_some_and(State::is_unused);
+        if self.is_unused {
+            return None;
+        }
+
+        // A restore may have replaced the cluster in the meantime.
+        state.filter(|state| state.cluster_id() == Some(cluster))
     }
 
     /// Removes older files if they take the space that the node needs. Pauses after an attempt that
@@ -346,10 +375,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let seals = Arc::clone(&self.seals);
         let state = self.node.local_state();
         let now = self.node.now() + self.clock_correction;
-        // Request space for the database only: 0 is the size of the new file.
         let has_space = self
             .run_file_operation(FILE_OPERATION_TIMEOUT, move || {
-                Ok(snapshots.make_space(0, &mut snapshots.list()?, &state, &seals, now))
+                let mut files = snapshots.list()?;
+                Ok(snapshots.make_space(NO_NEW_FILE, &mut files, &state, &seals, now))
             })
             .await;
         self.shortage_seen_at = (has_space != Some(true)).then(Instant::now);
@@ -379,7 +408,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         if let Some(cleanup_failure) = result {
             self.cleanup_failure = cleanup_failure;
             self.write_duration = started_at.elapsed();
-            self.last_written = Some((now, as_of));
+            self.last_written = Some(WrittenFile { time: now, as_of });
         }
     }
 

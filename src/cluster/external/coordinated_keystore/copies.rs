@@ -1,4 +1,8 @@
 //! Copies single keys between the two keystores of a migration, while their names are locked.
+//!
+//! The lock on a key name is called a *claim*, and the request that has it is its *holder*. A claim
+//! must cover all *spellings* of the name, such as `Key` and `key`, because a case-insensitive
+//! keystore treats them as one key.
 
 use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
@@ -33,7 +37,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.release_if_settled(&claim, result).await
     }
 
-    /// Locks a key name, and calls [`MigrationPair::write_back`].
+    /// Locks a key name, and returns whether only the migration target had that key. If `mode` says
+    /// so, writes such a key back to the source, so that a roll-back doesn't lose it.
     pub(crate) async fn write_back(
         &self,
         name: KeyName<'_>,
@@ -64,6 +69,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 return Ok(claim);
             }
 
+            // Another request has locked this name or another spelling of it. Wait, and try again.
             self.wait_until_unclaimed(name, deadline).await?;
         }
     }

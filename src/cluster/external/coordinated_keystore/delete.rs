@@ -29,8 +29,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             // locks. So check for locks on other spellings before and after locking this one.
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
-            // Don't track the claim as a possible effect of the request. The claim alone deletes
-            // nothing, because no other node finishes a deletion.
+            // A failed request reports whether it may have changed something. Taking the lock
+            // doesn't count as such a change, hence `untracked`: if this node stops here, another
+            // node only releases the lock, and doesn't delete the key.
             let claim = untracked(self.claim(name, PendingKeyChange::Delete));
             let claim = with_deadline(deadline, claim).await?;
             if let Some(claim) = self
@@ -45,6 +46,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 return result;
             }
 
+            // Another request has locked this name or another spelling of it. Wait, and try again.
             self.wait_until_unclaimed(name, deadline).await?;
             if Instant::now() >= deadline {
                 return Err(timeout_error());

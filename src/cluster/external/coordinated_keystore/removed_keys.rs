@@ -17,12 +17,13 @@ use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
-    /// Returns the keystore with the removed keys. Fails as the external keystore would if there
-    /// are none.
+    /// Returns the keystore with the removed keys. If there are no removed keys, fails with the
+    /// "unsupported" error that the external keystore would give.
     pub(super) async fn removed_keys(&self) -> Result<&RaftKeyStore<R>, StoreError> {
         let replica = self.claims.replica();
+        let is_migration_configured = self.selector.is_some();
         // A migration may have begun or ended without this node knowing yet.
-        if self.selector.is_some() {
+        if is_migration_configured {
             replica.read_barrier().await.map_err(unavailable)?;
         }
 
@@ -51,6 +52,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             .await?;
 
         let new_name = match mode {
+            // An external keystore can't disable a key, so the restored key is always enabled.
             RestoreMode::OriginalName | RestoreMode::Disabled => name,
             RestoreMode::As(other) => KeyName::parse(other).ok_or(StoreError::InvalidName {
                 store: CLUSTER_STORE,
@@ -64,9 +66,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             }
         };
 
+        // Let the keystore's primary server confirm the value, because a replica may be outdated.
+        let must_be_definitive = true;
         match self.create_claimed(new_name, value.clone()).await {
             // The key already exists with this value, so a repeated restore succeeds.
-            Err(StoreError::Exists) if self.read(new_name, true).await? == value => {}
+            Err(StoreError::Exists) if self.read(new_name, must_be_definitive).await? == value => {}
             result => result?,
         }
         Ok(ChangeOutcome::default())

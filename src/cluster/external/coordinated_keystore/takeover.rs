@@ -1,15 +1,20 @@
 //! Finishes the changes of keys that another node has begun and abandoned.
 //!
 //! A node holds a claim (lock) on a key name while it changes the key. If the claim stays for too
-//! long, another node takes it over and settles the change: it writes the key of a creation, but
-//! doesn't carry out a deletion. During a migration, it also brings the target keystore in line
-//! with the source.
+//! long, another node takes it over and settles the change. There are three kinds of change:
+//!
+//! * A *creation* is finished: the node writes the key, which is stored in the claim.
+//! * A *deletion* is not carried out. During a migration, the node only brings the target keystore
+//!   in line with the source.
+//! * A *copy* of a key, from one keystore of a migration to the other, is settled in the same way.
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::conflict::{Conflict, is_refusal};
-use keswick_state_machine::{KeyLocation, MigrationStep, PendingKeyChange, RequestId, State};
+use keswick_state_machine::{
+    KeyLocation, MigrationStep, PendingKeyChange, RequestId, Sealed, State,
+};
 use tokio::time::Instant;
 
 use super::{CLAIM_KIND, CoordinatedKeyStore, with_deadline};
@@ -56,10 +61,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         // A node that can't take part in a migration would write to only one of the two keystores.
         self.check_key_location()?;
 
-        // `cluster_alone` is usually `None`. It is the cluster's own keystore if a migration into
-        // the cluster is ending and the external keystore is lost, which must then not be called.
-        let cluster_alone = self.cluster_if_cutting_over_alone().await;
-        let uses_external_keystore = cluster_alone.is_none();
+        // The external keystore may be lost while a migration into the cluster is ending. Only the
+        // cluster's own keystore is used in that case.
+        let only_keystore = self.cluster_if_cutting_over_alone().await;
+        let uses_external_keystore = only_keystore.is_none();
 
         // Releasing the lock of a deletion drops the key from all caches. So keep the lock during
         // an outage of the keystore, when the caches have the only usable copies.
@@ -79,30 +84,52 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Ok(());
         };
 
+        // Only the lock of a creation holds an encrypted key.
         if let Some(sealed) = record.sealed() {
-            // The change is a creation, and the lock holds the encrypted key.
-            let open = |state: &State| {
-                self.seals
-                    .open(state, CLAIM_KIND, name.as_str(), sealed)
-                    .map_err(failed)
-            };
-            let value = self.claims.replica().with_state(open)?;
-            match cluster_alone {
+            let value = self.decrypt_claimed_key(name, sealed)?;
+            match only_keystore {
                 Some(cluster) => cluster.write(&claim, name, &value).await.map(drop)?,
                 None => self.write_or_abandon(&claim, name, &value).await?,
             }
-        } else if uses_external_keystore
-            && let Some(pair) = self.active_keystores_for_holder(&claim)?.pair()
-        {
-            // A deletion or a copy during a migration may have changed only one of the keystores.
+        } else if uses_external_keystore {
             let may_remove = record.change == PendingKeyChange::Delete;
-            pair.reconcile(&claim, name, may_remove)
-                .await
-                .map(drop)
-                .or_else(ignore_conflict)?;
+            self.reconcile_if_migrating(&claim, name, may_remove)
+                .await?;
         }
 
         self.claims.release(&claim).await.map(drop)
+    }
+
+    /// Decrypts the key that is stored in the lock of a creation.
+    fn decrypt_claimed_key(
+        &self,
+        name: KeyName<'_>,
+        sealed: &Sealed,
+    ) -> Result<SecretBytes, StoreError> {
+        self.claims.replica().with_state(|state| {
+            self.seals
+                .open(state, CLAIM_KIND, name.as_str(), sealed)
+                .map_err(failed)
+        })
+    }
+
+    /// Brings the target of a migration in line with the source, because an abandoned deletion or
+    /// copy may have changed only one of them. `may_remove` allows removing the target's key.
+    async fn reconcile_if_migrating(
+        &self,
+        claim: &HeldClaim,
+        name: KeyName<'_>,
+        may_remove: bool,
+    ) -> Result<(), StoreError> {
+        let Some(pair) = self.active_keystores_for_holder(claim)?.pair() else {
+            // No migration is in progress.
+            return Ok(());
+        };
+
+        pair.reconcile(claim, name, may_remove)
+            .await
+            .map(drop)
+            .or_else(ignore_conflict)
     }
 
     /// Returns the cluster's own keystore if a migration into the cluster is in its last step, the

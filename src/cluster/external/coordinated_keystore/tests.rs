@@ -2,8 +2,9 @@
 //! both, in paused time.
 //!
 //! A node takes a *claim* (lock) on a key name before it changes the key. A claim whose holder has
-//! crashed is *abandoned*, and another node finishes it. The *delete epoch* counts the finished
-//! deletions, and tells the nodes to drop keys from their caches.
+//! crashed is *abandoned*, and another node finishes it: that node completes a creation, but only
+//! releases the claim of a deletion. The *delete epoch* counts the released claims of deletions,
+//! and tells the nodes to drop keys from their caches.
 
 mod migration;
 mod model;
@@ -28,11 +29,14 @@ use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use crate::root_key::rotation::claims_batch;
 use crate::test_samples;
 
+/// Value of `fails_one_in` for a keystore without random failures.
+const NEVER: u64 = 0;
+
 /// A keystore with an atomic `create`, and without long delays or failures.
 const QUICK: StoreBehavior = StoreBehavior {
     is_atomic: true,
     delay: Duration::ZERO,
-    fails_one_in: 0,
+    fails_one_in: NEVER,
 };
 
 /// A two-node cluster with one external keystore. The first node is the leader.
@@ -48,8 +52,11 @@ impl TwoNodeCluster {
     fn new(behavior: StoreBehavior) -> Self {
         let random = Random::new(1);
         let seals = Arc::new(test_samples::seals(&[1]));
-        let bootstrap_op = seals.bootstrap_op(true).expect("a proposal");
-        let cluster = Cluster::new(bootstrap_op, random.clone(), Duration::ZERO);
+        let bootstrap_op = seals
+            .bootstrap_op(/* keys_elsewhere */ true)
+            .expect("a proposal");
+        let message_delay_max = Duration::ZERO;
+        let cluster = Cluster::new(bootstrap_op, random.clone(), message_delay_max);
         let store = Store::new(behavior, random);
         let nodes = [true, false].map(|is_leader| cluster.node(is_leader));
         let coordinated = nodes.clone().map(|node| open(node, &seals, &store));
@@ -162,6 +169,7 @@ async fn a_follower_ends_a_deletion_if_the_leader_does_not() {
     until(|| fixture.delete_epoch() == 1).await;
 }
 
+/// The nodes of the fixture are opened without support for migrations.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_take_part_in_a_migration_finishes_no_creation() {
     let fixture = TwoNodeCluster::new(QUICK);
@@ -182,7 +190,7 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
     let fixture = TwoNodeCluster::new(StoreBehavior {
         is_atomic: false,
         delay: Duration::from_secs(1),
-        fails_one_in: 0,
+        fails_one_in: NEVER,
     });
 
     let mut races = tokio::task::JoinSet::new();
@@ -262,7 +270,8 @@ async fn the_leader_finishes_abandoned_claims_in_the_background() {
     until(|| fixture.claims() == 0).await;
     let found = fixture.store.get(name("k")).await.expect("a key");
     assert_eq!(found.expose(), b"value");
-    // Other nodes don't finish an unacknowledged deletion, but the caches are invalidated.
+    // The leader releases the claim of the deletion without deleting the key. The release still
+    // invalidates the caches.
     assert_eq!(fixture.store.get(d).await.expect("a key").expose(), b"kept");
     assert_eq!(fixture.delete_epoch(), 1);
 }
@@ -386,13 +395,16 @@ async fn no_keystore_call_is_made_after_the_lease_has_expired() {
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_stores_its_own_keys_rejects_an_external_keystore() {
     let seals = Arc::new(test_samples::seals(&[1]));
-    let bootstrap_op = seals.bootstrap_op(false).expect("a proposal");
+    let bootstrap_op = seals
+        .bootstrap_op(/* keys_elsewhere */ false)
+        .expect("a proposal");
     let random = Random::new(1);
-    let cluster = Cluster::new(bootstrap_op, random.clone(), Duration::ZERO);
+    let message_delay_max = Duration::ZERO;
+    let cluster = Cluster::new(bootstrap_op, random.clone(), message_delay_max);
     let store = Store::new(QUICK, random);
     let k = name("k");
     store.create(k, value(b"v")).await.expect("created");
-    let coordinated = open(cluster.node(true), &seals, &store);
+    let coordinated = open(cluster.node(/* is_leader */ true), &seals, &store);
     for refused in [
         coordinated.get(k).await.map(drop),
         coordinated.create(name("n"), value(b"v")).await,
@@ -554,7 +566,7 @@ const NAMES: [&str; 2] = ["a", "b"];
 
 impl Scenario {
     fn new(seed: u64, is_atomic: bool) -> Self {
-        Self::with_key_location(seed, is_atomic, true)
+        Self::with_key_location(seed, is_atomic, /* keys_elsewhere */ true)
     }
 
     fn with_key_location(seed: u64, is_atomic: bool, keys_elsewhere: bool) -> Self {
@@ -568,8 +580,9 @@ impl Scenario {
             delay: CLAIM_TAKEOVER_AFTER - CLAIM_LEASE - Duration::from_millis(100),
             fails_one_in: 10,
         };
+        let message_delay_max = Duration::from_secs(12);
         Self {
-            cluster: Cluster::new(bootstrap_op, random.clone(), Duration::from_secs(12)),
+            cluster: Cluster::new(bootstrap_op, random.clone(), message_delay_max),
             store: Store::new(behavior, random.clone()),
             random,
             seals,

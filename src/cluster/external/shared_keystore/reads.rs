@@ -7,6 +7,7 @@
 //!
 //! The keystore is *verified* (`Proven`) once a majority has confirmed that it sees the same one.
 //! `Apart` means that other nodes see a different one. A *probe* is the request that asks them.
+//! `ensure_shared` fails unless the keystore is verified, and sends a probe if necessary.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -43,7 +44,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
     /// Reads a key. If the keystore may be an outdated copy, the other nodes must confirm the key.
     pub(super) async fn read(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        let value = self.trust_if_verified(self.store.get(name).await).await?;
+        let value = self.check_read_result(self.store.get(name).await).await?;
         if self.may_be_outdated_copy() && !self.may_serve(name, &value).await {
             return Err(cluster_unavailable(NotShared::Unproven));
         }
@@ -52,12 +53,12 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
     /// Reads a key that may have been deleted recently.
     ///
-    /// Unlike `read`, it doesn't ask the other nodes to confirm the single key, because they may
-    /// read from a replica of their keystore that still has it. A node with a quorum requires the
-    /// verification of the whole keystore instead.
+    /// The other nodes can't confirm such a key: they may read from a lagging replica of the
+    /// keystore, which still has the deleted key. So if this node has a quorum, it requires that
+    /// the whole keystore is verified.
     pub(super) async fn read_newest(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let value = self
-            .trust_if_verified(self.store.get_newest(name).await)
+            .check_read_result(self.store.get_newest(name).await)
             .await?;
 
         if self.may_be_outdated_copy() && self.members.has_quorum() {
@@ -82,16 +83,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
         let Ok(nonce) = random::array::<16>() else {
             return false;
         };
-        // Ask about this one key only. The empty `mark` means that there is no marker file to look
-        // for.
+        // Ask about this one key only.
         let probe = SharedKeystoreChallenge {
-            mark: String::new(),
             nonce: nonce.to_vec(),
             keys: vec![(
                 name.as_str().to_owned(),
                 proof(&nonce, name.as_str(), value),
             )],
-            is_empty: false,
+            ..SharedKeystoreChallenge::default()
         };
 
         // With a quorum, wait for the responses as long as it takes. Without one, give up early.
@@ -102,6 +101,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
             Err(_) => None,
         };
 
+        // An earlier verification would stand until a majority contradicts it. This key has none,
+        // so it needs a majority that confirms it.
         let was_proven = false;
         match responses.map(|responses| evaluate_responses(&responses, was_proven)) {
             Some(VerificationStatus::Proven) => true,
@@ -114,7 +115,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     ///
     /// `NotFound` requires confirmation that all nodes see the same keystore. A successful read is
     /// rejected only if other nodes are known to see a different one.
-    async fn trust_if_verified<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+    async fn check_read_result<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         let was_probed = self.state().probed_at.is_some();
         match result {
             Ok(value) => {

@@ -1,9 +1,12 @@
 //! Tests of keystore probes between nodes that have the same or different keystores.
 //!
-//! [`FakePeers::add`] names the nodes `node1`, `node2` and so on, whereas [`FakePeers::set`] counts
-//! them from 0. Nodes use the same keystore only if they share one instance or one directory.
+//! A node *verifies* its keystore with two *probes* of the other nodes. The first compares some
+//! existing keys. A *copy* of the keystore would have those too, so the second probe creates a
+//! temporary entry, which the other nodes must find. A majority must confirm the keystore.
+//!
+//! [`FakePeers::add`] names the nodes `node1`, `node2` and so on. Nodes use the same keystore only
+//! if they share one instance or one directory.
 
-use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -60,9 +63,14 @@ impl FakePeers {
         node
     }
 
-    /// Changes how the node at `index` responds to probes.
-    fn set(&self, index: usize, peer: FakePeer) {
-        self.nodes()[index].1 = peer;
+    /// Changes how the node `node_name` responds to probes.
+    fn set(&self, node_name: &str, peer: FakePeer) {
+        let mut nodes = self.nodes();
+        let index = nodes
+            .iter()
+            .position(|(known, _)| known == node_name)
+            .expect("a node");
+        nodes[index].1 = peer;
     }
 }
 
@@ -112,13 +120,15 @@ fn directory(path: &Path) -> Arc<dyn KeyStore> {
     Arc::new(FsStore::open(path).expect("a store"))
 }
 
-/// Returns a keystore in which "key" has this value, or an empty keystore if `value` is empty.
-async fn memory(value: &str) -> Arc<dyn KeyStore> {
+fn empty_store() -> Arc<dyn KeyStore> {
+    Arc::new(MemoryStore::new())
+}
+
+/// Returns a new keystore whose only key is called "key" and has this value.
+async fn store_with_key(value: &str) -> Arc<dyn KeyStore> {
     let store = MemoryStore::new();
-    if !value.is_empty() {
-        let value = SecretBytes::new(value.as_bytes().to_vec());
-        store.create(name("key"), value).await.expect("created");
-    }
+    let value = SecretBytes::new(value.as_bytes().to_vec());
+    store.create(name("key"), value).await.expect("created");
     Arc::new(store)
 }
 
@@ -130,11 +140,10 @@ fn value() -> SecretBytes {
     SecretBytes::new(b"value".to_vec())
 }
 
-/// Verifies the keystore of `node`. Returns the nodes that see a different one, or nothing if the
-/// verification succeeds.
+/// Verifies the keystore of `node`. Returns the nodes that see a different one.
 async fn mismatching_nodes(node: &SharedKeyStore<FakePeers>) -> Vec<String> {
     match node.verify_shared().await {
-        Ok(()) => Vec::new(),
+        Ok(()) => panic!("verified"),
         Err(NotShared::Apart { others, .. }) => others,
         Err(NotShared::Unproven) => panic!("unproven"),
     }
@@ -150,8 +159,8 @@ async fn different_directories_with_the_same_keys_are_distinguished() {
         std::fs::write(path.join("key"), "the same").expect("a key");
         peers.add(store)
     });
-    assert_eq!(mismatching_nodes(&nodes[0]).await, [""; 0]);
-    assert_eq!(mismatching_nodes(&nodes[1]).await, [""; 0]);
+    nodes[0].verify_shared().await.expect("verified");
+    nodes[1].verify_shared().await.expect("verified");
     assert_eq!(mismatching_nodes(&nodes[2]).await, ["node1", "node2"]);
     assert_eq!(
         nodes[0]
@@ -204,39 +213,58 @@ async fn nodes_with_separate_directories_serve_no_keys() {
     }
 }
 
-/// Each case lists the keystores of three nodes, and the nodes that the first one reports as
-/// mismatching. Nodes with the same label share a keystore. The digit of a label is the value of
-/// the only key: "a1" and "b1" are two keystores with the same content, and "a" is an empty one.
 #[tokio::test]
 async fn keystore_services_are_distinguished_by_a_temporary_entry() {
-    for (stores, expected) in [
-        (["a1", "a1", "a1"], &[][..]),
-        (["a", "a", "a"], &[]),
-        (["a2", "b1", "b1"], &["node2", "node3"]),
-        (["a", "b1", "b1"], &["node2", "node3"]),
-        (["a1", "b", "b"], &["node2", "node3"]),
-        (["a1", "b1", "b1"], &["node2", "node3"]),
-        (["a", "b", "b"], &["node2", "node3"]),
-        (["a1", "a1", "b2"], &[]),
-    ] {
+    // Returns the first of three nodes that use these keystores.
+    let first_node = |stores: [&Arc<dyn KeyStore>; 3]| {
         let peers = FakePeers::default();
-        let mut stores_by_label = HashMap::new();
-        let mut nodes = Vec::new();
-        for label in stores {
-            let key_value = &label[1..];
-            let new = memory(key_value).await;
-            let store = stores_by_label.entry(label).or_insert(new);
-            nodes.push(peers.add(Arc::clone(store)));
-        }
-        assert_eq!(mismatching_nodes(&nodes[0]).await, expected, "{stores:?}");
+        let [first, ..] = stores.map(|store| peers.add(Arc::clone(store)));
+        first
+    };
+
+    // All nodes share one keystore.
+    for shared in [store_with_key("1").await, empty_store()] {
+        let first = first_node([&shared, &shared, &shared]);
+        first.verify_shared().await.expect("verified");
     }
+
+    // The first node has a keystore of its own.
+    for (case, own, shared) in [
+        (
+            "different keys",
+            store_with_key("2").await,
+            store_with_key("1").await,
+        ),
+        ("own is empty", empty_store(), store_with_key("1").await),
+        ("shared is empty", store_with_key("1").await, empty_store()),
+        (
+            "equal keys",
+            store_with_key("1").await,
+            store_with_key("1").await,
+        ),
+        ("both are empty", empty_store(), empty_store()),
+    ] {
+        let first = first_node([&own, &shared, &shared]);
+        assert_eq!(
+            mismatching_nodes(&first).await,
+            ["node2", "node3"],
+            "{case}"
+        );
+    }
+
+    // The third node has a keystore of its own, but the first two are a majority.
+    let (shared, other) = (store_with_key("1").await, store_with_key("2").await);
+    let first = first_node([&shared, &shared, &other]);
+    first.verify_shared().await.expect("verified");
 }
 
+/// Both keystores are empty, so only a temporary entry can tell them apart. The first keystore then
+/// refuses all operations, so that the next probe can't create an entry.
 #[tokio::test(start_paused = true)]
 async fn a_copy_stays_rejected_if_no_further_entry_can_be_created() {
     let (copy, peers) = (FaultStore::new(), FakePeers::default());
     let first = peers.add(Arc::clone(&copy) as Arc<dyn KeyStore>);
-    peers.add(memory("").await);
+    peers.add(empty_store());
     assert_eq!(mismatching_nodes(&first).await, ["node2"]);
     copy.set_refusing(true);
     tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
@@ -247,9 +275,10 @@ async fn a_copy_stays_rejected_if_no_further_entry_can_be_created() {
 async fn a_member_with_a_hanging_keystore_does_not_prevent_the_verification() {
     let (store, peers) = (Arc::new(MemoryStore::new()), FakePeers::default());
     let [first, ..] = [(); 3].map(|()| peers.add(Arc::clone(&store) as Arc<dyn KeyStore>));
-    peers.set(2, FakePeer::Hanging(Duration::from_secs(7)));
+    peers.set("node3", FakePeer::Hanging(Duration::from_secs(7)));
     let verify = || tokio::time::timeout(Duration::from_secs(10), first.verify_shared());
-    // The two probes take longer than the first caller waits, but continue in the background.
+    // Two probes of 7 s each take longer than the 10 s that the first caller waits. They continue
+    // in the background, and the second caller gets their result.
     assert!(verify().await.is_err());
     verify().await.expect("in time").expect("verified");
     assert_eq!(store.entry_count(), 0, "nothing is left behind");
@@ -261,11 +290,18 @@ async fn slow_listings_and_deletions_do_not_prevent_the_verification() {
     store.create(name("key"), value()).await.expect("created");
     let [first, ..] = [(); 3].map(|()| peers.add(Arc::clone(&store) as Arc<dyn KeyStore>));
     let status = || tokio::time::timeout(Duration::from_secs(3), first.status());
+
+    // `status` verifies the keystore. The first probe lists the keys to compare, and is stuck
+    // there.
     store.hold_responses(Some(Operation::List));
     assert!(status().await.is_err());
+
+    // Release the listing, and hold back the deletion of the temporary entry instead. The
+    // verification waits only briefly for that deletion.
     store.hold_responses(Some(Operation::Delete));
     status().await.expect("in time").expect("ready");
     first.verification_result().expect("verified");
+    // The second probe has reused the names that the first one listed.
     assert_eq!(store.calls(Operation::List), 1);
 }
 
@@ -297,19 +333,24 @@ async fn a_migration_distinguishes_keystore_services_with_the_same_keys() {
     }
 }
 
-/// AWS and GCP may list a new key to one node but not yet to another.
+/// AWS and GCP may list a new key to one node but not yet to another. A node with the key therefore
+/// responds `Unknown` to an empty keystore if listings lag, and `Other` (a different keystore) only
+/// if they don't.
 #[tokio::test]
 async fn a_lagging_listing_is_not_mistaken_for_a_different_keystore() {
     for (lag, expected) in [
         (300, KeystoreProbeResult::Unknown),
         (0, KeystoreProbeResult::Other),
     ] {
-        let [late, other] = [FaultStore::new(), FaultStore::new()];
-        other.create(name("key"), value()).await.expect("created");
-        other.set_lag(Duration::from_secs(lag));
+        let [without_key, with_key] = [FaultStore::new(), FaultStore::new()];
+        with_key
+            .create(name("key"), value())
+            .await
+            .expect("created");
+        with_key.set_lag(Duration::from_secs(lag));
         let peers = FakePeers::default();
-        let first = peers.add(late);
-        peers.add(other);
+        let first = peers.add(without_key);
+        peers.add(with_key);
         let responses = first.send_probe(SharedKeystoreEvidence::Keys).await;
         assert_eq!(
             responses.expect("responses"),
@@ -322,12 +363,12 @@ async fn a_lagging_listing_is_not_mistaken_for_a_different_keystore() {
 #[tokio::test(start_paused = true)]
 async fn no_key_is_created_or_reported_missing_until_a_majority_confirms() {
     let peers = FakePeers::default();
-    let store = memory("1").await;
+    let store = store_with_key("1").await;
     let first = peers.add(Arc::clone(&store));
     let second = peers.add(store);
-    peers.add(memory("").await);
-    peers.set(1, FakePeer::Away);
-    peers.set(2, FakePeer::Away);
+    peers.add(empty_store());
+    peers.set("node2", FakePeer::Away);
+    peers.set("node3", FakePeer::Away);
     first
         .get(name("key"))
         .await
@@ -339,12 +380,12 @@ async fn no_key_is_created_or_reported_missing_until_a_majority_confirms() {
 
     // A request that arrives just after a probe waits for the next one.
     tokio::time::advance(Duration::from_millis(1)).await;
-    peers.set(1, FakePeer::Node(second));
+    peers.set("node2", FakePeer::Node(second));
     first.create(name("new"), value()).await.expect("created");
     let absent = first.get(name("none")).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
     // The verification stays valid when the other nodes become unreachable.
-    peers.set(1, FakePeer::Away);
+    peers.set("node2", FakePeer::Away);
     tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
     first.verify_shared().await.expect("still verified");
 }
@@ -352,22 +393,21 @@ async fn no_key_is_created_or_reported_missing_until_a_majority_confirms() {
 #[tokio::test(start_paused = true)]
 async fn one_misconfigured_node_does_not_stop_the_others() {
     let peers = FakePeers::default();
-    let first = peers.add(memory("1").await);
-    let wrong = peers.add(memory("2").await);
+    let first = peers.add(store_with_key("1").await);
+    let wrong = peers.add(store_with_key("2").await);
     // Neither node is verified yet, so neither can be considered right.
     assert_eq!(mismatching_nodes(&first).await, ["node2"]);
     assert_eq!(mismatching_nodes(&wrong).await, ["node1"]);
-    peers.set(1, FakePeer::Older);
+    peers.set("node2", FakePeer::Older);
     tokio::time::advance(KEYSTORE_VERIFY_INTERVAL).await;
-    assert_eq!(
-        mismatching_nodes(&first).await,
-        [""; 0],
-        "an older release is believed"
-    );
+    first
+        .verify_shared()
+        .await
+        .expect("an older release is believed");
     // The first node is verified now, and stays so.
-    peers.set(1, FakePeer::Node(Arc::clone(&wrong)));
+    peers.set("node2", FakePeer::Node(Arc::clone(&wrong)));
     tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
-    assert_eq!(mismatching_nodes(&first).await, [""; 0]);
+    first.verify_shared().await.expect("verified");
     assert_eq!(mismatching_nodes(&wrong).await, ["node1"]);
     let unconfirmed = first.unconfirmed_members().await;
     assert_eq!(unconfirmed.expect("responses"), ["node2"]);
@@ -377,7 +417,7 @@ async fn one_misconfigured_node_does_not_stop_the_others() {
 #[tokio::test(start_paused = true)]
 async fn a_busy_node_is_probed_again() {
     let peers = FakePeers::default();
-    let shared = memory("1").await;
+    let shared = store_with_key("1").await;
     let first = peers.add(Arc::clone(&shared));
     let second = peers.add(shared);
     for (timeouts, unconfirmed) in [
@@ -385,7 +425,7 @@ async fn a_busy_node_is_probed_again() {
         (KEYSTORE_VERIFY_ATTEMPTS, &["node2"]),
     ] {
         let times = Arc::new(AtomicU32::new(timeouts));
-        peers.set(1, FakePeer::Busy(times, Arc::clone(&second)));
+        peers.set("node2", FakePeer::Busy(times, Arc::clone(&second)));
         let names = first.unconfirmed_members().await;
         assert_eq!(names.expect("responses"), unconfirmed, "{timeouts}");
     }
@@ -395,13 +435,13 @@ async fn a_busy_node_is_probed_again() {
 #[tokio::test(start_paused = true)]
 async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
     let peers = FakePeers::default();
-    let (old, new) = (memory("1").await, memory("2").await);
+    let (old, new) = (store_with_key("1").await, store_with_key("2").await);
     let [last, second, third] = [(); 3].map(|()| peers.add(Arc::clone(&old)));
-    assert_eq!(mismatching_nodes(&last).await, [""; 0]);
-    for (index, node) in [(1, &second), (2, &third)] {
+    last.verify_shared().await.expect("verified");
+    for (node_name, node) in [("node2", &second), ("node3", &third)] {
         let members = node.members.clone();
         let moved = SharedKeyStore::new(Arc::clone(&new), members, Vec::new());
-        peers.set(index, FakePeer::Node(moved));
+        peers.set(node_name, FakePeer::Node(moved));
     }
     last.get(name("key"))
         .await
@@ -409,7 +449,7 @@ async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
     let FakePeer::Node(second) = peers.nodes()[1].1.clone() else {
         panic!("a node");
     };
-    assert_eq!(mismatching_nodes(&second).await, [""; 0]);
+    second.verify_shared().await.expect("verified");
     // Advance the paused clock, so that the remaining node probes again.
     tokio::time::advance(2 * KEYSTORE_REVERIFY_INTERVAL).await;
     for _ in 0..100_000 {
@@ -425,16 +465,22 @@ async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
 /// outdated copy.
 #[tokio::test(start_paused = true)]
 async fn an_unverified_copy_serves_no_key_that_the_cluster_has_deleted() {
-    let (copy, original, peers) = (memory("1").await, memory("1").await, FakePeers::default());
+    let (copy, original, peers) = (
+        store_with_key("1").await,
+        store_with_key("1").await,
+        FakePeers::default(),
+    );
     for store in [&copy, &original] {
         store.create(name("kept"), value()).await.expect("created");
     }
     original.delete(name("key")).await.expect("deleted");
     let restarted = peers.add(copy);
-    let others = [(); 2].map(|()| peers.add(Arc::clone(&original)));
+    let [second, third] = [(); 2].map(|()| peers.add(Arc::clone(&original)));
     peers.has_quorum.store(true, Ordering::Relaxed);
     let stall = Duration::from_secs(7);
-    (1..=2).for_each(|index| peers.set(index, FakePeer::Hanging(stall)));
+    peers.set("node2", FakePeer::Hanging(stall));
+    peers.set("node3", FakePeer::Hanging(stall));
+    // Read twice, because only the very first `get` waits for a verification.
     for _ in 0..2 {
         assert!(restarted.get(name("key")).await.is_err());
         assert!(restarted.get_newest(name("key")).await.is_err());
@@ -449,10 +495,10 @@ async fn an_unverified_copy_serves_no_key_that_the_cluster_has_deleted() {
 
     // The stall has ended, and the verification has not been repeated yet.
     peers.has_quorum.store(true, Ordering::Relaxed);
-    (1..)
-        .zip(others)
-        .for_each(|(index, node)| peers.set(index, FakePeer::Node(node)));
+    peers.set("node2", FakePeer::Node(second));
+    peers.set("node3", FakePeer::Node(third));
     assert!(restarted.get(name("key")).await.is_err());
+    // The other nodes confirm this single key, while the keystore as a whole stays unverified.
     restarted.get(name("kept")).await.expect("confirmed");
     assert!(matches!(
         restarted.verification_result(),
@@ -462,11 +508,15 @@ async fn an_unverified_copy_serves_no_key_that_the_cluster_has_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reload_does_not_stop_the_only_node_that_reaches_the_keystore() {
-    let (store, peers) = (memory("1").await, FakePeers::default());
+    let (store, peers) = (store_with_key("1").await, FakePeers::default());
     let [mut node, ..] = [(); 3].map(|()| peers.add(Arc::clone(&store)));
     peers.has_quorum.store(true, Ordering::Relaxed);
     node.verify_shared().await.expect("verified");
-    (1..=2).for_each(|index| peers.set(index, FakePeer::Away));
+    peers.set("node2", FakePeer::Away);
+    peers.set("node3", FakePeer::Away);
+
+    // `continue_after` carries over that the keystore was verified. Reload twice, because the
+    // second reload follows a keystore that has only inherited its verification.
     for _ in 0..2 {
         let reloaded = SharedKeyStore::new(Arc::clone(&store), node.members.clone(), Vec::new());
         reloaded.continue_after(&node);

@@ -3,7 +3,8 @@
 //! A probe asks the other members whether they see the same external keystore as this node. A
 //! verification has up to two steps. It first compares some existing keys, which a copy of the
 //! keystore would have too. To rule out a copy, it then creates a temporary entry, which the other
-//! members must find.
+//! members must find. If the keystore is a directory, the first step already rules out a copy,
+//! because each probe includes a marker file that the other members must find.
 //!
 //! A member responds `Same` or `Other` if it sees the same or another keystore, `Unknown` if it
 //! can't tell, and `Away` if it or its keystore is unavailable.
@@ -192,7 +193,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
         // A directory needs no temporary entry, because the probe has tested it with a marker file.
         // A keystore service needs one: two services can both be empty, or have copies of the same
         // keys.
-        if self.store.files().is_some() {
+        let is_directory = self.store.files().is_some();
+        if is_directory {
             return Some(status);
         }
 
@@ -203,15 +205,17 @@ impl<M: MemberProber> SharedKeyStore<M> {
             return None;
         }
 
+        // A missed entry means that this keystore is a copy of the one that the other nodes use.
+        let was_found_to_be_copy = missed_at.is_some();
         let (status, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
         match status {
             VerificationStatus::Apart(_) => {
                 self.state().entry_missed_at = Some(Instant::now());
                 Some(status)
             }
-            // Too few nodes have responded. A keystore that has been found to be a copy stays
-            // rejected until the other nodes see an entry, so keep the last result.
-            VerificationStatus::Unproven if missed_at.is_some() => {
+            // Too few nodes have responded. A copy stays rejected until the other nodes see an
+            // entry, so keep the last result, and restart the wait before the next entry.
+            VerificationStatus::Unproven if was_found_to_be_copy => {
                 self.state().entry_missed_at = Some(Instant::now());
                 None
             }

@@ -3,6 +3,7 @@
 //! A test runs the same [`Step`]s on a real keystore and on the [`Model`], and compares the
 //! results. A *removed* key has been deleted, and can be restored until it is purged. An *added*
 //! key is a removed key that has become part of a newer key, which then decrypts its ciphertexts.
+//! The combined key computes HMACs with the HMAC key of exactly one of its parts.
 //!
 //! The tests with real processes and the simulation include this file too, so it uses no other
 //! module of the crate.
@@ -43,6 +44,7 @@ pub(crate) enum RestoreMode {
     As(&'static str),
     /// The removed key becomes part of the current key with its name.
     AddToKey {
+        /// Whether the removed key's HMAC key replaces that of the current key.
         gives_hmac: bool,
     },
 }
@@ -61,7 +63,8 @@ pub(crate) enum Step {
     Restore(&'static str, usize, RestoreMode),
     /// Delete the removed key at this index for good.
     Purge(&'static str, usize),
-    /// Repeat the addition of the added key at this index, so that its HMAC key is used again.
+    /// Repeat the addition of the added key at this index, so that its HMAC key replaces that of
+    /// the current key.
     AddAgain(&'static str, usize),
     /// Advance the cluster clock by an hour.
     Hour,
@@ -282,6 +285,8 @@ impl Key {
     fn change_version(&mut self, number: usize, change: VersionChange, until: u64) -> StepResult {
         use KeyVersionStage::{Disabled, Enabled, Erased, Removed};
 
+        // A restored version of an added key is enabled at once, because `Enable` reaches only the
+        // key's own versions.
         if matches!(change, VersionChange::Restore)
             && let Some(result) = self.change_added_version(number, Enabled)
         {
@@ -323,20 +328,20 @@ impl Key {
     /// Moves the removed version `number` of an added key to `new_stage`. Refuses if several added
     /// keys have such a version.
     ///
-    /// Returns `None` if the request refers to this key itself: its own version is disabled,
-    /// removed or erased, or no added key has a removed version with that number.
+    /// Returns `None` if the caller must apply the request to this key's own version instead.
     fn change_added_version(
         &mut self,
         number: usize,
         new_stage: KeyVersionStage,
     ) -> Option<StepResult> {
-        let own = self.versions.get(number - 1);
-        if !matches!(
-            own,
-            None | Some(KeyVersionStage::Enabled | KeyVersionStage::LeftOut)
-        ) {
+        let own_version_takes_precedence = matches!(
+            self.versions.get(number - 1),
+            Some(KeyVersionStage::Disabled | KeyVersionStage::Removed(_) | KeyVersionStage::Erased)
+        );
+        if own_version_takes_precedence {
             return None;
         }
+
         let mut removed = self
             .added
             .iter_mut()

@@ -9,11 +9,15 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
+/// Longest time by which a rotation or a purge may be late. The maintenance counts whole hours, and
+/// wakes up once a minute.
+const MAINTENANCE_DELAY_MAX: Duration = Duration::from_secs(HOUR.as_secs() + 60);
+
 /// Starts a keystore with a key that is rotated at this interval. Also returns the times of the
 /// rotations.
-async fn start_rotating_key(rotate_every: u32) -> (InMemoryKeyStore, mpsc::Receiver<Instant>) {
+async fn start_rotating_key(interval_hours: u32) -> (InMemoryKeyStore, mpsc::Receiver<Instant>) {
     let store = InMemoryKeyStore::new(KeyLifecycleSettings {
-        rotate_every,
+        rotate_every: interval_hours,
         ..RULES
     })
     .expect("random bytes");
@@ -38,7 +42,7 @@ async fn rotations_keep_their_interval() {
             let delay = (rotations.recv().await.expect("a rotation") - start)
                 .checked_sub(HOUR * hours * number);
             assert!(
-                delay.is_some_and(|delay| delay <= HOUR + HOUR / 60),
+                delay.is_some_and(|delay| delay <= MAINTENANCE_DELAY_MAX),
                 "{hours}: {delay:?}"
             );
         }
@@ -47,8 +51,12 @@ async fn rotations_keep_their_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn no_removed_key_is_purged_early() {
+    // The key is never rotated, because the test ends long before this interval.
+    let rotation_hours = 1000;
+
+    // Delete the key at various times within an hour, and around its boundaries.
     for seconds in [0, 1, 1800, 3599, 3600, 3601, 7199] {
-        let (store, _rotations) = start_rotating_key(1000).await;
+        let (store, _rotations) = start_rotating_key(rotation_hours).await;
         sleep(Duration::from_secs(seconds)).await;
         store.delete(name("k")).await.expect("removed");
         let is_kept = || {
@@ -59,7 +67,7 @@ async fn no_removed_key_is_purged_early() {
         };
         sleep(HOUR * RETENTION_HOURS - Duration::from_millis(1)).await;
         assert!(is_kept(), "{seconds}");
-        sleep(HOUR + HOUR / 60).await;
+        sleep(MAINTENANCE_DELAY_MAX).await;
         assert!(!is_kept(), "{seconds}");
     }
 }

@@ -11,6 +11,9 @@ use keswick_state_machine::{Command, Outcome, image};
 use super::*;
 use crate::test_samples::{apply, backup, bootstrapped, cluster, root_key, rotate, sealed, seals};
 
+/// A request ID that the sample states have not used.
+const UNUSED_REQUEST_ID: u128 = 4;
+
 fn open(content: &[u8], seals: &RecordSealer) -> Result<OpenedSnapshot, OpenSnapshotError> {
     OpenedSnapshot::open(content, &State::default(), seals)
 }
@@ -56,7 +59,7 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
     assert_eq!(refused, Err(Rejection::LevelTooLow));
     let mut new = bootstrapped(&seals);
     let level = supported();
-    apply(&mut new, 4, Op::RaiseLevel { level });
+    apply(&mut new, UNUSED_REQUEST_ID, Op::RaiseLevel { level });
     opened
         .batches(5)
         .try_for_each(|batch| apply_ops(&mut new, batch))
@@ -68,10 +71,17 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
 #[test]
 fn batches_of_large_records_have_fewer_operations() {
     let seals = seals(&[1]);
-    let state = cluster(&seals, 12, 14_000);
+    let key_bytes = 14_000;
+    let state = cluster(&seals, 12, key_bytes);
     let opened = open(&backup(&seals, &state), &seals).expect("a backup");
     let lengths: Vec<usize> = opened.batches(5).map(|batch| batch.len()).collect();
-    assert!(lengths.iter().all(|length| *length <= 6), "{lengths:?}");
+    // Besides its keys, a batch can have three small operations: the policy, the identity, and the
+    // start or the end.
+    let length_max = BATCH_BYTES_MAX / key_bytes + 3;
+    assert!(
+        lengths.iter().all(|length| *length <= length_max),
+        "{lengths:?}"
+    );
     // One operation for each key, and four for the start, the policy, the identity and the end.
     assert_eq!(lengths.iter().sum::<usize>(), 12 + 4);
 }
@@ -159,7 +169,7 @@ fn a_backup_needs_the_root_keys_of_all_its_records() {
     let next = both_seals
         .next_root_key_op(&state, root_key(2).id())
         .expect("a proposal");
-    apply(&mut state, 4, next);
+    apply(&mut state, UNUSED_REQUEST_ID, next);
     let content = backup(&both_seals, &state);
     let error = open(&content, &seals(&[2])).err();
     assert!(
@@ -182,6 +192,7 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
         "{error:?}"
     );
 
+    // Each bootstrap draws a new cluster ID, so this content doesn't match the sealer of `state`.
     let mut image = Vec::new();
     image::write(&bootstrapped(&seals), &mut image).expect("an image");
     let from_another_cluster = sealed(&sealer, &image);
@@ -198,7 +209,7 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
         cluster_id: state.cluster_id().expect("an id"),
         roots: state.roots().to_vec(),
     };
-    apply(&mut unfinished, 9, begin);
+    apply(&mut unfinished, UNUSED_REQUEST_ID, begin);
     let content = backup(&seals, &unfinished);
     let error = open(&content, &seals).err();
     assert!(

@@ -3,6 +3,8 @@
 //!
 //! It plans a merge of the file without applying it. *Unknown material* in such a plan is a key or
 //! version that the cluster neither has nor remembers to have deleted.
+//!
+//! A deleted key is usually kept as a *removed* key, which can be restored until it is *purged*.
 
 use keswick_state_machine::{RemovedKeyRecord, RemovedStage, State};
 
@@ -14,8 +16,8 @@ use crate::root_key::seals::{RecordSealer, SealError};
 pub(crate) enum Loss {
     /// Keys or versions that the cluster has lost.
     Keys,
-    /// Settings of a key in use: attributes such as aliases, or an older key that
-    /// `kes key restore --add` made part of it.
+    /// Settings of a key in use: attributes such as aliases, or its link to an older key, which
+    /// `kes key restore --add` has created.
     Settings,
     /// Keys that the cluster lacks. It can't tell whether they were lost, or deleted on purpose.
     Undecided,
@@ -29,6 +31,8 @@ pub(crate) fn loss_since(
     current: &State,
     seals: &RecordSealer,
 ) -> Result<Option<Loss>, SealError> {
+    // Reduce the cluster's state to what a file would hold, so that the two are comparable. That
+    // may reset the cluster clock, so read the clock from `current`.
     let new = current.for_snapshot();
     let is_restorable = |key: &RemovedKeyRecord| {
         matches!(
@@ -51,23 +55,23 @@ pub(crate) fn loss_since(
             return Ok(Some(loss));
         }
 
-        // A removed key matters only while the name has a removed key whose retention period is
-        // not over, in the file or in the cluster.
+        // Missing material of a removed key is no loss once all removed keys of the name have
+        // expired, both in the file and in the cluster.
         let has_restorable_key = [old, &new].iter().any(|state| {
             state
                 .removed_keys_of(name)
                 .any(|(_, key)| is_restorable(key))
         });
         has_unknown_removed_key |= has_restorable_key && plan.has_unknown_removed_material;
-        has_lost_settings |= plan.has_unknown_settings;
+        has_lost_settings |= plan.cluster_lacks_settings;
     }
 
     if has_lost_settings {
         return Ok(Some(Loss::Settings));
     }
 
-    // The cluster doesn't remember which keys it has purged, so it can't tell them from removed
-    // keys that it has lost.
+    // A removed key that the cluster lacks may have been lost, or purged on purpose. The cluster
+    // can't tell which.
     Ok(has_unknown_removed_key.then_some(Loss::Undecided))
 }
 

@@ -62,7 +62,7 @@ impl MergeReport {
 
     /// Adds `name` to the report if the plan skips a deleted or conflicting key.
     fn add_omissions(&mut self, name: &str, plan: &Plan) {
-        if plan.is_deleted {
+        if plan.found_deletion_in_cluster {
             self.deleted.insert(name.to_owned());
         }
         if !plan.conflicts.is_empty() {
@@ -309,8 +309,9 @@ pub(super) fn compare(
             report.add_change(name, step);
         }
 
-        let differs =
-            plan.is_deleted || !plan.conflicts.is_empty() || report.missing.contains(name);
+        let differs = plan.found_deletion_in_cluster
+            || !plan.conflicts.is_empty()
+            || report.missing.contains(name);
         report.same += usize::from(snapshot.key(name).is_some() && !differs);
         report.has_lost_keys |= plan.has_unknown_material;
     }

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | source | a key or secret in the snapshot |
 //! | counterpart | the cluster's key or secret that a source is compared with |
+//! | removed | deleted, but restorable until it is *purged* |
 //! | current | has its name, and is not removed |
 //! | added key | a removed key that decrypts as part of another key, its *owner* |
 //! | in use | current, or added to the current key |
@@ -44,18 +45,20 @@ pub(crate) struct Plan {
     /// Whether the cluster has removed or purged a source that the snapshot uses, or one of its
     /// versions. The merge doesn't undo that. If the cluster has used the name again, that is a
     /// conflict instead.
-    pub(super) is_deleted: bool,
+    pub(super) found_deletion_in_cluster: bool,
     pub(crate) conflicts: BTreeSet<MergeConflict>,
     /// Whether a key in use has material that the cluster neither has nor remembers to have
-    /// deleted. If both sides have the key, its usage in the cluster counts.
+    /// deleted. If both sides have the key, the cluster's side decides whether it is in use.
     pub(crate) has_unknown_material: bool,
     /// Whether a key that is removed, in the snapshot or in the cluster, has material that only the
     /// snapshot knows.
     pub(crate) has_unknown_removed_material: bool,
-    /// Whether the snapshot has settings for a key in use that the cluster lacks. These are
-    /// attributes, or the link between an added key and its owner if the cluster has that key only
-    /// as a removed one.
-    pub(crate) has_unknown_settings: bool,
+    /// Whether the cluster lacks settings that the snapshot has for a key in use. There are two
+    /// cases:
+    ///
+    /// * The key has attributes only in the snapshot.
+    /// * The key has an added key in the snapshot. The cluster has both keys, but not their link.
+    pub(crate) cluster_lacks_settings: bool,
 }
 
 /// One planned change.
@@ -80,11 +83,22 @@ impl Plan {
     }
 
     /// Adds a step that gives the cluster a key or a version.
-    fn add_material(&mut self, op: Op, request_id: Option<RequestId>, usage: Usage) {
+    fn add_material(&mut self, op: Op, usage: Usage) {
         self.note_unknown_material(usage);
         self.steps.push(Step {
             op,
-            request_id,
+            request_id: None,
+            usage,
+        });
+    }
+
+    /// Like [`Self::add_material`], for an `op` that must be proposed under its original request
+    /// ID.
+    fn add_material_with_request_id(&mut self, op: Op, request_id: RequestId, usage: Usage) {
+        self.note_unknown_material(usage);
+        self.steps.push(Step {
+            op,
+            request_id: Some(request_id),
             usage,
         });
     }
@@ -120,7 +134,7 @@ pub(crate) fn plan(
     if is_record_of_other_history(snapshot, cluster, seals, name)? {
         return Ok(Plan {
             conflicts: [MergeConflict::OtherAwsSecrets].into(),
-            has_unknown_settings: true,
+            cluster_lacks_settings: true,
             ..Plan::default()
         });
     }

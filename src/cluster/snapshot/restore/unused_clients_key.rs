@@ -46,7 +46,8 @@ impl UnusedClientsKey {
     }
 
     /// Returns the proposals of one log entry that deletes the key and begins the restore. If the
-    /// cluster rejects `begin`, the last proposal puts the key back.
+    /// cluster rejects `begin`, the last proposal puts the key back. Otherwise that proposal has no
+    /// effect, because the cluster creates no keys during a restore.
     pub(super) fn replacement(self, begin: Op) -> Result<Vec<Proposal>, ProposeError> {
         let Self { name, record } = self;
         let mut proposals = vec![Proposal {

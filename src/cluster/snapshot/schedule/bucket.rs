@@ -100,8 +100,8 @@ impl SnapshotStorage for SnapshotBucket {
         })
     }
 
-    fn keep(&self, name: &str, state: SnapshotState) -> io::Result<String> {
-        self.mark(name, state).map(|()| name.to_owned())
+    fn keep(&self, name: &str, mark: SnapshotState) -> io::Result<String> {
+        self.mark(name, mark).map(|()| name.to_owned())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {

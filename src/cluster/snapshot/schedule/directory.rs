@@ -142,8 +142,8 @@ impl SnapshotStorage for SnapshotDirectory {
         ))
     }
 
-    fn keep(&self, name: &str, state: SnapshotState) -> io::Result<String> {
-        let new_name = format!("{name}.{}", state.name());
+    fn keep(&self, name: &str, mark: SnapshotState) -> io::Result<String> {
+        let new_name = format!("{name}.{}", mark.name());
         self.rename(name, &new_name).map(|()| new_name)
     }
 
@@ -151,14 +151,14 @@ impl SnapshotStorage for SnapshotDirectory {
         fs::remove_file(self.path.join(name))
     }
 
-    fn missing_bytes(&self, bytes: u64, table_bytes: u64) -> u64 {
+    fn missing_bytes(&self, bytes: u64, database_growth: u64) -> u64 {
         // Ignore the errors: the next write reports them.
         let (Ok(Some(budget)), Ok(disk)) = (self.budget(), system::disk_space(&self.path)) else {
             return 0;
         };
         budget
             .reserve_for(DiskUse::ScheduledSnapshot)
-            .saturating_add(bytes + budget.headroom_for_table(table_bytes))
+            .saturating_add(bytes + budget.headroom_for_table(database_growth))
             .saturating_sub(disk.free_bytes)
     }
 }

@@ -40,6 +40,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             failed_at: self.node.now(),
             message,
         });
+
+        // Tell the other members that this node can't write the next file.
         let is_candidate = false;
         self.announce_idle(is_candidate);
     }
@@ -53,7 +55,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     }
 
     /// Ends the failures that the listed `files` show to be over. `latest` is the time of the
-    /// newest usable file.
+    /// newest usable file. `is_readable_again` says that the directory or bucket could be listed
+    /// this time, but not the time before.
     pub(super) fn end_failures(
         &mut self,
         files: &[SnapshotFile],
@@ -82,7 +85,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             tracing::info!("scheduled snapshots are written again");
         }
 
-        // A failed cleanup is over once its file is gone, or is marked to be kept.
+        // A failed cleanup is over once its file is gone, or is marked to be kept. If the listing
+        // has failed, `files` is empty, and doesn't show that a file is gone.
         if !self.is_unreadable {
             self.cleanup_failure
                 .take_if(|failure| state_of(&failure.name).is_none_or(SnapshotState::is_kept));

@@ -26,7 +26,8 @@ use super::retention::{
     ClusterSnapshots, FileKind, LatestFile, newest_verified, plausible_time, sole_root_key,
 };
 use super::{
-    FILE_OPERATION_TIMEOUT, SnapshotDestination, SnapshotSchedule, SnapshotScheduler, pause,
+    FILE_OPERATION_TIMEOUT, Listing, SnapshotDestination, SnapshotSchedule, SnapshotScheduler,
+    pause,
 };
 
 /// Longest time for which the listing of a bucket is reused. Object stores charge for each listing.
@@ -36,8 +37,8 @@ const BUCKET_LISTING_AGE_MAX: Duration = Duration::from_secs(60);
 const LISTED_FILES_MAX: usize = 200;
 
 impl<N: SnapshotNode> SnapshotScheduler<N> {
-    /// Lists the files, queries the other members, and publishes the results. Returns the members'
-    /// announcements.
+    /// Lists the files, queries the other members, and publishes the results. Returns the status
+    /// that each other member has announced, with the time of its latest file.
     pub(super) async fn refresh(
         &mut self,
         schedule: &SnapshotSchedule,
@@ -52,47 +53,94 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let mut files = files.unwrap_or_default();
 
         let newest = newest_verified(&files, members_now).cloned();
-        // Remember the root key, because `update_coverage` replaces `self.root_key`.
-        let former_root_key = self.root_key;
+        // Remember the root key, because `update_coverage` replaces it.
+        let former_root_key = self.covered_file.cluster_root_key;
         self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
             .await;
+        let has_root_key_changed = self.covered_file.cluster_root_key != former_root_key;
 
-        // `latest` decides when the next regular file is due, and `None` makes it due now. An
+        // This time decides when the next regular file is due, and `None` makes it due now. An
         // outdated file doesn't count, because the former root key may be lost.
-        let mut latest = if self.is_covered_file_outdated {
+        let mut last_regular_time = if self.covered_file.is_outdated {
             None
         } else {
             latest_regular_time(&files, members_now).map(|time| time - correction)
         };
 
-        // A file that can't be restored is no backup, and must not postpone the next one.
-        if self.is_covered_file_unusable
+        // A file that can't be restored is no backup, and must not postpone the next one. The state
+        // `NotReadBack` also stands for a file that the node has failed to read.
+        if self.covered_file.is_unusable
             && let Some(file) = files
                 .iter_mut()
                 .find(|file| Some(&**file) == newest.as_ref())
         {
             file.state = SnapshotState::NotReadBack;
-            latest = None;
+            last_regular_time = None;
         }
 
-        let is_backup = !self.is_covered_file_outdated && !self.is_covered_file_unusable;
-        let newest_usable =
-            newest.filter(|file| is_backup && plausible_time(file, members_now).is_some());
-        let usable_since = newest_usable.as_ref().map(|file| file.time - correction);
-        self.end_failures(&files, usable_since, is_readable_again);
-        self.offer(schedule, snapshots.cluster, &files, newest_usable);
+        // The newest file counts as a backup unless it is outdated, unusable or from the future.
+        let is_restorable = !self.covered_file.is_outdated && !self.covered_file.is_unusable;
+        let backup =
+            newest.filter(|file| is_restorable && plausible_time(file, members_now).is_some());
+        let backup_time = backup.as_ref().map(|file| file.time - correction);
+        self.end_failures(&files, backup_time, is_readable_again);
+        self.offer(schedule, snapshots.cluster, &files, backup);
+        self.announce_status(schedule, last_regular_time, now);
 
+        let others = self.node.others().await;
+        let expected_since = self.files_expected_since(now, has_root_key_changed);
+        self.publish_overview(
+            schedule,
+            snapshots.cluster,
+            files,
+            &others,
+            expected_since,
+            now,
+        );
+        others
+    }
+
+    /// Tells the other members when the last regular file was written, and whether this node
+    /// expects to be able to write the next one.
+    fn announce_status(
+        &mut self,
+        schedule: &SnapshotSchedule,
+        last_regular_time: Option<i64>,
+        now: i64,
+    ) {
         self.status = SnapshotStatus {
             interval_seconds: schedule.interval.as_secs(),
-            latest,
+            latest: last_regular_time,
             checked_at: now,
             ..self.status
         };
-        // A candidate is a member that expects to be able to write the next file. This node is not
-        // a candidate shortly after a failure, or while it can't get the cluster's latest state.
-        let is_candidate = !self.is_backing_off(schedule) && !self.is_cut_off;
-        self.announce_idle(is_candidate);
 
+        let can_write_next_file = !self.is_backing_off(schedule) && !self.is_cut_off;
+        self.announce_idle(can_write_next_file);
+    }
+
+    /// Returns the Unix time from which files are expected. It moves to `now` while the cluster has
+    /// never stored anything, and when the root key changes.
+    fn files_expected_since(&self, now: i64, has_root_key_changed: bool) -> i64 {
+        let previous = (**self.overview.load())
+            .as_ref()
+            .map(|overview| overview.since);
+        match previous {
+            Some(since) if !self.is_unused && !has_root_key_changed => since,
+            _ => now,
+        }
+    }
+
+    /// Publishes the facts for metrics and `kes diagnose`.
+    fn publish_overview(
+        &self,
+        schedule: &SnapshotSchedule,
+        cluster: ClusterId,
+        files: Vec<SnapshotFile>,
+        others: &[(NodeId, SnapshotStatus)],
+        expected_since: i64,
+        now: i64,
+    ) {
         let more_files = files.len().saturating_sub(LISTED_FILES_MAX);
         let with_lost_keys = files
             .iter()
@@ -100,25 +148,14 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let unverified = files
             .iter()
             .filter(|file| file.state == SnapshotState::Unverified);
-
-        let others = self.node.others().await;
-
-        // `since` is the time from which files are expected. It starts again while the cluster has
-        // never stored anything, and when the root key changes.
-        let previous_since = (**self.overview.load())
-            .as_ref()
-            .map(|overview| overview.since);
-        let since = match previous_since {
-            Some(since) if !self.is_unused && self.root_key == former_root_key => since,
-            _ => now,
-        };
+        let is_listing_incomplete = self.unlisted_file.is_some();
 
         self.overview.publish(Some(ScheduledSnapshots {
             interval: self.status.interval_seconds,
             latest: self
-                .youngest_age(&others)
+                .youngest_age(others)
                 .map(|age| now.saturating_sub_unsigned(age)),
-            since,
+            since: expected_since,
             directory: match &schedule.destination {
                 SnapshotDestination::Directory(path) => path.display().to_string(),
                 SnapshotDestination::Bucket(bucket) => bucket.url().to_owned(),
@@ -128,29 +165,31 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 .cleanup_failure
                 .as_ref()
                 .map(|failure| failure.message.clone()),
-            files_are_unknown: self.is_unreadable || self.unlisted_file.is_some(),
-            cluster_id: Some(snapshots.cluster.to_string()),
+            files_are_unknown: self.is_unreadable || is_listing_incomplete,
+            cluster_id: Some(cluster.to_string()),
             files_with_lost_keys: with_lost_keys.count(),
             unverified_files: unverified.clone().count(),
             unverified_bytes: unverified.map(|file| file.bytes).sum(),
             files: files.into_iter().take(LISTED_FILES_MAX).collect(),
             more_files,
-            bucket_encryption: self.bucket_encryption.clone(),
-            predecessor: self.predecessor.clone().unwrap_or_default().found,
+            bucket_encryption: self.covered_file.bucket_encryption.clone(),
+            // Path of a file of an earlier cluster, with keys that this cluster lacks.
+            predecessor: self
+                .predecessor
+                .as_ref()
+                .and_then(|search| search.found.clone()),
         }));
-
-        others
     }
 
-    /// Lists the files, newest first, or reuses a recent listing of a bucket. Returns `None` after
-    /// a recorded failure.
+    /// Lists the files, newest first, or reuses a recent listing of a bucket. If the listing fails,
+    /// records the failure and returns `None`.
     async fn list(
         &mut self,
         schedule: &SnapshotSchedule,
         snapshots: &ClusterSnapshots,
     ) -> Option<Vec<SnapshotFile>> {
         // The maximum age of zero means that the listing of a directory is never reused.
-        let (age_max, limit) = match schedule.destination {
+        let (age_max, timeout) = match schedule.destination {
             SnapshotDestination::Directory(_) => (Duration::ZERO, HUNG_DISK_TIME),
             SnapshotDestination::Bucket(_) => (
                 (schedule.interval / 10).min(BUCKET_LISTING_AGE_MAX),
@@ -160,19 +199,22 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         let snapshots = snapshots.clone();
         let now = self.node.now();
-        let is_recent = |(listed_at, _): &(i64, _)| now.abs_diff(*listed_at) < age_max.as_secs();
+        let is_recent = |listing: &Listing| now.abs_diff(listing.listed_at) < age_max.as_secs();
         if !self.listing.as_ref().is_some_and(is_recent) {
             let cluster = snapshots.cluster;
             let files = self
                 .operations
-                .list(cluster, limit, move || snapshots.list())
+                .list(cluster, timeout, move || snapshots.list())
                 .await
                 .inspect_err(|error| self.record_failure(error))
                 .ok();
-            self.listing = files.map(|files| (now, files));
+            self.listing = files.map(|files| Listing {
+                listed_at: now,
+                files,
+            });
         }
 
-        self.listing.as_ref().map(|(_, files)| files.clone())
+        self.listing.as_ref().map(|listing| listing.files.clone())
     }
 
     /// Offers the listed `files` to backup jobs, which copy them from the members. `newest` is the
@@ -185,11 +227,16 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         newest: Option<SnapshotFile>,
     ) {
         let newest = newest.map(|file| {
-            let as_of = self
+            // Only the node that has written the file knows up to which time it has all changes.
+            let complete_as_of = self
                 .last_written
-                .filter(|(time, _)| *time == file.time)
-                .map(|(_, as_of)| as_of);
-            Arc::new(NewestFile::new(file, self.coverage.scheduled(), as_of))
+                .filter(|written| written.time == file.time)
+                .map(|written| written.as_of);
+            Arc::new(NewestFile::new(
+                file,
+                self.coverage.scheduled(),
+                complete_as_of,
+            ))
         });
 
         self.offered.publish(Offer {
@@ -203,9 +250,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         });
     }
 
-    /// Makes `newest` the covered file, and reads its keys into `coverage`. An unusable or outdated
-    /// file counts as empty. Also updates `root_key`, `bucket_encryption` and the flags of the
-    /// covered file.
+    /// Makes `newest`, a file together with its storage, the covered file. Reads the file's keys
+    /// into `coverage`, and updates `covered_file`. An unusable or outdated file counts as empty.
     ///
     /// Does nothing if neither the file nor the root key has changed since the last call.
     pub(super) async fn update_coverage(
@@ -215,12 +261,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let path_and_size =
             newest.map(|(snapshots, file)| (snapshots.storage.path_of(&file.name), file.bytes));
         let root_key = sole_root_key(&self.node.local_state());
-        let former_root_key = std::mem::replace(&mut self.root_key, root_key);
-        if former_root_key == root_key && self.covered_file == path_and_size {
+        let former_root_key = std::mem::replace(&mut self.covered_file.cluster_root_key, root_key);
+        if former_root_key == root_key && self.covered_file.path_and_size == path_and_size {
             return;
         }
 
-        let latest = match newest {
+        let inspection = match newest {
             Some((snapshots, file)) => {
                 let snapshots = snapshots.clone();
                 let name = file.name.clone();
@@ -236,7 +282,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         // If the operation has failed or timed out, remember no file, so that the next call tries
         // again.
-        self.covered_file = if latest.is_some() {
+        self.covered_file.path_and_size = if inspection.is_some() {
             path_and_size
         } else {
             None
@@ -245,12 +291,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             keys,
             encryption,
             root_key: file_root_key,
-        } = latest.unwrap_or_default();
+        } = inspection.unwrap_or_default();
 
         // `root_key` is `None` during a rotation, in which no file counts as outdated.
-        self.is_covered_file_outdated = root_key.is_some() && file_root_key != root_key;
-        self.is_covered_file_unusable = newest.is_some() && keys.is_none();
-        let saved_keys = if self.is_covered_file_outdated {
+        self.covered_file.is_outdated = root_key.is_some() && file_root_key != root_key;
+        self.covered_file.is_unusable = newest.is_some() && keys.is_none();
+        let saved_keys = if self.covered_file.is_outdated {
             None
         } else {
             keys
@@ -258,11 +304,11 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.coverage.set_scheduled(saved_keys.unwrap_or_default());
 
         if let Some(encryption) = &encryption
-            && self.bucket_encryption.as_ref() != Some(encryption)
+            && self.covered_file.bucket_encryption.as_ref() != Some(encryption)
         {
             tracing::warn!("{encryption}");
         }
-        self.bucket_encryption = encryption;
+        self.covered_file.bucket_encryption = encryption;
     }
 }
 

@@ -12,6 +12,9 @@ use super::retention::{ClusterSnapshots, newest_verified};
 use super::storage::inspect_in_parts;
 use crate::root_key::seals::RecordSealer;
 
+/// Size to pass to [`ClusterSnapshots::make_space`] if only the database needs space.
+pub(super) const NO_NEW_FILE: u64 = 0;
+
 /// A file, and the sorted fingerprints of the key versions in it. A fingerprint is a hash that
 /// identifies one version of one key.
 struct InspectedFile {
@@ -29,23 +32,24 @@ impl InspectedFile {
 }
 
 impl ClusterSnapshots {
-    /// Removes the oldest of `files` until the disk has space for a new file of `bytes`, and for
-    /// the largest growth of the database that one operation on `state` can cause. Returns whether
-    /// the disk has that space. `files` are sorted newest first, and `now` is the Unix time.
+    /// Removes the oldest of `files` until the disk has space for a new file of `new_file_bytes`,
+    /// and for the largest growth of the database that one operation on `state` can cause. Returns
+    /// whether the disk has that space. `files` are sorted newest first, and `now` is the Unix
+    /// time.
     ///
     /// A file is removed only if the next newer one has all of its keys and versions. So the newest
     /// file stays, and so does the last one from before a purge. A removed file is also removed
-    /// from `files`. With `bytes` of 0, no new file is planned, and only the database needs space.
+    /// from `files`.
     pub(super) fn make_space(
         &self,
-        bytes: u64,
+        new_file_bytes: u64,
         files: &mut Vec<SnapshotFile>,
         state: &State,
         seals: &RecordSealer,
         now: i64,
     ) -> bool {
-        let table_bytes = largest_copy_bytes(state);
-        let has_space = || self.storage.missing_bytes(bytes, table_bytes) == 0;
+        let database_growth = largest_copy_bytes(state);
+        let has_space = || self.storage.missing_bytes(new_file_bytes, database_growth) == 0;
 
         let newest = newest_verified(&*files, now).cloned();
         let is_newest = |file: &SnapshotFile| Some(file) == newest.as_ref();
@@ -58,7 +62,13 @@ impl ClusterSnapshots {
             .filter(|file| !is_newest(file))
             .map(|file| file.bytes)
             .sum();
-        if bytes > 0 && self.storage.missing_bytes(bytes, 0) > removable_bytes {
+        let no_database_growth = 0;
+        if new_file_bytes != NO_NEW_FILE
+            && self
+                .storage
+                .missing_bytes(new_file_bytes, no_database_growth)
+                > removable_bytes
+        {
             return false;
         }
 
@@ -97,10 +107,12 @@ impl ClusterSnapshots {
         similar: &State,
         seals: &RecordSealer,
     ) -> Option<Vec<u64>> {
-        let inspect = |part: &State, _: &_| fingerprints(part);
-        let parts = inspect_in_parts(&*self.storage, &file.name, similar, seals, inspect);
+        // A large file is read in parts, with one result for each part.
+        let inspect = |part: &State, _encryption: &_| fingerprints(part);
+        let download = inspect_in_parts(&*self.storage, &file.name, similar, seals, inspect);
+        let decrypted_parts = download.ok()?;
 
-        let mut versions = parts.ok()?.ok()?.concat();
+        let mut versions = decrypted_parts.ok()?.concat();
         versions.sort_unstable();
         Some(versions)
     }
@@ -168,8 +180,9 @@ mod tests {
     #[test]
     fn the_newest_file_and_the_last_copy_of_a_deleted_key_stay() {
         let [folder, data] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
-        let seals = seals(&[1]);
-        let mut state = cluster(&seals, 3, 100);
+        let (root_key_seed, key_count, key_bytes) = (1, 3, 100);
+        let seals = seals(&[root_key_seed]);
+        let mut state = cluster(&seals, key_count, key_bytes);
         let snapshots = ClusterSnapshots {
             storage: Arc::new(SnapshotDirectory {
                 path: folder.path().to_owned(),
@@ -192,7 +205,7 @@ mod tests {
             }
             add(&state, now).expect("written");
         }
-        assert!(snapshots.make_space(0, &mut files(), &state, &seals, 6));
+        assert!(snapshots.make_space(NO_NEW_FILE, &mut files(), &state, &seals, 6));
 
         // A sparse file makes the database larger than any disk.
         let database = data.path().join(DATABASE_DIR);
@@ -205,7 +218,7 @@ mod tests {
         assert_eq!(times(), [5, 4, 3, 2, 1]);
 
         // To free space for the database, all redundant files are removed.
-        assert!(!snapshots.make_space(0, &mut files(), &state, &seals, 6));
+        assert!(!snapshots.make_space(NO_NEW_FILE, &mut files(), &state, &seals, 6));
         assert_eq!(times(), [5, 3]);
     }
 }

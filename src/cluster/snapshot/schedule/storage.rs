@@ -1,4 +1,8 @@
 //! The operations that a directory and a bucket offer for scheduled snapshots. All of them block.
+//!
+//! Reading a file must not double the node's memory. Records that equal those of the node's state
+//! are therefore *shared* with it, and take no memory. A file with too many other records is read
+//! in *parts*, one at a time.
 
 use std::fmt::Display;
 use std::io;
@@ -13,8 +17,8 @@ use crate::root_key::seals::RecordSealer;
 use crate::snapshot::open::OpenSnapshotError;
 use crate::snapshot::save::SaveSnapshotError;
 
-/// Memory that reading a file in one piece may always take, however small the node's state is. Only
-/// the records that differ from the state count, because equal records are shared with it.
+/// Lower bound of the memory limit in [`inspect_in_parts`], so that a small file is always read in
+/// one piece.
 const UNSHARED_BYTES_MIN: u64 = 4 << 20;
 
 /// Why a directory or bucket has not stored a snapshot.
@@ -65,17 +69,17 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)>;
 
-    /// Gives the file `name` a `state` in which it is never removed. Returns the name that the file
-    /// has afterwards.
-    fn keep(&self, name: &str, state: SnapshotState) -> io::Result<String>;
+    /// Marks the file `name` so that it is never removed. `mark` is `LostKeys` or `Unverified`.
+    /// Returns the name that the file has afterwards.
+    fn keep(&self, name: &str, mark: SnapshotState) -> io::Result<String>;
 
     /// Removes the file `name`.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Returns how many bytes must be freed before a new file of `bytes` fits. The file must leave
-    /// the node's disk reserve free, and enough space for the database to grow by `table_bytes`.
-    /// Returns 0 unless the storage is on the disk of the data directory.
-    fn missing_bytes(&self, _bytes: u64, _table_bytes: u64) -> u64 {
+    /// the node's disk reserve free, and enough space for the database to grow by
+    /// `database_growth`. Returns 0 unless the storage is on the disk of the data directory.
+    fn missing_bytes(&self, _bytes: u64, _database_growth: u64) -> u64 {
         0
     }
 }
@@ -134,7 +138,9 @@ mod tests {
             node: 1,
         };
         let seals = seals(&[1]);
-        let saved = cluster(&seals, 400, 14_000).for_snapshot();
+        // Together, these keys exceed `UNSHARED_BYTES_MIN`.
+        let (key_count, key_bytes) = (400, 14_000);
+        let saved = cluster(&seals, key_count, key_bytes).for_snapshot();
         directory.add("file", &saved, &seals).expect("written");
 
         let keys_by_part = |current: &State| {
@@ -145,6 +151,8 @@ mod tests {
         };
         assert_eq!(keys_by_part(&saved), [400]);
 
+        // An empty state shares nothing with the file, so each part has only a fraction of the
+        // keys.
         let counts = keys_by_part(&bootstrapped(&seals));
         assert!(counts.iter().sum::<usize>() == 400 && counts.iter().all(|count| *count < 100));
     }

@@ -7,6 +7,10 @@
 //! * `snapshot`: an ordinary file, which is removed when it expires;
 //! * `lost-keys`: kept, because the file has something that the cluster has lost;
 //! * `unverified`: kept, because the cleanup can't tell whether the file is still needed.
+//!
+//! A node reads each new file back, and only then lists it as `Verified`. In a bucket, `failing`
+//! names the requests that fail: an operation such as `"get"`, optionally followed by an object
+//! name.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -395,10 +399,14 @@ async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
             site.revert_to(old_state);
         }
         site.advance(INTERVAL).await;
+        // A file that must not be removed gets the extension `unverified`. All others expire as
+        // usual.
         assert_eq!(site.files("unverified").is_empty(), is_purged);
     }
 }
 
+/// The cleanup tells a deleted key from a lost one by the remembered results of recent requests.
+/// Once the cluster has dropped those, it must not assume that a missing key was deleted.
 #[tokio::test]
 async fn deletions_that_the_cluster_has_forgotten_do_not_excuse_a_lost_key() {
     let mut site = Site::new(SHARED_DIRECTORY);
@@ -827,6 +835,8 @@ async fn an_early_file_with_a_lost_key_is_kept() {
     assert_eq!(site.overview().await.files_with_lost_keys, 1);
 }
 
+/// A bucket may protect recent objects by refusing to delete them. The cleanup must still remove
+/// the older files.
 #[tokio::test]
 async fn a_protected_early_file_does_not_protect_older_files() {
     let (mut site, bucket) = Site::with_bucket();
@@ -840,6 +850,8 @@ async fn a_protected_early_file_does_not_protect_older_files() {
         site.advance(INTERVAL - 60).await;
     }
 
+    // The bucket may protect an early file without that counting as an error. Only the last early
+    // file remains besides the regular ones.
     let overview = site.overview().await;
     assert_eq!(overview.cleanup_error, None);
     assert_eq!(overview.files.len(), KEEP + 1);

@@ -102,7 +102,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     /// Returns whether this node is responsible for early files, and the limits allow another one.
     /// Returns `false` without a current listing, because the limits can't be checked then.
     pub(super) fn may_write_early(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
-        let Some((_, files)) = &self.listing else {
+        let Some(listing) = &self.listing else {
             return false;
         };
 
@@ -113,7 +113,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         // announced age, because the listing may lack a file that another member has just written.
         let now = self.node.now() + self.clock_correction;
         let age_min = pause::after(self.write_duration).as_secs();
-        let are_files_old_enough = files
+        let are_files_old_enough = listing
+            .files
             .iter()
             .map(|file| now.abs_diff(file.time))
             .chain(self.youngest_age(others))
@@ -144,7 +145,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             return false;
         };
 
-        let files = self.listing.iter().flat_map(|(_, files)| files);
+        let files = self.listing.iter().flat_map(|listing| &listing.files);
         let has_newer_file =
             newest_verified(files, now).is_some_and(|file| file.time > requested_after);
         let would_be_newer = now > requested_after;
@@ -155,7 +156,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     fn early_files(&self) -> usize {
         self.listing
             .iter()
-            .flat_map(|(_, files)| files)
+            .flat_map(|listing| &listing.files)
             .filter(|file| FileKind::of(file) == FileKind::Early)
             .count()
     }

@@ -2,8 +2,8 @@
 //! add clients, crashes, lost responses and delayed writes.
 //!
 //! A migration copies all keys from a source to a target, and is then *complete*. It ends with a
-//! *cut-over* to the target, or with a *roll-back* to the source. In the fixture, `store` is the
-//! external keystore itself, and `stores` are the keystores that the clients of the two nodes use.
+//! *cut-over* to the target, or with a *roll-back* to the source. A node takes a *claim* (lock) on
+//! a key name while it changes or copies the key.
 
 mod last_copies;
 
@@ -91,17 +91,20 @@ async fn end(node: &Node, cut_over: bool) {
 }
 
 async fn end_with_cut_over(node: &Node) {
-    end(node, true).await;
+    end(node, /* cut_over */ true).await;
 }
 
 async fn end_with_roll_back(node: &Node) {
-    end(node, false).await;
+    end(node, /* cut_over */ false).await;
 }
 
 /// A leader and a follower with a shared external keystore.
 struct MigrationFixture {
-    store: Store,
+    /// The external keystore itself. Changes to it bypass the cluster.
+    external: Store,
+    /// The leader and the follower.
     nodes: [Node; 2],
+    /// The keystores that the clients of the leader and of the follower use.
     stores: [Arc<Migratable>; 2],
     /// Migration progress of the follower.
     progress: Arc<MigrationProgress>,
@@ -109,20 +112,23 @@ struct MigrationFixture {
 
 impl MigrationFixture {
     fn with_external_keys() -> Self {
-        Self::new(true, SLOW)
+        Self::new(/* into_cluster */ true)
     }
 
     fn with_keys_in_cluster() -> Self {
-        Self::new(false, SLOW)
+        Self::new(/* into_cluster */ false)
     }
 
-    /// Creates a cluster that starts with its keys in the external keystore if `keys_elsewhere`.
-    fn new(keys_elsewhere: bool, behavior: StoreBehavior) -> Self {
+    /// Creates a cluster that is ready for a migration in the given direction.
+    fn new(into_cluster: bool) -> Self {
+        // A migration into the cluster starts with the keys in the external keystore.
+        let keys_elsewhere = into_cluster;
         let random = Random::new(1);
         let seals = Arc::new(test_samples::seals(&[1]));
         let bootstrap_op = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
-        let cluster = Cluster::new(bootstrap_op, random.clone(), Duration::ZERO);
-        let store = Store::new(behavior, random);
+        let message_delay_max = Duration::ZERO;
+        let cluster = Cluster::new(bootstrap_op, random.clone(), message_delay_max);
+        let store = Store::new(SLOW_KEYSTORE, random);
         let nodes = [true, false].map(|is_leader| cluster.node(is_leader));
         let progress = Arc::default();
         let stores = [
@@ -130,34 +136,55 @@ impl MigrationFixture {
             open_with_progress(&nodes[1], &seals, &store, &progress),
         ];
         Self {
-            store,
+            external: store,
             nodes,
             stores,
             progress,
         }
     }
 
+    fn leader_node(&self) -> &Node {
+        &self.nodes[0]
+    }
+
+    fn follower_node(&self) -> &Node {
+        &self.nodes[1]
+    }
+
+    fn leader_store(&self) -> &Arc<Migratable> {
+        &self.stores[0]
+    }
+
+    async fn cut_over(&self) -> Result<(), CutOverError> {
+        self.request_cut_over(/* force */ false).await
+    }
+
+    async fn force_cut_over(&self) -> Result<(), CutOverError> {
+        self.request_cut_over(/* force */ true).await
+    }
+
     /// Requests a cut-over on the follower, and waits until it completes or is rejected.
-    async fn cut_over(&self, force: bool) -> Result<(), CutOverError> {
-        let KeyLocation::Migrating(migration) = key_location(&self.nodes[1]) else {
+    async fn request_cut_over(&self, force: bool) -> Result<(), CutOverError> {
+        let KeyLocation::Migrating(migration) = key_location(self.follower_node()) else {
             panic!("no migration");
         };
         self.progress.request_cut_over(migration.id, force);
         tokio::select! {
             reason = self.progress.cut_over.wait_for_rejection(migration.id) => Err(reason),
-            () = until(|| step(&self.nodes[1]).is_none()) => Ok(()),
+            () = until(|| step(self.follower_node()).is_none()) => Ok(()),
         }
     }
 
     async fn until_complete(&self) {
-        until(|| step(&self.nodes[0]) == Some(MigrationStep::Complete)).await;
+        until(|| step(self.leader_node()) == Some(MigrationStep::Complete)).await;
     }
 }
 
-const SLOW: StoreBehavior = StoreBehavior {
+/// An external keystore whose calls take a while, and whose `create` is not atomic.
+const SLOW_KEYSTORE: StoreBehavior = StoreBehavior {
     is_atomic: false,
     delay: Duration::from_millis(300),
-    fails_one_in: 0,
+    fails_one_in: NEVER,
 };
 
 #[tokio::test(start_paused = true)]
@@ -166,15 +193,14 @@ async fn keeps_the_contract_in_every_key_location() {
         large: 4096,
         text_only: false,
     };
-    for (keys_elsewhere, is_complete) in
-        [(true, false), (true, true), (false, false), (false, true)]
+    for (into_cluster, is_complete) in [(true, false), (true, true), (false, false), (false, true)]
     {
         for migrates in [false, true] {
             let make = async || {
-                let fixture = MigrationFixture::new(keys_elsewhere, SLOW);
-                test_samples::raise_level(&fixture.nodes[0]).await;
+                let fixture = MigrationFixture::new(into_cluster);
+                test_samples::raise_level(fixture.leader_node()).await;
                 if migrates {
-                    begin(&fixture.nodes[0], keys_elsewhere).await;
+                    begin(fixture.leader_node(), into_cluster).await;
                 }
                 if migrates && is_complete {
                     fixture.until_complete().await;
@@ -192,13 +218,13 @@ async fn keeps_the_contract_in_every_key_location() {
 async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() {
     let fixture = MigrationFixture::with_keys_in_cluster();
     let level = KEY_VERSIONS_LEVEL;
-    propose(&fixture.nodes[0], Op::RaiseLevel { level })
+    propose(fixture.leader_node(), Op::RaiseLevel { level })
         .await
         .expect("raised");
-    let (store, name) = (&fixture.stores[0], KeyName::parse("k").expect("a name"));
+    let (store, name) = (fixture.leader_store(), KeyName::parse("k").expect("a name"));
     store.create(name, value(b"value")).await.expect("created");
 
-    begin_out_of_cluster(&fixture.nodes[0]).await;
+    begin_out_of_cluster(fixture.leader_node()).await;
     let refused = store
         .change(&KeyCommand::new(name, Change::DeleteRestorably))
         .await;
@@ -208,7 +234,7 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
     );
 
     fixture.until_complete().await;
-    end_with_cut_over(&fixture.nodes[0]).await;
+    end_with_cut_over(fixture.leader_node()).await;
     let refused = store
         .change(&KeyCommand::new(name, Change::DeleteRestorably))
         .await;
@@ -223,10 +249,10 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
 async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() {
     let fixture = MigrationFixture::with_keys_in_cluster();
     let level = KEPT_AFTER_MIGRATION_LEVEL;
-    propose(&fixture.nodes[0], Op::RaiseLevel { level })
+    propose(fixture.leader_node(), Op::RaiseLevel { level })
         .await
         .expect("raised");
-    let store = &fixture.stores[0];
+    let store = fixture.leader_store();
     let keys = ["before", "during", "lost", "rotated"];
     for key in keys {
         store
@@ -239,11 +265,11 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
     for key in ["before", "rotated"] {
         store.delete(name(key)).await.expect("removed");
     }
-    begin_out_of_cluster(&fixture.nodes[0]).await;
+    begin_out_of_cluster(fixture.leader_node()).await;
     store.delete(name("during")).await.expect("removed");
     fixture.until_complete().await;
-    fixture.cut_over(false).await.expect("cut over");
-    fixture.store.delete(name("lost")).await.expect("lost");
+    fixture.cut_over().await.expect("cut over");
+    fixture.external.delete(name("lost")).await.expect("lost");
 
     let (removed, _) = store
         .list_deleted("", None, 10)
@@ -252,22 +278,24 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
     let names: Vec<_> = removed.iter().map(|key| &*key.name).collect();
     assert_eq!(names, keys);
 
-    // Restores or purges the removed key named `key`.
-    let change = async |key: &str, change: fn(Deleted) -> Change| {
+    let apply_to_removed = async |key: &str, make_change: fn(Deleted) -> Change| {
         let index = keys.iter().position(|known| *known == key).expect("a key");
-        let command = KeyCommand::new(name(keys[index]), change(Deleted::Key(removed[index].id)));
+        let change = make_change(Deleted::Key(removed[index].id));
+        let command = KeyCommand::new(name(keys[index]), change);
         store.change(&command).await
     };
-    let restore = |key| Change::Restore(key, RestoreMode::OriginalName);
+    let restore = |target| Change::Restore(target, RestoreMode::OriginalName);
+    let purge = |target| Change::Purge(target, PurgePrecondition::Required);
+
     // Restoring a key again has no effect.
     for key in ["before", "during", "lost", "lost"] {
-        change(key, restore).await.expect("restored");
-        let stored = fixture.store.get(name(key)).await.expect("a key");
+        apply_to_removed(key, restore).await.expect("restored");
+        let stored = fixture.external.get(name(key)).await.expect("a key");
         assert!(stored == value(key.as_bytes()), "{key}");
     }
     // An external keystore can't hold a key with several versions.
     assert!(matches!(
-        change("rotated", restore).await,
+        apply_to_removed("rotated", restore).await,
         Err(StoreError::Refused(_))
     ));
 
@@ -277,16 +305,12 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
         .await
         .expect("created");
     assert!(matches!(
-        change("before", restore).await,
+        apply_to_removed("before", restore).await,
         Err(StoreError::Exists)
     ));
-    change("before", |key| {
-        Change::Purge(key, PurgePrecondition::Required)
-    })
-    .await
-    .expect("purged");
+    apply_to_removed("before", purge).await.expect("purged");
     assert!(matches!(
-        change("before", restore).await,
+        apply_to_removed("before", restore).await,
         Err(StoreError::NotFound)
     ));
 }
@@ -303,13 +327,13 @@ async fn keys_migrate_into_the_cluster_and_back() {
     }
     creations.join_all().await;
 
-    begin_into_cluster(&fixture.nodes[1]).await;
+    begin_into_cluster(fixture.follower_node()).await;
     fixture.until_complete().await;
-    end_with_cut_over(&fixture.nodes[1]).await;
-    until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
+    end_with_cut_over(fixture.follower_node()).await;
+    until(|| key_location(fixture.leader_node()) == KeyLocation::InCluster).await;
 
     // The external keystore is no longer used.
-    fixture.store.set_down(true);
+    fixture.external.set_down(true);
     for store in [leader, follower] {
         let listed = store.list("", None, 1000).await.expect("names").names;
         assert_eq!(listed, names);
@@ -321,35 +345,40 @@ async fn keys_migrate_into_the_cluster_and_back() {
         .await
         .expect("created");
 
-    fixture.store.set_down(false);
-    fixture.store.clear();
-    begin_out_of_cluster(&fixture.nodes[0]).await;
+    fixture.external.set_down(false);
+    fixture.external.clear();
+    begin_out_of_cluster(fixture.leader_node()).await;
     fixture.until_complete().await;
-    end_with_cut_over(&fixture.nodes[0]).await;
-    until(|| key_location(&fixture.nodes[1]) == KeyLocation::Elsewhere).await;
+    end_with_cut_over(fixture.leader_node()).await;
+    until(|| key_location(fixture.follower_node()) == KeyLocation::Elsewhere).await;
 
-    assert_eq!(fixture.nodes[1].with_state(|state| state.counts().keys), 0);
+    assert_eq!(
+        fixture
+            .follower_node()
+            .with_state(|state| state.counts().keys),
+        0
+    );
     let gone = follower.get(name("k000")).await;
     assert!(matches!(gone, Err(StoreError::NotFound)));
     for key in names.iter().skip(1).map(String::as_str).chain(["new"]) {
         let found = leader.get(name(key)).await.expect("a key");
         assert!(found == value(key.as_bytes()));
-        let stored = fixture.store.get(name(key)).await.expect("a key");
+        let stored = fixture.external.get(name(key)).await.expect("a key");
         assert!(stored == value(key.as_bytes()));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn keys_created_during_a_migration_survive_a_rollback() {
-    for keys_elsewhere in [true, false] {
-        let fixture = MigrationFixture::new(keys_elsewhere, SLOW);
+    for into_cluster in [true, false] {
+        let fixture = MigrationFixture::new(into_cluster);
         let [leader, follower] = &fixture.stores;
         leader
             .create(name("old"), value(b"old"))
             .await
             .expect("created");
 
-        begin(&fixture.nodes[0], keys_elsewhere).await;
+        begin(fixture.leader_node(), into_cluster).await;
         fixture.until_complete().await;
         follower
             .create(name("new"), value(b"new"))
@@ -357,7 +386,7 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
             .expect("created");
         leader.delete(name("old")).await.expect("deleted");
 
-        end_with_roll_back(&fixture.nodes[0]).await;
+        end_with_roll_back(fixture.leader_node()).await;
         until(|| fixture.nodes.iter().all(|node| step(node).is_none())).await;
         for store in &fixture.stores {
             let found = store.get(name("new")).await.expect("a key");
@@ -365,8 +394,13 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
             let gone = store.get(name("old")).await;
             assert!(matches!(gone, Err(StoreError::NotFound)));
         }
-        if keys_elsewhere {
-            assert_eq!(fixture.nodes[0].with_state(|state| state.counts().keys), 0);
+        if into_cluster {
+            assert_eq!(
+                fixture
+                    .leader_node()
+                    .with_state(|state| state.counts().keys),
+                0
+            );
         }
     }
 }
@@ -381,11 +415,11 @@ async fn a_key_that_is_listed_late_is_migrated() {
         .create(name("fresh"), value(b"fresh"))
         .await
         .expect("created");
-    fixture.store.list_late("fresh", Duration::from_secs(60));
-    begin_into_cluster(&fixture.nodes[0]).await;
+    fixture.external.list_late("fresh", Duration::from_secs(60));
+    begin_into_cluster(fixture.leader_node()).await;
     fixture.until_complete().await;
-    end_with_cut_over(&fixture.nodes[0]).await;
-    until(|| key_location(&fixture.nodes[1]) == KeyLocation::InCluster).await;
+    end_with_cut_over(fixture.leader_node()).await;
+    until(|| key_location(fixture.follower_node()) == KeyLocation::InCluster).await;
     let found = follower.get(name("fresh")).await.expect("a key");
     assert!(found == value(b"fresh"));
 }
@@ -400,15 +434,15 @@ async fn an_unlisted_key_is_migrated_when_it_is_read() {
         .await
         .expect("created");
     fixture
-        .store
+        .external
         .list_late("hidden", Duration::from_secs(12 * 3600));
-    fixture.store.set_lag(Duration::from_secs(60));
-    begin_into_cluster(&fixture.nodes[0]).await;
-    until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Copying)).await;
+    fixture.external.set_lag(Duration::from_secs(60));
+    begin_into_cluster(fixture.leader_node()).await;
+    until(|| step(fixture.follower_node()) == Some(MigrationStep::Copying)).await;
     follower.get(name("hidden")).await.expect("a key");
     fixture.until_complete().await;
-    end_with_cut_over(&fixture.nodes[0]).await;
-    until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
+    end_with_cut_over(fixture.leader_node()).await;
+    until(|| key_location(fixture.leader_node()) == KeyLocation::InCluster).await;
     let found = leader.get(name("hidden")).await.expect("a key");
     assert!(found == value(b"hidden"));
 }
@@ -417,7 +451,7 @@ async fn an_unlisted_key_is_migrated_when_it_is_read() {
 #[tokio::test(start_paused = true)]
 async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() {
     let fixture = MigrationFixture::with_external_keys();
-    fixture.store.ignore_case();
+    fixture.external.ignore_case();
     let [leader, follower] = &fixture.stores;
     for key in ["kept", "gone"] {
         leader
@@ -426,16 +460,16 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
             .expect("created");
     }
 
-    begin_into_cluster(&fixture.nodes[0]).await;
-    until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Copying)).await;
+    begin_into_cluster(fixture.leader_node()).await;
+    until(|| step(fixture.follower_node()) == Some(MigrationStep::Copying)).await;
     for key in ["KEPT", "GONE"] {
         follower.get(name(key)).await.expect("a key");
     }
     leader.delete(name("Gone")).await.expect("deleted");
 
     fixture.until_complete().await;
-    end_with_cut_over(&fixture.nodes[0]).await;
-    until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
+    end_with_cut_over(fixture.leader_node()).await;
+    until(|| key_location(fixture.leader_node()) == KeyLocation::InCluster).await;
 
     for key in ["kept", "KEPT"] {
         let found = leader.get(name(key)).await.expect("a key");
@@ -458,17 +492,17 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
         .await
         .expect("created");
     fixture
-        .store
+        .external
         .create(name("k"), value(b"wrong"))
         .await
         .expect("created");
     fixture
-        .store
+        .external
         .create(name("only"), value(b"wrong"))
         .await
         .expect("created");
 
-    begin_out_of_cluster(&fixture.nodes[0]).await;
+    begin_out_of_cluster(fixture.leader_node()).await;
     let deadline = Instant::now() + Duration::from_secs(300);
     while Instant::now() < deadline {
         let found = follower.get(name("k")).await.expect("a key");
@@ -477,21 +511,21 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
         assert!(matches!(only, Err(StoreError::NotFound)));
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
-    assert_eq!(step(&fixture.nodes[0]), Some(MigrationStep::Copying));
+    assert_eq!(step(fixture.leader_node()), Some(MigrationStep::Copying));
 
     let refused = follower.create(name("only"), value(b"other")).await;
     assert!(refused.is_err());
     assert!(follower.get(name("only")).await.is_err(), "nothing is left");
 
     for key in ["k", "only"] {
-        let stored = fixture.store.get(name(key)).await.expect("a key");
+        let stored = fixture.external.get(name(key)).await.expect("a key");
         assert!(stored == value(b"wrong"));
         // An operator removes the conflicting key from the external keystore.
-        fixture.store.delete(name(key)).await.expect("deleted");
+        fixture.external.delete(name(key)).await.expect("deleted");
     }
 
     fixture.until_complete().await;
-    let stored = fixture.store.get(name("k")).await.expect("a key");
+    let stored = fixture.external.get(name("k")).await.expect("a key");
     assert!(stored == value(b"right"));
 }
 
@@ -500,7 +534,7 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
 #[tokio::test(start_paused = true)]
 async fn all_keys_are_compared_before_a_cut_over() {
     for into_cluster in [true, false] {
-        let fixture = MigrationFixture::new(into_cluster, SLOW);
+        let fixture = MigrationFixture::new(into_cluster);
         let [leader, follower] = &fixture.stores;
         for key in ["kept", "lost", "replaced"] {
             leader
@@ -509,46 +543,50 @@ async fn all_keys_are_compared_before_a_cut_over() {
                 .expect("created");
         }
 
-        begin(&fixture.nodes[0], into_cluster).await;
+        begin(fixture.leader_node(), into_cluster).await;
         fixture.until_complete().await;
-        until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
+        until(|| step(fixture.follower_node()) == Some(MigrationStep::Complete)).await;
 
-        fixture.store.allow_recreated_values();
+        fixture.external.allow_recreated_values();
         let replaced = name("replaced");
-        fixture.store.delete(replaced).await.expect("deleted");
+        fixture.external.delete(replaced).await.expect("deleted");
         fixture
-            .store
+            .external
             .create(replaced, value(b"other"))
             .await
             .expect("created");
 
-        let refused = fixture.cut_over(false).await.expect_err("refused");
+        let refused = fixture.cut_over().await.expect_err("refused");
         assert!(
             matches!(&refused, CutOverError::Differs(names) if *names == ["replaced"]),
             "{refused}"
         );
-        assert_eq!(step(&fixture.nodes[0]), Some(MigrationStep::Complete));
+        assert_eq!(step(fixture.leader_node()), Some(MigrationStep::Complete));
         let status = fixture.progress.copying.get().expect("a report");
         assert!(status.problem.contains("replaced"), "{status:?}");
 
-        fixture.store.delete(replaced).await.expect("deleted");
+        fixture.external.delete(replaced).await.expect("deleted");
         fixture
-            .store
+            .external
             .create(replaced, value(b"replaced"))
             .await
             .expect("created");
         // A key that only the source has is copied to the target before the cut-over.
         if into_cluster {
             fixture
-                .store
+                .external
                 .create(name("added"), value(b"added"))
                 .await
                 .expect("created");
         } else {
-            fixture.store.delete(name("lost")).await.expect("deleted");
+            fixture
+                .external
+                .delete(name("lost"))
+                .await
+                .expect("deleted");
         }
 
-        fixture.cut_over(false).await.expect("cut over");
+        fixture.cut_over().await.expect("cut over");
         let added = into_cluster.then_some("added");
         for key in ["kept", "lost", "replaced"].into_iter().chain(added) {
             for store in [leader, follower] {
@@ -567,13 +605,13 @@ async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
     let [leader, follower] = &fixture.stores;
     let k = name("k");
     leader.create(k, value(b"v")).await.expect("created");
-    begin_into_cluster(&fixture.nodes[0]).await;
+    begin_into_cluster(fixture.leader_node()).await;
     fixture.until_complete().await;
-    until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
-    fixture.store.set_down(true);
-    let refused = fixture.cut_over(false).await.expect_err("refused");
+    until(|| step(fixture.follower_node()) == Some(MigrationStep::Complete)).await;
+    fixture.external.set_down(true);
+    let refused = fixture.cut_over().await.expect_err("refused");
     assert!(refused.to_string().contains("--force"), "{refused}");
-    fixture.cut_over(true).await.expect("cut over");
+    fixture.force_cut_over().await.expect("cut over");
     assert!(follower.get(k).await.expect("a key") == value(b"v"));
 }
 
@@ -581,8 +619,8 @@ async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
 /// conflicting key behind.
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
-    for keys_elsewhere in [true, false] {
-        let fixture = MigrationFixture::new(keys_elsewhere, SLOW);
+    for into_cluster in [true, false] {
+        let fixture = MigrationFixture::new(into_cluster);
         let [leader, follower] = &fixture.stores;
         let names: Vec<String> = (0..60).map(|index| format!("k{index:02}")).collect();
         for key in &names {
@@ -594,25 +632,30 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
 
         // A conflicting key keeps the migration from completing.
         let obstacle = name("z");
-        if !keys_elsewhere {
+        if !into_cluster {
             fixture
-                .store
+                .external
                 .create(obstacle, value(b"wrong"))
                 .await
                 .expect("created");
         }
 
-        begin(&fixture.nodes[0], keys_elsewhere).await;
-        until(|| step(&fixture.nodes[0]) == Some(MigrationStep::Copying)).await;
+        begin(fixture.leader_node(), into_cluster).await;
+        until(|| step(fixture.leader_node()) == Some(MigrationStep::Copying)).await;
         // Cancel each deletion 4 ms later than the one before, to interrupt them at every step.
         for (index, key) in (1..).zip(&names) {
             let deleted = follower.delete(name(key));
             let _ = timeout(index * Duration::from_millis(4), deleted).await;
         }
-        until(|| fixture.nodes[0].with_state(|state| state.counts().claims == 0)).await;
+        until(|| {
+            fixture
+                .leader_node()
+                .with_state(|state| state.counts().claims == 0)
+        })
+        .await;
 
-        if !keys_elsewhere {
-            fixture.store.delete(obstacle).await.expect("deleted");
+        if !into_cluster {
+            fixture.external.delete(obstacle).await.expect("deleted");
         }
         fixture.until_complete().await;
 
@@ -637,9 +680,9 @@ async fn copied_keys_are_served_while_the_source_keystore_is_down() {
         .create(name("k"), value(b"v"))
         .await
         .expect("created");
-    begin_into_cluster(&fixture.nodes[0]).await;
+    begin_into_cluster(fixture.leader_node()).await;
     fixture.until_complete().await;
-    fixture.store.set_down(true);
+    fixture.external.set_down(true);
     let found = follower.get(name("k")).await.expect("a key");
     assert!(found == value(b"v"));
     // Without the source, the node can't be sure that a key doesn't exist.
@@ -657,21 +700,21 @@ async fn a_missing_version_is_read_from_the_current_key_location() {
         .await
         .expect("created");
 
-    begin_into_cluster(&fixture.nodes[0]).await;
+    begin_into_cluster(fixture.leader_node()).await;
     fixture.until_complete().await;
-    until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
+    until(|| step(fixture.follower_node()) == Some(MigrationStep::Complete)).await;
 
-    fixture.nodes[1].set_lag(true);
-    end_with_cut_over(&fixture.nodes[0]).await;
-    until(|| key_location(&fixture.nodes[0]) == KeyLocation::InCluster).await;
+    fixture.follower_node().set_lag(true);
+    end_with_cut_over(fixture.leader_node()).await;
+    until(|| key_location(fixture.leader_node()) == KeyLocation::InCluster).await;
     let level = KEY_VERSIONS_LEVEL;
-    propose(&fixture.nodes[0], Op::RaiseLevel { level })
+    propose(fixture.leader_node(), Op::RaiseLevel { level })
         .await
         .expect("raised");
     let rotated = leader.rotate(name("k"), value(b"2")).await;
     assert_eq!(rotated.expect("rotated"), 2);
 
-    let lagging = fixture.nodes[1].clone();
+    let lagging = fixture.follower_node().clone();
     let catch_up = task::spawn(async move {
         tokio::time::sleep(Duration::from_secs(1)).await;
         lagging.set_lag(false);
@@ -787,6 +830,7 @@ async fn run_migrating(scenario: Scenario) -> Result<(), String> {
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
     for store in &stores {
+        // Read each key several times, because some reads fail at random.
         for name in NAMES.repeat(3) {
             scenario.call(store, name, Action::Get).await;
         }

@@ -1,8 +1,12 @@
 //! Plans the merge of a key, with one action for each of its [`Case`]s.
 //!
 //! A *source* is a key or secret in the snapshot, and its *counterpart* is the one in the cluster
-//! that it is compared with. *Material* is the confidential bytes of a version. An *added key* is a
-//! removed key that decrypts as part of another key, its *owner*.
+//! that it is compared with. *Material* is the confidential bytes of a version.
+//!
+//! A *removed* key is deleted, but can be restored until it is *purged*. If a newer key has taken
+//! its name, an operator can *add* the removed key to that key, its *owner*, so that old
+//! ciphertexts still decrypt. `VersionStage::Added` is unrelated: it marks a new version that
+//! doesn't encrypt yet.
 //!
 //! A key is *in use* if it is the current key of its name, or added to that key. The merge plans
 //! again after it has committed a plan, so the *next plan* can finish what this one leaves out.
@@ -49,16 +53,22 @@ impl Planner<'_> {
             }
             Case::RemovedInCluster(counterpart) => {
                 self.merge_into_counterpart(source, counterpart)?;
-                self.plan.is_deleted = true;
+                self.plan.found_deletion_in_cluster = true;
             }
+            // The cluster has removed the source, and a newer key has its name. The conflict asks
+            // the operator to add the source to that key.
             Case::Replaced(counterpart) => {
                 self.merge_into_counterpart(source, counterpart)?;
                 self.plan.report(MergeConflict::NotAdded);
             }
+            // The cluster's key with this ID or name has other material.
             Case::Conflicting => self.plan.leave_out_material(MergeConflict::OtherKey, usage),
+            // A merge never brings a purged key back. That is a conflict only if a newer key has
+            // its name.
             Case::PurgedAndReplaced => self.plan.report(MergeConflict::PurgedKey),
-            Case::Purged => self.plan.is_deleted |= usage == Usage::InUse,
+            Case::Purged => self.plan.found_deletion_in_cluster |= usage == Usage::InUse,
             Case::Missing => self.create(source, usage)?,
+            // The name already has as many removed keys as are allowed.
             Case::NoCapacity => self.plan.leave_out_material(MergeConflict::TooMany, usage),
         }
 
@@ -68,8 +78,7 @@ impl Planner<'_> {
     /// Creates `source` together with its added keys.
     fn create(&mut self, source: &Entry, usage: Usage) -> Result<(), SealError> {
         let sides = self.sides;
-        // Only report conflicts here. The next plan copies the attributes.
-        self.check_attributes(source, source.id(), usage);
+        self.report_attributes_of_new_key(source, usage);
 
         let added = sides.snapshot.added_to(source.id()).collect::<Vec<_>>();
         let mut keys = vec![sides.copy(source)?];
@@ -143,10 +152,9 @@ impl Planner<'_> {
                         self.report_detached(usage);
                     }
                 }
-                AddedCase::Purged => self.plan.is_deleted |= usage == Usage::InUse,
+                AddedCase::Purged => self.plan.found_deletion_in_cluster |= usage == Usage::InUse,
                 AddedCase::Missing => {
-                    // Only report conflicts here. The next plan copies the attributes.
-                    self.check_attributes(source, source.id(), usage);
+                    self.report_attributes_of_new_key(source, usage);
                     missing.push(self.sides.copy_as_added(source, owner)?);
                 }
                 AddedCase::NoCapacity => {
@@ -162,7 +170,8 @@ impl Planner<'_> {
     /// snapshot. The conflict asks the operator to add it. Does nothing unless the owner is in use.
     fn report_detached(&mut self, owner_usage: Usage) {
         if owner_usage == Usage::InUse {
-            self.plan.has_unknown_settings = true;
+            // The link between an added key and its owner counts as a setting.
+            self.plan.cluster_lacks_settings = true;
             self.plan.report(MergeConflict::NotAdded);
         }
     }
@@ -176,10 +185,9 @@ impl Planner<'_> {
         {
             let id = record.request_id;
             self.plan
-                .add_material(Op::CreateKey { name, record }, Some(id), usage);
+                .add_material_with_request_id(Op::CreateKey { name, record }, id, usage);
         } else if !keys.is_empty() {
-            self.plan
-                .add_material(Op::MergeKeys { name, keys }, None, usage);
+            self.plan.add_material(Op::MergeKeys { name, keys }, usage);
         }
     }
 
@@ -191,21 +199,22 @@ impl Planner<'_> {
         };
 
         // `CreateKey` stores a key with default settings, whose first version encrypts. A version
-        // that was imported from Vault can't encrypt. Nor can a first version that is listed in
-        // `versions`, because it is listed there only if it is disabled, removed or erased.
-        let is_first_enabled = key
-            .versions
-            .iter()
-            .all(|(number, _)| *number > FIRST_VERSION);
-        let is_plain =
-            *settings == KeySettings::default() && is_first_enabled && !record.is_imported();
+        // that was imported from Vault can't encrypt.
+        let is_plain = *settings == KeySettings::default()
+            && is_first_version_enabled(key)
+            && !record.is_imported();
 
-        // The cluster rejects `CreateKey` after another site has taken over, until that takeover is
-        // ended. `CreateKey` also uses the key's ID as its request ID, and the cluster rejects a
+        // `CreateKey` is proposed with the key's ID as its request ID. The cluster rejects a
         // request ID again if it has rejected it before.
-        let cluster = self.sides.cluster.state;
-        let is_blocked = cluster.awaits_merge() || cluster.has_rejected(record.request_id);
-        (is_plain && !is_blocked).then(|| record.clone())
+        let was_rejected = self.sides.cluster.state.has_rejected(record.request_id);
+
+        (is_plain && !was_rejected && !self.accepts_only_merge_ops()).then(|| record.clone())
+    }
+
+    /// Returns whether the cluster rejects `CreateKey` and `AddVersion`. It does so after it has
+    /// lost a site (data center), while it waits for that site's keys to be merged.
+    fn accepts_only_merge_ops(&self) -> bool {
+        self.sides.cluster.state.awaits_merge()
     }
 
     /// Copies the attributes if `counterpart` never had any, and the versions that it lacks. Also
@@ -220,7 +229,7 @@ impl Planner<'_> {
         let name = self.sides.name;
         let key = counterpart.id();
         if counterpart.key.attributes.is_none()
-            && let Some(attributes) = self.check_attributes(source, key, usage)
+            && let Some(attributes) = self.select_attributes(source, key, usage)
         {
             let name = name.to_owned();
             let op = Op::MergeAttributes {
@@ -232,7 +241,7 @@ impl Planner<'_> {
         }
 
         if usage == Usage::InUse && has_removed_version(counterpart, source) {
-            self.plan.is_deleted = true;
+            self.plan.found_deletion_in_cluster = true;
         }
 
         for (number, version) in source.later_versions() {
@@ -278,7 +287,8 @@ impl Planner<'_> {
                 number,
                 record,
             };
-            self.plan.add_material(op, Some(version.request_id), usage);
+            self.plan
+                .add_material_with_request_id(op, version.request_id, usage);
         } else {
             let op = Op::MergeVersion {
                 name,
@@ -286,24 +296,34 @@ impl Planner<'_> {
                 number,
                 record,
             };
-            self.plan.add_material(op, None, usage);
+            self.plan.add_material(op, usage);
         }
         Ok(())
     }
 
     /// Returns whether `AddVersion`, which needs a lower feature level than `MergeVersion`, can add
-    /// the version `number`. It only appends to the current key, and a takeover blocks it.
+    /// the version `number`. It can only append a version to the current key.
     fn accepts_add_version(&self, counterpart: &Entry, number: u32) -> bool {
         let cluster = self.sides.cluster.state;
-        // `next` is the lowest number that `AddVersion` accepts. From `REMOVED_KEY_RULES_LEVEL` on,
-        // it must also exceed the version numbers of the added keys.
-        let highest = counterpart.key.versions.last();
-        let next = if cluster.level() >= REMOVED_KEY_RULES_LEVEL {
-            cluster.next_version(self.sides.name).unwrap_or_default()
+        let is_above_existing_versions = if cluster.level() >= REMOVED_KEY_RULES_LEVEL {
+            // From this level on, the versions of the added keys count too.
+            cluster
+                .next_version(self.sides.name)
+                .is_none_or(|next| number >= next)
         } else {
-            highest.map_or(0, |(highest, _)| highest + 1)
+            counterpart
+                .key
+                .versions
+                .last()
+                .is_none_or(|(highest, _)| number > *highest)
         };
-        counterpart.is_current() && number >= next && !cluster.awaits_merge()
+        counterpart.is_current() && is_above_existing_versions && !self.accepts_only_merge_ops()
+    }
+
+    /// Reports the conflicts that the attributes of `source` will have. Only the next plan copies
+    /// the attributes, once the key exists.
+    fn report_attributes_of_new_key(&mut self, source: &Entry, usage: Usage) {
+        self.select_attributes(source, source.id(), usage);
     }
 
     /// Returns the attributes of `source` that the cluster's `key` can get, which excludes aliases
@@ -312,14 +332,14 @@ impl Planner<'_> {
     ///
     /// Adds a conflict to the plan for what is left out. If the key is in use, also notes in the
     /// plan that the snapshot has settings that the cluster lacks.
-    fn check_attributes(
+    fn select_attributes(
         &mut self,
         source: &Entry,
         key: RequestId,
         usage: Usage,
     ) -> Option<KeyAttributes> {
         let mut attributes = source.key.attributes.clone()?;
-        self.plan.has_unknown_settings |= usage == Usage::InUse;
+        self.plan.cluster_lacks_settings |= usage == Usage::InUse;
 
         let alias_count = attributes.aliases.len();
         attributes
@@ -342,8 +362,9 @@ impl Planner<'_> {
 
     /// Returns whether the cluster already uses `alias`, as an alias or as the name of a key.
     ///
-    /// A key with that name is no obstacle if the snapshot has it too. Such a key was created after
-    /// the alias, and the alias keeps its meaning in that case.
+    /// A key named like the alias is no obstacle if the snapshot has that key too. The alias and
+    /// the key already exist side by side in the snapshot, so the merge changes the meaning of
+    /// neither.
     fn is_alias_taken(&self, alias: &str) -> bool {
         let key_ids = |state: &State| {
             Entry::all(state.named_keys(alias))
@@ -360,6 +381,14 @@ impl Planner<'_> {
             key_ids(cluster).is_subset(&key_ids(self.sides.snapshot.state));
         !has_only_keys_of_snapshot
     }
+}
+
+/// Returns whether the first version of `key` is enabled. `versions` lists the first version only
+/// if it is disabled, removed or erased.
+fn is_first_version_enabled(key: &MergedKey) -> bool {
+    key.versions
+        .iter()
+        .all(|(number, _)| *number > FIRST_VERSION)
 }
 
 /// Returns whether `counterpart` has removed or erased a version whose material `source` has. The

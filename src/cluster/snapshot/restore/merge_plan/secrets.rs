@@ -1,7 +1,8 @@
 //! Plans the merge of a KV secret.
 //!
 //! A *source* is a secret in the snapshot, and its *counterpart* is the secret in the cluster that
-//! it is compared with.
+//! it is compared with. *Material* is the values of a secret's versions, and the *usage* says
+//! whether the secret is current or removed.
 //!
 //! A path has at most one *current* secret, and may also have removed ones. Secrets are stored like
 //! keys, so the operations and fields here are named after keys.
@@ -31,19 +32,22 @@ pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
             }
             Case::RemovedInCluster(counterpart) => {
                 merge_into_counterpart(sides, source, counterpart, &mut plan)?;
-                plan.is_deleted = true;
+                plan.found_deletion_in_cluster = true;
             }
+            // The cluster has removed the source, and a newer secret has its path.
             Case::Replaced(counterpart) => {
                 merge_into_counterpart(sides, source, counterpart, &mut plan)?;
                 plan.report(MergeConflict::OtherSecret);
             }
+            // Unlike `report`, `leave_out_material` also notes that only the snapshot has the
+            // source's values.
             Case::Conflicting => plan.leave_out_material(MergeConflict::OtherSecret, usage),
             Case::PurgedAndReplaced => plan.report(MergeConflict::OtherSecret),
-            Case::Purged => plan.is_deleted |= source.is_current(),
+            Case::Purged => plan.found_deletion_in_cluster |= source.is_current(),
             Case::Missing => {
                 let name = sides.name.to_owned();
                 let keys = vec![sides.copy(source)?];
-                plan.add_material(Op::MergeKeys { name, keys }, None, usage);
+                plan.add_material(Op::MergeKeys { name, keys }, usage);
             }
             Case::NoCapacity => plan.leave_out_material(MergeConflict::TooMany, usage),
         }
@@ -53,14 +57,14 @@ pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
 }
 
 /// Gives `counterpart` the versions that only `source` has. Versions that `counterpart` has deleted
-/// stay deleted, which is noted in `plan.is_deleted`.
+/// stay deleted, which is noted in `plan.found_deletion_in_cluster`.
 fn merge_into_counterpart(
     sides: &Sides<'_>,
     source: &Entry,
     counterpart: &Entry,
     plan: &mut Plan,
 ) -> Result<(), SealError> {
-    plan.is_deleted |= source.is_current() && hides_version(counterpart, source);
+    plan.found_deletion_in_cluster |= source.is_current() && hides_version(counterpart, source);
 
     // Add the highest version first, so that no client takes another one for the latest.
     for (number, version) in source.later_versions().rev() {
@@ -71,7 +75,7 @@ fn merge_into_counterpart(
                 number,
                 record: sides.copy_version(number, version)?,
             };
-            plan.add_material(op, None, sides.cluster.usage(counterpart));
+            plan.add_material(op, sides.cluster.usage(counterpart));
         }
     }
     Ok(())

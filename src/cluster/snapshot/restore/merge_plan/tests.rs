@@ -42,6 +42,14 @@ enum Withdrawal {
     Erased,
 }
 
+/// A key in a form that can be compared between clusters.
+#[derive(PartialEq, Debug)]
+struct DecryptedKey {
+    key: WholeKey,
+    /// `None` for the current key.
+    removal: Option<RemovedStage>,
+}
+
 fn seals() -> RecordSealer {
     test_samples::seals(&[2, 1])
 }
@@ -188,7 +196,8 @@ impl TestCluster {
         self.apply(Op::PurgeKey { name, key, wipes });
     }
 
-    /// Returns the decrypted versions of the current key.
+    /// Returns the number and the decrypted value of each version of the current key, in ascending
+    /// order.
     fn material(&self, name: &str) -> Vec<(u32, Vec<u8>)> {
         let mut key = self.state.whole_key(name);
         key.iter_mut()
@@ -200,9 +209,14 @@ impl TestCluster {
             .collect()
     }
 
+    fn first_version_value(&self, name: &str) -> SecretBytes {
+        let (_, value) = self.material(name).into_iter().next().expect("a version");
+        SecretBytes::new(value)
+    }
+
     /// Returns all keys of `name`, decrypted and with their deadlines zeroed, because cluster
-    /// clocks differ.
-    fn comparable(&self, name: &str) -> Vec<(WholeKey, Option<RemovedStage>)> {
+    /// clocks differ. The current key comes first.
+    fn decrypted_keys(&self, name: &str) -> Vec<DecryptedKey> {
         Entry::all(self.state.named_keys(name))
             .into_iter()
             .map(|Entry { mut key, removal }| {
@@ -219,13 +233,13 @@ impl TestCluster {
                     .schedule
                     .iter_mut()
                     .for_each(|schedule| schedule.next = 0);
-                let stage = removal.map(|(_, stage)| match stage {
+                let removal = removal.map(|(_, stage)| match stage {
                     RemovedStage::Kept { .. } => RemovedStage::Kept { until: 0 },
                     added @ (RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. }) => {
                         added
                     }
                 });
-                (key, stage)
+                DecryptedKey { key, removal }
             })
             .collect()
     }
@@ -334,7 +348,10 @@ fn a_merged_version_is_activated_only_by_a_later_plan() {
     let report = cluster.merge(&snapshot);
     assert_eq!(report.missing, names(&["behind"]));
     assert_eq!(report.conflicts, names(&["rotated"]));
-    assert_eq!(cluster.comparable("behind"), snapshot.comparable("behind"));
+    assert_eq!(
+        cluster.decrypted_keys("behind"),
+        snapshot.decrypted_keys("behind")
+    );
 }
 
 #[test]
@@ -351,11 +368,11 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
     }
     let removed = cluster.remove("removed");
     snapshot.rotate("removed");
-    let before = ["enabled", "disabled"].map(|name| cluster.comparable(name));
+    let before = ["enabled", "disabled"].map(|name| cluster.decrypted_keys(name));
     let report = cluster.merge(&snapshot);
     assert_eq!((report.same, report.deleted), (2, names(&["removed"])));
     assert_eq!(
-        ["enabled", "disabled"].map(|name| cluster.comparable(name)),
+        ["enabled", "disabled"].map(|name| cluster.decrypted_keys(name)),
         before
     );
     let (name, key) = ("removed".to_owned(), removed);
@@ -370,10 +387,7 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
 
     // A migration gives the key another ID.
     let mut migrated = TestCluster::new(2, KEY_MERGES_LEVEL);
-    migrated.create_with(
-        "key",
-        &SecretBytes::new(snapshot.material("key").remove(0).1),
-    );
+    migrated.create_with("key", &snapshot.first_version_value("key"));
     let mut other = TestCluster::new(2, KEY_MERGES_LEVEL);
     other.create("key");
 
@@ -382,12 +396,10 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
     snapshot.withdraw_version("key", 1, Withdrawal::Erased);
 
     for mut cluster in [behind, migrated] {
-        let first = cluster.material("key").remove(0);
+        let own_version_1 = cluster.material("key")[0].clone();
+        let snapshot_version_2 = snapshot.material("key")[1].clone();
         assert_eq!(cluster.merge(&snapshot).missing, names(&["key"]));
-        assert_eq!(
-            cluster.material("key"),
-            [first, snapshot.material("key").remove(1)]
-        );
+        assert_eq!(cluster.material("key"), [own_version_1, snapshot_version_2]);
         let reverse = snapshot.compare(&cluster);
         assert_eq!(
             (reverse.deleted, reverse.conflicts),
@@ -430,12 +442,11 @@ fn an_added_key_is_merged_or_reported() {
     snapshot.create("key");
     let mut before_add = snapshot.fork();
     let mut without_first = TestCluster::new(2, KEY_MERGES_LEVEL);
-    without_first.create_with(
-        "key",
-        &SecretBytes::new(snapshot.material("key").remove(0).1),
-    );
+    without_first.create_with("key", &snapshot.first_version_value("key"));
     snapshot.add("key", first);
 
+    // This cluster has the first key, but only as a removed key. The merge reports that, and leaves
+    // it to the operator to add the key.
     let report = before_add.merge(&snapshot);
     assert_eq!(
         (report.same, report.reasons),
@@ -444,6 +455,7 @@ fn an_added_key_is_merged_or_reported() {
     before_add.add("key", first);
     assert_eq!(before_add.compare(&snapshot).same, 1);
 
+    // This cluster lacks the first key, so the merge stores it as an added key.
     assert_eq!(without_first.merge(&snapshot).missing, names(&["key"]));
     let added = without_first
         .state
@@ -499,14 +511,14 @@ fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
         (names(&["key"]), names(&[]))
     );
     assert_eq!(cluster.material("key"), cluster_material);
-    let second = |(key, _): &(WholeKey, _)| key.version(2).cloned();
-    let (added, lost) = (
-        cluster.comparable("key").remove(1),
-        snapshot.comparable("key").remove(0),
-    );
-    assert_eq!(second(&added), second(&lost));
+
+    // The snapshot's version 2 is now in an added key, which is listed after the current key.
+    let cluster_keys = cluster.decrypted_keys("key");
+    let snapshot_keys = snapshot.decrypted_keys("key");
+    let (added, original) = (&cluster_keys[1], &snapshot_keys[0]);
+    assert_eq!(added.key.version(2), original.key.version(2));
     assert_eq!(
-        added.1.and_then(RemovedStage::added_to),
+        added.removal.and_then(RemovedStage::added_to),
         Some(cluster.id("key"))
     );
     assert_eq!(cluster.compare(&snapshot).same, 1);
@@ -632,12 +644,12 @@ fn removed_keys_beyond_the_limit_are_reported_and_displace_none() {
             site.remove("key");
         }
     }
-    let before = cluster.comparable("key");
+    let before = cluster.decrypted_keys("key");
     assert_eq!(
         cluster.merge(&snapshot).reasons,
         [MergeConflict::TooMany].into()
     );
-    let after = cluster.comparable("key");
+    let after = cluster.decrypted_keys("key");
     assert!(after.len() == KEY_REMOVED_MAX && before.iter().all(|key| after.contains(key)));
 }
 
@@ -669,6 +681,8 @@ fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
     );
 }
 
+/// The credentials of AWS KMS clients are derived from one key, here "clients". Each change to them
+/// is a numbered *record*, which is stored like a key, with salts in its creator field.
 #[test]
 fn records_of_aws_secrets_are_merged_only_if_they_continue_those_of_the_cluster() {
     let add_record = |cluster: &mut TestCluster, number| {
@@ -684,7 +698,10 @@ fn records_of_aws_secrets_are_merged_only_if_they_continue_those_of_the_cluster(
     let report = |cluster: &TestCluster| {
         compare(&snapshot.state, &cluster.state, &seals()).expect("a report")
     };
+    // The cluster has no records yet, so those of the snapshot continue its history.
     assert_eq!(report(&cluster).missing.len(), 2);
+
+    // Now the cluster has a different record 1, and `unrelated` has a different key "clients".
     add_record(&mut cluster, 1);
     for report in [report(&cluster), report(&unrelated)] {
         assert_eq!(report.missing, [].into());
@@ -698,6 +715,9 @@ fn a_snapshot_stays_needed_for_a_conflicting_version_of_an_added_key() {
     snapshot.create("key");
     let mut cluster = snapshot.fork();
     let first = cluster.id("key");
+
+    // Each side gives the first key a different version 2, and removes the key. Only the snapshot
+    // adds it to a new key.
     for site in [&mut snapshot, &mut cluster] {
         site.rotate("key");
         site.remove("key");
@@ -705,9 +725,11 @@ fn a_snapshot_stays_needed_for_a_conflicting_version_of_an_added_key() {
     snapshot.create("key");
     snapshot.add("key", first);
 
+    // The merge brings the new key, but leaves out the snapshot's version 2 of the first key.
     cluster.merge(&snapshot);
     cluster.add("key", first);
 
+    // That version is in use in the snapshot and exists nowhere else, so it counts as lost.
     let loss = loss_since(&snapshot.state, &cluster.state, &seals());
     assert_eq!(loss.expect("a comparison"), Some(Loss::Keys));
 }

@@ -4,6 +4,10 @@
 //! *confirms* how complete its newest file is: the *lag* is the number of seconds since the file
 //! was last known to have every change. The tests run on a [`Site`], which has three nodes and a
 //! simulated clock.
+//!
+//! A *regular* file is due once per interval. Nodes *announce* the time of their latest regular
+//! file to each other. Between two regular files, a node saves important changes in an *early*
+//! file.
 
 use keswick_raft::{ConfirmedState, SnapshotFileSource as _, SnapshotReadError};
 use keswick_wire::backup::MemberSnapshots;
@@ -11,7 +15,22 @@ use keswick_wire::backup::MemberSnapshots;
 use super::access::{delete_policy, put_policy};
 use super::*;
 
+/// Creation time of the policies, which doesn't matter here.
+const CREATED_AT: i64 = 0;
+
+/// Seconds that must pass after any file before an early file is written.
+const EARLY_FILE_PAUSE: i64 = 60;
+
 impl Site {
+    /// Stops `node`, and starts all other nodes.
+    fn stop_only(&mut self, node: usize) {
+        self.run_all_except(Some(node));
+    }
+
+    fn start_all(&mut self) {
+        self.run_all_except(None);
+    }
+
     fn offered(&self, node: usize) -> OfferedSnapshots {
         self.nodes[node].as_ref().expect("a node").offered()
     }
@@ -38,12 +57,12 @@ async fn a_file_is_confirmed_only_up_to_a_time_at_which_it_lacked_nothing() {
     // Without a read barrier, the node confirms nothing.
     assert_eq!(site.offered(0).list(None, None).await.confirmation, None);
 
-    site.apply(put_policy("/*", 0));
+    site.apply(put_policy("/*", CREATED_AT));
     assert!(lag(&site).await.is_some_and(|seconds| seconds > 0));
 
     // A restarted node doesn't know when the change was made.
-    site.run_all_except(Some(0));
-    site.run_all_except(None);
+    site.stop_only(0);
+    site.start_all();
     site.advance(1).await;
     assert_eq!(lag(&site).await, None);
 }
@@ -54,17 +73,20 @@ async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
     site.advance(INTERVAL).await;
 
     // While node 0 is down, node 1 or 2 saves a new policy in an early file.
-    site.run_all_except(Some(0));
-    site.apply(put_policy("/*", 0));
-    site.advance(61).await;
+    site.stop_only(0);
+    site.apply(put_policy("/*", CREATED_AT));
+    site.advance(EARLY_FILE_PAUSE + 1).await;
 
     // Restart node 0 and let it announce its regular file, so that no regular file becomes due.
-    site.run_all_except(None);
+    site.start_all();
     site.advance(1).await;
 
-    // The policy is deleted, and the writer of the early file dies. The other nodes write no file,
-    // although the newest file still has the policy.
+    // All files so far are from before this time, and the job will request a newer one.
     let time = site.world.borrow().now;
+
+    // The policy is deleted, and the writer of the early file dies. That file is the newest, and
+    // still has the policy. Node 0 writes no file, because its own file lacks the policy, and thus
+    // matches the state again.
     site.apply(delete_policy());
     let newest = site.files("snapshot").pop().expect("a file");
     let writer = (1..3).find(|node| newest.starts_with(site.directory(*node)));
@@ -84,8 +106,11 @@ async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
 
 #[tokio::test]
 async fn a_large_file_is_read_in_chunks_even_if_it_is_removed_meanwhile() {
-    for mut site in [Site::new(SHARED_DIRECTORY), Site::with_bucket().0] {
-        site.world.borrow_mut().state = test_samples::cluster(&site.seals, 100, 14_000);
+    let (site_with_bucket, _bucket) = Site::with_bucket();
+    for mut site in [Site::new(SHARED_DIRECTORY), site_with_bucket] {
+        // These keys fill more than two chunks.
+        let (key_count, key_bytes) = (100, 14_000);
+        site.world.borrow_mut().state = test_samples::cluster(&site.seals, key_count, key_bytes);
         site.advance(INTERVAL).await;
         let name = site.overview().await.files.remove(0).name;
         let offered = site.offered(0);
@@ -97,12 +122,12 @@ async fn a_large_file_is_read_in_chunks_even_if_it_is_removed_meanwhile() {
         for _ in 0..=KEEP {
             site.advance(INTERVAL).await;
         }
-        while let chunk = offered
-            .read(name.clone(), content.len() as u64)
-            .await
-            .expect("read")
-            && !chunk.is_empty()
-        {
+        loop {
+            let offset = content.len() as u64;
+            let chunk = offered.read(name.clone(), offset).await.expect("read");
+            if chunk.is_empty() {
+                break;
+            }
             content.extend(chunk);
         }
 

@@ -1,4 +1,8 @@
 //! Tests that the end of a migration destroys no last copy of a key, and names what it leaves out.
+//!
+//! The fixture has a leader and a follower that share the keystore `external`. A migration ends
+//! with a *cut-over* to its target, or a *roll-back* to its source. A node takes a *claim* (lock)
+//! on a key name while it changes the key.
 
 use keswick_wire::migration::MigrationReport;
 
@@ -8,43 +12,56 @@ use crate::migration::RollBackError;
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
 impl MigrationFixture {
-    /// Returns a cluster that has copied [`KEYS`] from its keystore. Unless `is_complete`, a
-    /// damaged key keeps the migration from completing.
-    async fn with_copied_keys(is_complete: bool) -> Self {
+    /// Returns a cluster that has copied [`KEYS`] from the external keystore, and stays in
+    /// `final_step`. If that step is `Copying`, a damaged key keeps the migration from completing.
+    async fn with_copied_keys(final_step: MigrationStep) -> Self {
         let fixture = Self::with_external_keys();
-        fixture.store.allow_recreated_values();
+        fixture.external.allow_recreated_values();
         for key in KEYS {
             fixture.put(key, value(key.as_bytes())).await;
         }
-        if !is_complete {
+        if final_step == MigrationStep::Copying {
             fixture
                 .put("damaged", SecretBytes::new(b"CiQKIAAA".to_vec()))
                 .await;
         }
 
-        begin_into_cluster(&fixture.nodes[0]).await;
-        until(|| fixture.nodes[1].with_state(|state| state.counts().keys) == KEYS.len()).await;
-        let expected_step = if is_complete {
-            MigrationStep::Complete
-        } else {
-            MigrationStep::Copying
-        };
-        until(|| step(&fixture.nodes[1]) == Some(expected_step)).await;
+        begin_into_cluster(fixture.leader_node()).await;
+        until(|| {
+            fixture
+                .follower_node()
+                .with_state(|state| state.counts().keys)
+                == KEYS.len()
+        })
+        .await;
+
+        until(|| step(fixture.follower_node()) == Some(final_step)).await;
         fixture
     }
 
     /// Writes to the keystore as another program would.
     async fn put(&self, key: &str, value: SecretBytes) {
-        self.store.create(name(key), value).await.expect("created");
+        self.external
+            .create(name(key), value)
+            .await
+            .expect("created");
     }
 
     async fn lose(&self, key: &str) {
-        self.store.delete(name(key)).await.expect("deleted");
+        self.external.delete(name(key)).await.expect("deleted");
+    }
+
+    async fn roll_back(&self) -> Result<MigrationReport, RollBackError> {
+        self.request_roll_back(/* force */ false).await
+    }
+
+    async fn force_roll_back(&self) -> Result<MigrationReport, RollBackError> {
+        self.request_roll_back(/* force */ true).await
     }
 
     /// Requests a roll-back on the follower, and waits until it has ended or is refused.
-    async fn roll_back(&self, force: bool) -> Result<MigrationReport, RollBackError> {
-        let KeyLocation::Migrating(migration) = key_location(&self.nodes[1]) else {
+    async fn request_roll_back(&self, force: bool) -> Result<MigrationReport, RollBackError> {
+        let KeyLocation::Migrating(migration) = key_location(self.follower_node()) else {
             panic!("no migration");
         };
         let report = self.progress.roll_back(migration.id, force).await?;
@@ -53,19 +70,19 @@ impl MigrationFixture {
     }
 
     async fn assert_serves(&self, key: &str, expected: &str) {
-        let found = self.stores[0].get(name(key)).await.expect("a key");
+        let found = self.leader_store().get(name(key)).await.expect("a key");
         assert!(found == value(expected.as_bytes()), "{key}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_roll_back_writes_back_the_keys_that_only_the_cluster_has() {
-    for is_complete in [true, false] {
-        let fixture = MigrationFixture::with_copied_keys(is_complete).await;
+    for final_step in [MigrationStep::Complete, MigrationStep::Copying] {
+        let fixture = MigrationFixture::with_copied_keys(final_step).await;
         fixture.lose("a").await;
         fixture.lose("c").await;
 
-        let report = fixture.roll_back(false).await.expect("rolled back");
+        let report = fixture.roll_back().await.expect("rolled back");
 
         assert_eq!(report.written_back.names, ["a", "c"]);
         assert!(report.may_be_lost.is_empty());
@@ -77,25 +94,25 @@ async fn a_roll_back_writes_back_the_keys_that_only_the_cluster_has() {
 
 #[tokio::test(start_paused = true)]
 async fn a_name_with_two_values_prevents_a_roll_back_and_every_write() {
-    let fixture = MigrationFixture::with_copied_keys(true).await;
+    let fixture = MigrationFixture::with_copied_keys(MigrationStep::Complete).await;
     fixture.lose("a").await;
     fixture.lose("b").await;
     fixture.put("b", value(b"other")).await;
 
-    let refused = fixture.roll_back(false).await.expect_err("refused");
+    let refused = fixture.roll_back().await.expect_err("refused");
     assert!(matches!(&refused, RollBackError::Differs(names) if *names == ["b"]));
     assert!(matches!(
-        fixture.store.get(name("a")).await,
+        fixture.external.get(name("a")).await,
         Err(StoreError::NotFound)
     ));
-    assert_eq!(step(&fixture.nodes[0]), Some(MigrationStep::Complete));
+    assert_eq!(step(fixture.leader_node()), Some(MigrationStep::Complete));
     let status = fixture
         .progress
-        .status(key_location(&fixture.nodes[1]))
+        .status(key_location(fixture.follower_node()))
         .expect("a status");
     assert_eq!(status.problem, refused.to_string());
 
-    let report = fixture.roll_back(true).await.expect("rolled back");
+    let report = fixture.force_roll_back().await.expect("rolled back");
     assert_eq!(report.written_back.names, ["a"]);
     assert_eq!(report.may_be_lost.names, ["b"]);
     fixture.assert_serves("a", "a").await;
@@ -104,45 +121,52 @@ async fn a_name_with_two_values_prevents_a_roll_back_and_every_write() {
 
 #[tokio::test(start_paused = true)]
 async fn a_roll_back_without_the_keystore_requires_force_and_names_all_keys() {
-    let fixture = MigrationFixture::with_copied_keys(true).await;
-    fixture.store.set_down(true);
+    let fixture = MigrationFixture::with_copied_keys(MigrationStep::Complete).await;
+    fixture.external.set_down(true);
 
-    let refused = fixture.roll_back(false).await.expect_err("refused");
+    let refused = fixture.roll_back().await.expect_err("refused");
     assert!(
         matches!(refused, RollBackError::NotVerified(_)),
         "{refused}"
     );
     fixture.assert_serves("a", "a").await;
 
-    let report = fixture.roll_back(true).await.expect("rolled back");
+    let report = fixture.force_roll_back().await.expect("rolled back");
     assert_eq!(report.may_be_lost.names, KEYS);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deletion_does_not_begin_without_the_old_keystore() {
-    let fixture = MigrationFixture::with_copied_keys(true).await;
-    fixture.store.set_down(true);
+    let fixture = MigrationFixture::with_copied_keys(MigrationStep::Complete).await;
+    fixture.external.set_down(true);
 
-    fixture.stores[0]
+    fixture
+        .leader_store()
         .delete(name("a"))
         .await
         .expect_err("refused");
 
     assert_eq!(
-        fixture.nodes[0].with_state(|state| state.counts().claims),
+        fixture
+            .leader_node()
+            .with_state(|state| state.counts().claims),
         0
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn changes_that_a_lost_keystore_has_interrupted_do_not_block_a_forced_cut_over() {
-    let fixture = MigrationFixture::with_copied_keys(true).await;
-    let follower = Arc::clone(&fixture.stores[1]);
+    let fixture = MigrationFixture::with_copied_keys(MigrationStep::Complete).await;
+
+    // Start a creation and a deletion, and take the external keystore down once both have their
+    // claims.
+    let [_, follower] = &fixture.stores;
+    let follower = Arc::clone(follower);
     let changes = task::spawn(async move {
         let created = follower.create(name("new"), value(b"new"));
         let _unknown = tokio::join!(created, follower.delete(name("a")));
     });
-    let node = &fixture.nodes[0];
+    let node = fixture.leader_node();
     let both_are_claimed = async {
         while node.with_state(|state| state.counts().claims) < 2 {
             node.wait_for_applied(node.applied_index() + 1).await;
@@ -151,11 +175,13 @@ async fn changes_that_a_lost_keystore_has_interrupted_do_not_block_a_forced_cut_
     timeout(Duration::from_secs(60), both_are_claimed)
         .await
         .expect("overlapping changes");
-    fixture.store.set_down(true);
+    fixture.external.set_down(true);
     changes.await.expect("no panic");
 
-    fixture.cut_over(true).await.expect("cut over");
+    fixture.force_cut_over().await.expect("cut over");
 
+    // The claim of the creation holds the key "new", so the cluster finishes that creation. The
+    // deletion of "a" may or may not have taken effect.
     for key in ["b", "c", "new"] {
         fixture.assert_serves(key, key).await;
     }
@@ -165,18 +191,30 @@ async fn changes_that_a_lost_keystore_has_interrupted_do_not_block_a_forced_cut_
 async fn an_entry_of_another_program_is_named_and_left_alone() {
     let password = || SecretBytes::new(b"hunter2".to_vec());
     for into_cluster in [true, false] {
-        let fixture = MigrationFixture::new(into_cluster, SLOW);
+        let fixture = MigrationFixture::new(into_cluster);
         fixture.put("password", password()).await;
 
-        begin(&fixture.nodes[0], into_cluster).await;
-        until(|| step(&fixture.nodes[1]) == Some(MigrationStep::Complete)).await;
-        fixture.cut_over(false).await.expect("cut over");
+        begin(fixture.leader_node(), into_cluster).await;
+        until(|| step(fixture.follower_node()) == Some(MigrationStep::Complete)).await;
+        fixture.cut_over().await.expect("cut over");
 
         assert_eq!(
             fixture.progress.cut_over.skipped().foreign.names,
             ["password"]
         );
-        assert_eq!(fixture.nodes[1].with_state(|state| state.counts().keys), 0);
-        assert!(fixture.store.get(name("password")).await.expect("an entry") == password());
+        assert_eq!(
+            fixture
+                .follower_node()
+                .with_state(|state| state.counts().keys),
+            0
+        );
+        assert!(
+            fixture
+                .external
+                .get(name("password"))
+                .await
+                .expect("an entry")
+                == password()
+        );
     }
 }

@@ -1,4 +1,12 @@
-//! Properties of every merge: for encryption keys, signing keys and secrets, also after a takeover.
+//! Properties that every merge of a snapshot into a cluster must have.
+//!
+//! A generated case consists of two *histories*: random operations on one encryption key, signing
+//! key or secret. The snapshot and the cluster share the first operations, and then diverge. In
+//! some cases the cluster has also lost a site (data center), and accepts new keys only from a
+//! merge.
+//!
+//! A deleted key can be *added* to a newer key of the same name, its *owner*, which then decrypts
+//! its ciphertexts too. A *purged* key and an *erased* version are deleted for good.
 
 use proptest::prelude::*;
 
@@ -32,6 +40,7 @@ fn is_erased(key: &WholeKey, number: u32) -> bool {
 
 /// Returns the number and the content of each version of the decrypted `key` that is not erased.
 fn contents(key: &WholeKey) -> Vec<(u32, Vec<u8>)> {
+    // `WholeKey` has only a mutable iterator over its material, so iterate over a copy.
     let mut copy = key.clone();
     copy.material_mut()
         .filter(|(number, _)| !is_erased(key, *number))
@@ -39,26 +48,29 @@ fn contents(key: &WholeKey) -> Vec<(u32, Vec<u8>)> {
         .collect()
 }
 
-/// Returns whether `snapshot` has a version that `cluster` lacks, and has not deleted itself.
+/// Returns whether `snapshot` has a version that `cluster` neither has nor has deleted.
 fn lacks_material(cluster: &TestCluster, snapshot: &TestCluster, name: &str) -> bool {
-    let cluster_keys = cluster.comparable(name);
+    let cluster_keys = cluster.decrypted_keys(name);
     let is_kept_or_erased = |version: &(u32, Vec<u8>)| {
         let (number, _) = version;
-        cluster_keys
-            .iter()
-            .any(|(key, _)| is_erased(key, *number) || contents(key).contains(version))
+        cluster_keys.iter().any(|DecryptedKey { key, .. }| {
+            is_erased(key, *number) || contents(key).contains(version)
+        })
     };
     let is_purged =
-        |id| cluster.state.has_deleted(id) && cluster_keys.iter().all(|(key, _)| key.id() != id);
+        |id| cluster.state.has_deleted(id) && cluster_keys.iter().all(|kept| kept.key.id() != id);
+    // An added key is purged together with its owner.
+    let is_purged_in_cluster = |source: &DecryptedKey| {
+        let owner = source.removal.and_then(RemovedStage::added_to);
+        is_purged(source.key.id()) || owner.is_some_and(is_purged)
+    };
 
-    snapshot.comparable(name).iter().any(|(key, stage)| {
-        // A key that was added to another key is purged together with that owner.
-        let owner = stage.and_then(RemovedStage::added_to);
-        if is_purged(key.id()) || owner.is_some_and(is_purged) {
-            return false;
-        }
-        !contents(key).iter().all(is_kept_or_erased)
-    })
+    snapshot
+        .decrypted_keys(name)
+        .iter()
+        .filter(|source| !is_purged_in_cluster(source))
+        .flat_map(|source| contents(&source.key))
+        .any(|version| !is_kept_or_erased(&version))
 }
 
 proptest! {
@@ -71,13 +83,16 @@ proptest! {
         let (snapshot, _) = histories.states();
         let mut cluster = histories.empty_cluster();
 
+        // The closure checks the cluster after each step of the merge.
         let report = cluster.merge_with(&snapshot, |cluster, name| {
             assert!(usable_versions(cluster, name).is_subset(&usable_versions(&snapshot, name)));
 
             let state = &cluster.state;
             if histories.kind == KeyKind::Secret {
+                // No client may take an older version for the latest one.
                 assert_eq!(state.latest_version(name), snapshot.state.latest_version(name));
             } else {
+                // The key must never encrypt with a version that is not enabled for that.
                 let encrypting = state.stage(name, state.encrypting_version(name));
                 assert!(encrypting.is_none_or(|stage| stage == VersionStage::Used));
             }
@@ -85,24 +100,24 @@ proptest! {
 
         let name = histories.name();
         prop_assert!(report.conflicts.is_empty() && report.deleted.is_empty(), "{report:?}");
-        prop_assert_eq!(cluster.comparable(name), snapshot.comparable(name));
+        prop_assert_eq!(cluster.decrypted_keys(name), snapshot.decrypted_keys(name));
     }
 
     #[test]
     fn a_merge_of_diverged_histories_loses_no_material_without_a_report(histories in histories()) {
         let name = histories.name();
         let (snapshot, mut cluster) = histories.states();
-        let before = cluster.comparable(name);
+        let before = cluster.decrypted_keys(name);
 
         let report = cluster.merge(&snapshot);
 
-        let after = cluster.comparable(name);
-        for (key, stage) in &before {
-            let (kept, kept_stage) = after
+        let after = cluster.decrypted_keys(name);
+        for DecryptedKey { key, removal } in &before {
+            let DecryptedKey { key: kept, removal: kept_removal } = after
                 .iter()
-                .find(|(kept, _)| kept.id() == key.id())
+                .find(|found| found.key.id() == key.id())
                 .expect("a key of the cluster");
-            prop_assert_eq!((&kept.record, kept_stage), (&key.record, stage));
+            prop_assert_eq!((&kept.record, kept_removal), (&key.record, removal));
             prop_assert_eq!(kept.settings, key.settings);
             prop_assert!(key.versions.iter().all(|version| kept.versions.contains(version)));
         }
