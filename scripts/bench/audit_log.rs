@@ -58,7 +58,7 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
     let settings = AuditLogSettings {
         mode: Mode::Required,
         previous_chain: None,
-        has_worked: false,
+        was_written_before: false,
         key: args.path.with_extension("key"),
         file: FileSettings {
             path: args.path.clone(),

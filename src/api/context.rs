@@ -53,7 +53,7 @@ pub struct Context {
     /// Cluster handle. `None` on a standalone server, or while the node is waiting for key shares.
     pub cluster: Option<ClusterAdmin>,
     /// Collects root key shares. `None` on a standalone server.
-    pub key_holders: Option<KeyShareCollector>,
+    pub share_collector: Option<KeyShareCollector>,
     /// Changes the policies that are stored in the cluster.
     pub policies: Option<PolicyAdmin>,
     /// Destination of audit records and audit events.
@@ -123,14 +123,14 @@ impl Api {
 
     /// Returns whether the node belongs to a cluster, even if it still waits for key shares.
     pub(crate) fn is_clustered(&self) -> bool {
-        self.key_holders.is_some()
+        self.share_collector.is_some()
     }
 
     /// Returns the unseal status if the node waits for key shares, otherwise `None`.
     pub(crate) fn seal_status(&self) -> Option<NodeSealed> {
         match self.cluster {
             Some(_) => None,
-            None => self.key_holders.as_ref().map(KeyShareCollector::sealed),
+            None => self.share_collector.as_ref().map(KeyShareCollector::sealed),
         }
     }
 

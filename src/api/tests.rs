@@ -21,7 +21,7 @@ use keswick_base::secret::Key256;
 use keswick_base::tasks::published::Published;
 use keswick_base::text::base64;
 use keswick_crypto::api_key::ApiKey;
-use keswick_crypto::signing_secret::message_for;
+use keswick_crypto::signing_secret::unsalted_message_for;
 use keswick_keys::cache::KeyCache;
 use keswick_keys::gateway::KeystoreHandle;
 use keswick_keystore::KeyStore;
@@ -86,7 +86,7 @@ impl TestApi {
             cache: KeyCache::new(gateway.clone()),
             gateway,
             cluster: None,
-            key_holders: None,
+            share_collector: None,
             policies: None,
             audit: recorder.sink(),
             error_log: ErrorLog::new(console),
@@ -148,7 +148,7 @@ impl TestApi {
         clients_key: &str,
         client: &str,
     ) -> Result<String, u16> {
-        let message = base64::encode(message_for(client).as_bytes());
+        let message = base64::encode(unsalted_message_for(client).as_bytes());
         let path = format!("/v1/key/hmac/{clients_key}");
         let body = format!(r#"{{"message":"{message}"}}"#);
         let (status, text) = self.kes_request(caller, &path, &body).await;

@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::support::require_unix;
-use keswick_deployment::directory::members::{find_returned, list_without_host};
+use keswick_deployment::directory::members::{add_to_lists_except_inventory, find_rejoined};
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, node_directories};
 
@@ -45,14 +45,14 @@ pub(crate) async fn add_rejoined_to_lists(directory: &Path) -> Vec<NodeConfig> {
         return Vec::new();
     }
 
-    let rejoined_nodes = Box::pin(find_returned(directory, credentials_without_prompt))
+    let rejoined_nodes = Box::pin(find_rejoined(directory, credentials_without_prompt))
         .await
         .unwrap_or_default();
     for node in &rejoined_nodes {
         let name = node.name();
         let path = directory.display();
         // Write the node into all lists except the Ansible inventory of hosts.
-        match with_warnings(|warnings| list_without_host(directory, node, warnings)) {
+        match with_warnings(|warnings| add_to_lists_except_inventory(directory, node, warnings)) {
             Ok(()) => print_note(&format!(
                 "{name} is a member again: updated '{path}'; load its {ADMIN_ENVIRONMENT} again"
             )),

@@ -43,7 +43,7 @@ pub fn is_created_by_server(created_by: &str) -> bool {
 
 /// Returns the message of an HMAC request for a client's current secret. Until the secrets are
 /// replaced for the first time, this is also the HMAC input.
-pub fn message_for(identity: &str) -> String {
+pub fn unsalted_message_for(identity: &str) -> String {
     format!("{MESSAGE_PREFIX}{identity}")
 }
 

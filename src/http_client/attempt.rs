@@ -101,7 +101,7 @@ impl HttpClient {
         Ok(RemoteResponse {
             status: (self.settings.status_of)(&remote_response),
             // The method and path of the request, for error messages.
-            asked: request.label(),
+            request_line: request.label(),
             ..remote_response
         })
     }
@@ -260,7 +260,7 @@ async fn read(mut response: Response, request: &Request) -> Result<RemoteRespons
         status: response.status().as_u16(),
         headers: std::mem::take(response.headers_mut()),
         body,
-        asked: String::new(),
+        request_line: String::new(),
         may_have_been_done: false,
     })
 }

@@ -23,7 +23,7 @@ pub struct RemoteResponse {
     pub body: Zeroizing<Vec<u8>>,
     /// Method and path of the request, for error messages. Only for services whose paths contain no
     /// secrets.
-    pub asked: String,
+    pub request_line: String,
     /// Whether an earlier attempt of this request may have taken effect. If so, that attempt may be
     /// the cause of an error status.
     pub may_have_been_done: bool,
@@ -131,7 +131,7 @@ mod tests {
             status: 418,
             headers: HeaderMap::new(),
             body: Zeroizing::new(body.as_bytes().to_vec()),
-            asked: String::new(),
+            request_line: String::new(),
             may_have_been_done: false,
         }
     }

@@ -105,7 +105,7 @@ mod tests {
             status,
             headers: headers.into_iter().collect(),
             body: Zeroizing::default(),
-            asked: String::new(),
+            request_line: String::new(),
             may_have_been_done: false,
         })
     }

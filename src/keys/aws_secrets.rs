@@ -27,7 +27,9 @@ use keswick_base::tasks::task;
 use keswick_crypto::aws_secret_record::{RECORDS_MAX, Salts, name_of};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::random;
-use keswick_crypto::signing_secret::{SecretAge, message_for, old_message_for, salted_message_for};
+use keswick_crypto::signing_secret::{
+    SecretAge, old_message_for, salted_message_for, unsalted_message_for,
+};
 use keswick_keystore::StoreError;
 use keswick_keystore::command::{Change, KeyCommand, KeyOrigin};
 use keswick_keystore::unavailable::is_cluster_outage;
@@ -139,13 +141,13 @@ impl AwsSecrets {
     pub fn message_for(&self, client: &Identity, age: SecretAge) -> Option<Vec<u8>> {
         let with_salt = |salt| match salt {
             // The secrets from before the first replacement have no salt.
-            0 => message_for(client.as_str()),
+            0 => unsalted_message_for(client.as_str()),
             salt => salted_message_for(client.as_str(), salt),
         };
         let message = match (self.salts, age) {
             // This is an edge server. The central server recognizes these messages, and applies the
             // current or the old salt.
-            (None, SecretAge::Current) => message_for(client.as_str()),
+            (None, SecretAge::Current) => unsalted_message_for(client.as_str()),
             (None, SecretAge::Old) => old_message_for(client.as_str()),
             (Some(salts), SecretAge::Current) => with_salt(salts.current),
             (Some(salts), SecretAge::Old) if salts.accepts_old_secrets() => with_salt(salts.old),

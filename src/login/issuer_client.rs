@@ -144,8 +144,7 @@ impl IssuerClient {
             _ => "unexpected status",
         };
         let origin = server.origin().ascii_serialization();
-        let method_and_path = &response.asked;
-        let operation = format!("{origin}: {method_and_path}");
+        let operation = format!("{origin}: {}", response.request_line);
         Err(response.refused(&operation, |_| Some(advice.to_owned())))
     }
 

@@ -50,7 +50,7 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
         // `start` fills in these two fields: the end of the previous run's hash chain, and whether
         // an earlier run has written a log at this path.
         previous_chain: None,
-        has_worked: false,
+        was_written_before: false,
     })
 }
 
@@ -133,7 +133,7 @@ pub(crate) async fn start(
         // `lock_log` may run too late for that.
         if let Some(data) = &data {
             settings.previous_chain = AuditedRun::in_data_directory(data).previous_chain();
-            settings.has_worked = audited_run::is_working_path(data, &settings.file.path);
+            settings.was_written_before = audited_run::is_working_path(data, &settings.file.path);
         }
 
         // The writer calls `lock_log` on its own thread. If the log's folder hangs, the node starts

@@ -96,7 +96,7 @@ pub(crate) fn main_port_allows_anonymous(config: &Config) -> bool {
         .as_ref()
         .is_some_and(|transit| transit.address.is_none());
     let serves_aws_kms = config.aws_kms.is_enabled && config.aws_kms.address.is_none();
-    table(config).is_any_open() || serves_transit || serves_aws_kms
+    table(config).any_skips_auth() || serves_transit || serves_aws_kms
 }
 
 /// Returns a warning for each mount and each kind of token that works with the `previous` routes,

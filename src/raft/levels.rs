@@ -84,7 +84,7 @@ pub enum LevelWaitReason {
     Time(Duration),
     /// The level waits for an operator's order (command), because the configuration disables
     /// automatic raising.
-    Order,
+    Operator,
 }
 
 /// Tracks how long this node has supported its feature level, and when the cluster may raise its
@@ -230,7 +230,7 @@ fn next_level(
     }
 
     match delay {
-        None => NextLevel::Waiting(next, LevelWaitReason::Order),
+        None => NextLevel::Waiting(next, LevelWaitReason::Operator),
         Some(delay) if age < delay => NextLevel::Waiting(next, LevelWaitReason::Time(delay - age)),
         Some(_) => NextLevel::Due(next),
     }
@@ -517,7 +517,7 @@ mod tests {
         );
         assert_eq!(
             next(&late, None),
-            NextLevel::Waiting(2, LevelWaitReason::Order)
+            NextLevel::Waiting(2, LevelWaitReason::Operator)
         );
         assert_eq!(next(&late, Some(23 * HOUR)), NextLevel::Due(2));
 

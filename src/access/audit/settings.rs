@@ -71,7 +71,7 @@ pub struct AuditLogSettings {
     pub previous_chain: Option<String>,
     /// Whether an earlier run has written a log at this path. If so, a missing folder is an outage
     /// and not a wrong setting.
-    pub has_worked: bool,
+    pub was_written_before: bool,
 }
 
 /// Location, rotation and sync settings for the audit log files.

@@ -23,7 +23,7 @@ use super::writer;
 pub(super) fn audit_log_settings(dir: &Path, mode: Mode) -> AuditLogSettings {
     AuditLogSettings {
         previous_chain: None,
-        has_worked: false,
+        was_written_before: false,
         mode,
         key: dir.join("key"),
         file: FileSettings {

@@ -91,7 +91,7 @@ impl TestLog {
     pub(super) fn audit_log_settings(&self, mode: Mode) -> AuditLogSettings {
         AuditLogSettings {
             previous_chain: None,
-            has_worked: false,
+            was_written_before: false,
             file: self.settings.clone(),
             ..audit_log_settings(self.dir.path(), mode)
         }

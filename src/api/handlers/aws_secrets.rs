@@ -9,7 +9,7 @@ use keswick_access::audit::Detail;
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::{KeyName, OwnedKeyName};
-use keswick_crypto::signing_secret::{SecretAge, message_for as unsalted_message_for};
+use keswick_crypto::signing_secret::{SecretAge, unsalted_message_for};
 use keswick_keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX, KeyError};
 use keswick_state_machine::level::AWS_SECRET_REPLACEMENT_LEVEL;
 use keswick_wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY};

@@ -413,7 +413,7 @@ fn next_level(levels: &FeatureLevelStatus) -> PendingFeatureLevel {
             seconds: left.as_secs(),
             ..next
         },
-        LevelWaitReason::Order => PendingFeatureLevel { held: true, ..next },
+        LevelWaitReason::Operator => PendingFeatureLevel { held: true, ..next },
     }
 }
 

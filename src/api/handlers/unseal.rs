@@ -16,7 +16,7 @@ pub(crate) async fn enter_share(
     request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let collector = api.key_holders.clone().ok_or(ApiError::NotAvailable)?;
+    let collector = api.share_collector.clone().ok_or(ApiError::NotAvailable)?;
     let body = body.complete()?;
     let text = str::from_utf8(&body).map_err(|_| ApiError::InvalidBody)?;
     let share = KeyShare::parse(text).map_err(ApiError::InvalidShare)?;

@@ -80,7 +80,7 @@ impl RunningServer {
             cache: KeyCache::new(gateway.clone()),
             gateway,
             cluster: None,
-            key_holders: None,
+            share_collector: None,
             policies: None,
             audit: AuditActor::start_with(
                 console.clone(),

@@ -271,12 +271,12 @@ fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
     let status = match error {
         MigrationError::NotEverywhere(_)
         | MigrationError::NotShared(_)
-        | MigrationError::Rotated(_)
+        | MigrationError::NotStorableExternally(_)
         | MigrationError::Essential(_)
         | MigrationError::KeysNotKept
-        | MigrationError::There
+        | MigrationError::AlreadyThere
         | MigrationError::InProgress
-        | MigrationError::None
+        | MigrationError::NoMigration
         | MigrationError::Incomplete
         | MigrationError::NotRolledBack(RollBackError::Differs(_) | RollBackError::Deleted(_))
         | MigrationError::NotCutOver(

@@ -100,7 +100,7 @@ impl RouteSettingsTable {
 
     /// Returns whether the configuration has opened any route to clients without a certificate.
     /// Routes that are public by default don't count.
-    pub fn is_any_open(&self) -> bool {
+    pub fn any_skips_auth(&self) -> bool {
         self.settings.iter().any(|settings| settings.skips_auth)
     }
 

@@ -68,7 +68,7 @@ pub(crate) struct DefaultKeys {
 }
 
 impl DefaultKeys {
-    /// Reads what [`Self::warn_if_needed`] needs for the keys `names`, as far as the time and the
+    /// Reads what [`Self::warn_if_store_may_need`] needs for the keys `names`, as far as the time and the
     /// user's rights allow.
     pub(crate) async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
         let mut keys = Self::read_store_policies(client, SEARCH_TIMEOUT).await;
@@ -143,7 +143,7 @@ impl DefaultKeys {
     ///
     /// * `true` if a store may need the key, or if the check has failed or timed out.
     /// * `false` if no store needs the key, or if this user or server can never run the check.
-    pub(crate) fn warn_if_needed(&self, name: &str) -> bool {
+    pub(crate) fn warn_if_store_may_need(&self, name: &str) -> bool {
         if let Some(store) = self.current_store(name).or_else(|| self.former_store(name)) {
             let role = match store.role {
                 KeyRole::Current => "is the default key",

@@ -97,7 +97,7 @@ impl OwnDirectory {
         let node = NodeConfig::find(&self.path, name).ok().flatten();
         if let Some(node) = node.filter(|node| node.cluster_address().as_deref() == Some(address)) {
             self.report(with_warnings(|warnings| {
-                members::list(&self.path, &node, warnings)
+                members::add_to_lists(&self.path, &node, warnings)
             }));
         }
     }
@@ -110,7 +110,7 @@ impl OwnDirectory {
         let nodes = NodeConfig::read_all(&self.path).unwrap_or_default();
         if let Some(node) = nodes.iter().find(|node| node.name() == name) {
             self.report(with_warnings(|warnings| {
-                members::unlist(&self.path, node, &self.status.members, warnings)
+                members::remove_from_lists(&self.path, node, &self.status.members, warnings)
             }));
         }
     }

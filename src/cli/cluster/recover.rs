@@ -3,8 +3,7 @@
 //!
 //! This is the way out after a cluster has lost the majority of its voters for good. The operator
 //! inspects each remaining node, and repeats the command with `--alone` on the one with the latest
-//! data. In the result of `recover`, the field `remains` is what the node has stored about its
-//! former cluster.
+//! data.
 
 use std::path::Path;
 
@@ -99,7 +98,7 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
     }
 
     // `replaced` is set if this command has made the node the only member.
-    if node.replaced.is_some() && !node.remains.others.is_empty() {
+    if node.replaced.is_some() && !node.former_cluster.others.is_empty() {
         let others = other_member_names(node).join(", ");
         print_labeled_error(
             "WARNING:",
@@ -114,7 +113,7 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
 }
 
 fn other_member_names(node: &RecoveryPreview) -> Vec<&str> {
-    node.remains
+    node.former_cluster
         .others
         .iter()
         .map(|(_, member, _)| member.name.as_str())
@@ -125,12 +124,12 @@ fn report(node: &RecoveryPreview) -> Report<'_> {
     let counts = node.state.counts();
     let cluster_id = node.state.cluster_id().map(|id| id.to_string());
     Report {
-        name: &node.remains.member.name,
+        name: &node.former_cluster.member.name,
         node_id: format!("{:016x}", node.id),
         cluster_id: cluster_id.unwrap_or_default(),
         last_entry: LastRaftEntry {
-            term: node.remains.last.leader_id.term,
-            index: node.remains.last.index,
+            term: node.former_cluster.last.leader_id.term,
+            index: node.former_cluster.last.index,
         },
         written: node.written.map_or_else(String::new, |at| at.to_rfc3339()),
         keys: counts.keys,

@@ -10,7 +10,7 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_client::Client;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
-use keswick_deployment::directory::comparison::{Comparison, Subject};
+use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
 use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 use zeroize::Zeroizing;
 
@@ -226,7 +226,7 @@ pub(super) async fn rotate(
     .or_failure("failed to rotate the root key: ")?;
 
     // Warn if the root keys in the directory of `kes init` differ from those of the nodes;
-    // `Subject::Secret` selects these warnings. The outer `Option` is `None` if the comparison has
+    // `DifferenceKind::Secret` selects these warnings. The outer `Option` is `None` if the comparison has
     // failed, and the inner one if the directory belongs to another cluster.
     if let Some(directory) = directory
         && let Some(Some(comparison)) = Comparison::with_client(&directory, client)
@@ -234,7 +234,7 @@ pub(super) async fn rotate(
             .map_err(Unchecked::Unfinished)
             .or_report("whether the directory has the new root key")
     {
-        print_warnings(comparison.warnings(&[Subject::Secret]));
+        print_warnings(comparison.warnings(&[DifferenceKind::Secret]));
     }
 
     let (store_config, force, json) = (None, false, false);

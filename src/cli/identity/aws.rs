@@ -6,7 +6,7 @@
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
-use keswick_crypto::signing_secret::{message_for, secret_of};
+use keswick_crypto::signing_secret::{secret_of, unsalted_message_for};
 use keswick_wire::aws_secrets::AwsSecretsRequest;
 
 use super::identity_of;
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     };
 
     let client = connect::connect(&args.connection)?.client;
-    let message = message_for(identity.as_str());
+    let message = unsalted_message_for(identity.as_str());
     let clients_key = args.clients_key.as_deref().unwrap_or(DEFAULT_CLIENTS_KEY);
     let hmac = client
         .hmac(clients_key, message.as_bytes())

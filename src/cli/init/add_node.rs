@@ -22,7 +22,7 @@ use std::time::Duration;
 use keswick_base::name::is_valid_name;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_client::{Client, ClientError};
-use keswick_deployment::directory::comparison::{Comparison, Subject};
+use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
 use keswick_deployment::directory::configured_rights::extra_rights;
 use keswick_deployment::directory::deployed::Deployed;
 use keswick_deployment::directory::inventory::deploy_command;
@@ -154,7 +154,7 @@ fn is_service(node: &PlannedNode) -> bool {
 
 /// Returns whether `node` is a member of the cluster. If the members are unknown, every node is.
 fn is_member(node: &NodeConfig, comparison: &Comparison) -> bool {
-    !comparison.has(Subject::NotMember, &node.name())
+    !comparison.has(DifferenceKind::NotMember, &node.name())
 }
 
 /// Returns the address at which `node` listens for other nodes, one port above that for clients.
@@ -172,7 +172,7 @@ enum Model<'a> {
 }
 
 /// Fails if the directory differs from the running cluster in something that the added `node` would
-/// inherit from its `model`. Warns of other differences. A [`Subject`] is a kind of difference.
+/// inherit from its `model`. Warns of other differences.
 fn check_differences(
     comparison: &Comparison,
     node: &PlannedNode,
@@ -182,24 +182,26 @@ fn check_differences(
         Model::Itself(config) => (config.name(), false),
         Model::Other(config) => (config.name(), true),
     };
-    let is_inherited = |difference: Subject, affected_node: &str| match difference {
+    let is_inherited = |difference: DifferenceKind, affected_node: &str| match difference {
         // The admin's identity, the root keys or the join secrets differ.
-        Subject::Admin | Subject::Secret => affected_node == model_name,
+        DifferenceKind::Admin | DifferenceKind::Secret => affected_node == model_name,
         // Another setting differs, or a name in the certificate. That is accepted in existing
         // files, which the operator may have adjusted after `--files-only`.
-        Subject::Setting | Subject::ServedName => affected_node == model_name && is_copied,
+        DifferenceKind::Setting | DifferenceKind::ServedName => {
+            affected_node == model_name && is_copied
+        }
         // The cluster's authority was replaced, but not in this copy of the directory. Don't set up
         // a service from such an outdated copy.
-        Subject::Authority => is_service(node),
+        DifferenceKind::Authority => is_service(node),
         _ => false,
     };
     comparison.refuse(is_inherited)?;
 
     // Warn of members that the directory lacks or marks as removed, and of different settings.
     print_warnings(comparison.warnings(&[
-        Subject::MissingMember,
-        Subject::MarkedMember,
-        Subject::Setting,
+        DifferenceKind::MissingMember,
+        DifferenceKind::MarkedMember,
+        DifferenceKind::Setting,
     ]));
     if is_service(node) {
         print_warnings(comparison.warning_if_incomplete());

@@ -146,7 +146,7 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     if !disabled.is_empty() {
         let default_keys = DefaultKeys::find(&client, &disabled).await;
         for name in &disabled {
-            default_keys.warn_if_needed(name);
+            default_keys.warn_if_store_may_need(name);
         }
     }
     result
@@ -334,7 +334,7 @@ impl<'a> SelectedVersion<'a> {
 async fn warn_if_default_key(client: &Client, name: &str) -> bool {
     DefaultKeys::find(client, &[name])
         .await
-        .warn_if_needed(name)
+        .warn_if_store_may_need(name)
 }
 
 /// The diagnostic reports that the nodes have provided.
@@ -422,7 +422,7 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
 
     each_with_progress("Removing", names, async |name| {
         let context = format!("failed to remove key {}: ", quote(name));
-        let may_be_default_key = default_keys.warn_if_needed(name);
+        let may_be_default_key = default_keys.warn_if_store_may_need(name);
         if is_interactive
             && !args.question.yes
             && !confirm_removal(&client, name, may_be_default_key).await?

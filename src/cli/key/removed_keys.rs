@@ -132,7 +132,7 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     // Warn if an object store, such as MinIO, still needs the key as its default key.
     DefaultKeys::find(&client, &[name])
         .await
-        .warn_if_needed(name);
+        .warn_if_store_may_need(name);
     if !args.question.yes && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
         return Ok(());
     }

@@ -52,7 +52,7 @@ pub enum MigrationError {
          keys, no secrets and only one version of each key: {}",
         .0.len(), join_truncated(.0)
     )]
-    Rotated(Vec<String>),
+    NotStorableExternally(Vec<String>),
     /// These keys are essential, which means that a node may encrypt with them without a quorum.
     /// Such a node would keep using them after the migration.
     #[error(
@@ -73,13 +73,13 @@ pub enum MigrationError {
         "keys are already stored there; nothing to migrate. Keys that only the other store has are \
          not copied"
     )]
-    There,
+    AlreadyThere,
     /// A migration is already in progress.
     #[error("a key migration is already in progress; see 'kes cluster status'")]
     InProgress,
     /// No migration is in progress.
     #[error("no migration in progress")]
-    None,
+    NoMigration,
     /// The migration target doesn't have all keys yet.
     #[error(
         "the migration is not complete yet, so a cut-over would leave keys behind, also with \
@@ -148,8 +148,8 @@ impl ClusterAdmin {
         match raft.local().with_state(State::key_location) {
             KeyLocation::Migrating(_) => return Err(MigrationError::InProgress),
             // The keys are already in the requested location.
-            KeyLocation::InCluster if into_cluster => return Err(MigrationError::There),
-            KeyLocation::Elsewhere if !into_cluster => return Err(MigrationError::There),
+            KeyLocation::InCluster if into_cluster => return Err(MigrationError::AlreadyThere),
+            KeyLocation::Elsewhere if !into_cluster => return Err(MigrationError::AlreadyThere),
             KeyLocation::InCluster | KeyLocation::Elsewhere => {}
         }
 
@@ -162,7 +162,7 @@ impl ClusterAdmin {
         });
         if !into_cluster && !multi_value_keys.is_empty() {
             // An external keystore can't store these keys, for example because they were rotated.
-            return Err(MigrationError::Rotated(multi_value_keys));
+            return Err(MigrationError::NotStorableExternally(multi_value_keys));
         }
 
         let essential = raft.local().with_state(|state| {
@@ -218,7 +218,7 @@ impl ClusterAdmin {
             .await
             .map_err(ProposeError::from)?;
 
-        let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
+        let migration = migration_in_progress(raft).ok_or(MigrationError::NoMigration)?;
         match migration.step {
             MigrationStep::Complete => {}
             // An earlier request has already committed the cut-over, so only wait for it.
@@ -259,7 +259,7 @@ impl ClusterAdmin {
                     Ok(MigrationReport { skipped, ..MigrationReport::default() })
                 }
                 // The migration was rolled back in the meantime, so none is in progress.
-                Ok(()) => Err(MigrationError::None),
+                Ok(()) => Err(MigrationError::NoMigration),
                 // The wait has timed out, and the migration is still in the same step, so the
                 // comparison has not finished.
                 Err(MigrationError::Waiting(_))
@@ -288,7 +288,7 @@ impl ClusterAdmin {
             .read_barrier()
             .await
             .map_err(ProposeError::from)?;
-        let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
+        let migration = migration_in_progress(raft).ok_or(MigrationError::NoMigration)?;
 
         // The roll-back of a migration into the cluster deletes the cluster's copies, so it must
         // compare the keys first, unless an earlier request has already committed it. A roll-back
@@ -300,7 +300,9 @@ impl ClusterAdmin {
             match tokio::time::timeout(MIGRATION_STEP_TIMEOUT, roll_back).await {
                 Ok(Ok(report)) => report,
                 // Another request has ended the migration in the meantime.
-                _ if migration_in_progress(raft).is_none() => return Err(MigrationError::None),
+                _ if migration_in_progress(raft).is_none() => {
+                    return Err(MigrationError::NoMigration);
+                }
                 Ok(Err(reason)) => return Err(reason.into()),
                 Err(_elapsed) => return Err(MigrationError::ComparingToRollBack),
             }
@@ -330,7 +332,7 @@ async fn propose_roll_back(raft: &RaftHandle, id: RequestId) -> Result<(), Migra
     {
         Ok(_) => Ok(()),
         // The migration is no longer in progress.
-        Err(ProposeError::Rejected(Rejection::Changed)) => Err(MigrationError::None),
+        Err(ProposeError::Rejected(Rejection::Changed)) => Err(MigrationError::NoMigration),
         Err(error) => Err(error.into()),
     }
 }

@@ -31,7 +31,7 @@ use crate::environment_file::SERVER_CERTIFICATES;
 
 /// The kind of a difference between a directory and its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum DifferenceKind {
     /// The directory lacks a member.
     MissingMember,
     /// The directory marks a node as removed, but the node is a member.
@@ -57,7 +57,7 @@ pub enum Subject {
     MissingId,
 }
 
-impl Subject {
+impl DifferenceKind {
     fn remedy(self) -> &'static str {
         match self {
             Self::MissingMember => {
@@ -87,9 +87,9 @@ impl Subject {
     }
 }
 
-/// The subject of a difference, and its description. In messages, the description follows the path
+/// The kind of a difference, and its description. In messages, the description follows the path
 /// of the directory: "'kes-cluster' lacks root key …".
-type Difference = (Subject, String);
+type Difference = (DifferenceKind, String);
 
 /// The result of a comparison.
 pub struct Comparison {
@@ -160,12 +160,12 @@ impl Comparison {
 
                 let difference = if removed.iter().any(is_member) {
                     (
-                        Subject::MarkedMember,
+                        DifferenceKind::MarkedMember,
                         "marks this member as removed".to_owned(),
                     )
                 } else {
                     (
-                        Subject::MissingMember,
+                        DifferenceKind::MissingMember,
                         format!("lacks the member at {}", member.address),
                     )
                 };
@@ -188,7 +188,7 @@ impl Comparison {
                     certificate_subject(authority)
                 );
                 // This difference affects no particular node, so only `findings` reports it.
-                differences.insert((Subject::UnusedAuthority, text), BTreeSet::new());
+                differences.insert((DifferenceKind::UnusedAuthority, text), BTreeSet::new());
             }
         }
 
@@ -200,18 +200,18 @@ impl Comparison {
         }
     }
 
-    /// Returns whether the node `name` has a difference of this `subject`.
-    pub fn has(&self, subject: Subject, name: &str) -> bool {
+    /// Returns whether the node `name` has a difference of this `kind`.
+    pub fn has(&self, kind: DifferenceKind, name: &str) -> bool {
         !self
-            .describe(|other, node| other == subject && node == name)
+            .describe(|other, node| other == kind && node == name)
             .is_empty()
     }
 
     /// Fails if the command would spread a difference. `would_spread` decides that from the
-    /// subject of a difference and the name of an affected node.
+    /// kind of a difference and the name of an affected node.
     pub fn refuse(
         &self,
-        would_spread: impl Fn(Subject, &str) -> bool,
+        would_spread: impl Fn(DifferenceKind, &str) -> bool,
     ) -> Result<(), DeploymentError> {
         match &self.describe(would_spread)[..] {
             [] => Ok(()),
@@ -219,9 +219,9 @@ impl Comparison {
         }
     }
 
-    /// Describes each difference that has one of the `subjects`.
-    pub fn warnings(&self, subjects: &[Subject]) -> Vec<String> {
-        self.describe(|subject, _| subjects.contains(&subject))
+    /// Describes each difference that has one of the `kinds`.
+    pub fn warnings(&self, kinds: &[DifferenceKind]) -> Vec<String> {
+        self.describe(|kind, _| kinds.contains(&kind))
     }
 
     /// Returns a warning if the members or their settings are unknown.
@@ -240,21 +240,21 @@ impl Comparison {
 
     /// Returns one line for each difference, with those of its nodes that `is_selected` accepts.
     /// Omits a difference without such a node.
-    fn describe(&self, is_selected: impl Fn(Subject, &str) -> bool) -> Vec<String> {
+    fn describe(&self, is_selected: impl Fn(DifferenceKind, &str) -> bool) -> Vec<String> {
         self.differences
             .iter()
-            .filter_map(|((subject, text), nodes)| {
+            .filter_map(|((kind, text), nodes)| {
                 let nodes = nodes
                     .iter()
                     .map(String::as_str)
-                    .filter(|node| is_selected(*subject, node))
+                    .filter(|node| is_selected(*kind, node))
                     .collect::<Vec<_>>()
                     .join(", ");
                 (!nodes.is_empty()).then(|| {
                     format!(
                         "{nodes}: '{}' {text}; {}",
                         self.directory.display(),
-                        subject.remedy()
+                        kind.remedy()
                     )
                 })
             })
@@ -263,16 +263,16 @@ impl Comparison {
 
     /// Returns the differences as findings of `kes diagnose`.
     pub fn findings(&self) -> impl Iterator<Item = Finding> {
-        self.differences.iter().map(|((subject, text), nodes)| {
-            let (severity, code) = match subject {
-                Subject::MissingId => (Severity::Note, "cluster_id_missing"),
-                Subject::NotMember | Subject::UnusedAuthority => {
+        self.differences.iter().map(|((kind, text), nodes)| {
+            let (severity, code) = match kind {
+                DifferenceKind::MissingId => (Severity::Note, "cluster_id_missing"),
+                DifferenceKind::NotMember | DifferenceKind::UnusedAuthority => {
                     (Severity::Note, "directory_differs")
                 }
                 _ => (Severity::Warning, "directory_differs"),
             };
             let message = format!("'{}' {text}", self.directory.display());
-            Finding::new(severity, code, message, subject.remedy())
+            Finding::new(severity, code, message, kind.remedy())
                 .on(nodes.iter().map(String::as_str))
         })
     }
@@ -314,11 +314,11 @@ fn fetch_chains(
 fn check_rejected_admin(directory: &Path, node: &NodeConfig) -> Option<Difference> {
     let key = read_api_key(&directory.join(ADMIN_KEY_FILE)).ok()?;
     // A local node runs from the files in this directory, so they can't be outdated.
-    if node.is_local() || key.identity().as_str() != node.get("admin.identity")? {
+    if node.runs_from_this_directory() || key.identity().as_str() != node.get("admin.identity")? {
         return None;
     }
     let text = "has an `admin.identity` that the cluster rejects";
-    Some((Subject::Admin, text.to_owned()))
+    Some((DifferenceKind::Admin, text.to_owned()))
 }
 
 /// Compares the `chain` that `node` presents with the authorities and the node's certificate in
@@ -331,7 +331,7 @@ fn compare_chain(directory: &Path, node: &NodeConfig, chain: &[Certificate]) -> 
 
     if is_from_dropped_authority(directory, node, chain) {
         let text = "has dropped the authority of the node's certificate, so clients reject it";
-        return Some((Subject::DroppedAuthority, text.to_owned()));
+        return Some((DifferenceKind::DroppedAuthority, text.to_owned()));
     }
 
     let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).ok()?;
@@ -347,7 +347,7 @@ fn compare_chain(directory: &Path, node: &NodeConfig, chain: &[Certificate]) -> 
              authority {}",
             certificate_subject(chain.last()?)
         );
-        return Some((Subject::Authority, text));
+        return Some((DifferenceKind::Authority, text));
     }
 
     compare_names(node, &chain[0])
@@ -369,7 +369,7 @@ fn compare_names(node: &NodeConfig, presented: &Certificate) -> Option<Differenc
         "lacks names that the node's certificate has: {}",
         missing.join(", ")
     );
-    (!missing.is_empty()).then_some((Subject::ServedName, text))
+    (!missing.is_empty()).then_some((DifferenceKind::ServedName, text))
 }
 
 /// Returns the differences between the files of `node` and the running `cluster`.
@@ -384,7 +384,7 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     // those until the operator has ended the takeover.
     if !is_member && !status.takeover_excluded.contains(&name) {
         differences.push((
-            Subject::NotMember,
+            DifferenceKind::NotMember,
             "has a node that is not a member".to_owned(),
         ));
     }
@@ -392,7 +392,7 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     if is_member {
         differences.extend(check_id_is_saved(node, own_report));
         // A local member runs from these very files, so its settings need no comparison.
-        if node.is_local() {
+        if node.runs_from_this_directory() {
             return differences;
         }
     }
@@ -409,7 +409,7 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     if let Some(report) = own_report.or(cluster.reports.get(&status.node)) {
         differences.extend(compare_settings(&config, report));
         if has_root_key && let Some(text) = compare_secrets(&config, report) {
-            differences.push((Subject::Secret, text));
+            differences.push((DifferenceKind::Secret, text));
         }
     }
     differences
@@ -423,13 +423,13 @@ fn check_id_is_saved(node: &NodeConfig, report: Option<&NodeReport>) -> Option<D
         has_read_its_files && report.config.cluster_id.is_none()
     });
     // A local node has no files other than those in the directory.
-    let host_lacks_id = reports_no_id && !node.is_local();
+    let host_lacks_id = reports_no_id && !node.runs_from_this_directory();
     let directory_lacks_id = !node.has("cluster.id");
 
     // The whole message reads "'DIRECTORY' or the node's host lacks …".
     let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would \
                 form an empty cluster";
-    (directory_lacks_id || host_lacks_id).then(|| (Subject::MissingId, text.to_owned()))
+    (directory_lacks_id || host_lacks_id).then(|| (DifferenceKind::MissingId, text.to_owned()))
 }
 
 /// Returns a difference if `node` is configured with the ID of another cluster.
@@ -442,7 +442,7 @@ fn compare_cluster_id(node: &NodeConfig, status: &ClusterStatus) -> Option<Diffe
         "has `cluster.id` {id}, but the cluster has {}",
         status.cluster_id
     );
-    Some((Subject::Setting, text))
+    Some((DifferenceKind::Setting, text))
 }
 
 /// Returns a difference if only one of `node` and the cluster uses an external keystore.
@@ -453,7 +453,7 @@ fn compare_key_location(node: &NodeConfig, status: &ClusterStatus) -> Option<Dif
         return None;
     }
     let text = "disagrees with the cluster on whether the keys are in a `keystore`";
-    Some((Subject::Setting, text.to_owned()))
+    Some((DifferenceKind::Setting, text.to_owned()))
 }
 
 /// Evaluates the configuration of `node`. If that fails, the result has only the admin.
@@ -479,7 +479,7 @@ fn check_has_active_root_key(config: &KeptConfig, status: &ClusterStatus) -> Opt
         return None;
     }
     let text = format!("lacks root key {active_key_id}, which new snapshots and nodes need");
-    Some((Subject::Secret, text))
+    Some((DifferenceKind::Secret, text))
 }
 
 /// Returns a difference for each setting that has another value in `config` than in the `report` of
@@ -490,12 +490,12 @@ fn compare_settings(config: &KeptConfig, report: &NodeReport) -> impl Iterator<I
             .settings
             .get(*setting)
             .filter(|running| *running != stored)?;
-        let subject = match *setting {
-            "admin.identity" => Subject::Admin,
-            _ => Subject::Setting,
+        let kind = match *setting {
+            "admin.identity" => DifferenceKind::Admin,
+            _ => DifferenceKind::Setting,
         };
         Some((
-            subject,
+            kind,
             format!("has `{setting}` {stored}, but the cluster uses {running}"),
         ))
     })

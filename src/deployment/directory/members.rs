@@ -21,19 +21,19 @@ use crate::DeploymentError;
 use crate::environment_file::with_server;
 
 /// Adds `node` to the lists of `directory`, and clears its mark as a removed member.
-pub fn list(
+pub fn add_to_lists(
     directory: &Path,
     node: &NodeConfig,
     warnings: &mut Vec<String>,
 ) -> Result<(), DeploymentError> {
-    list_without_host(directory, node, warnings)?;
+    add_to_lists_except_inventory(directory, node, warnings)?;
     warnings.extend(inventory::add(directory, &node.name()));
     Ok(())
 }
 
-/// Works like [`list`], but leaves the Ansible inventory unchanged, so that the playbooks don't
+/// Works like [`add_to_lists`], but leaves the Ansible inventory unchanged, so that the playbooks don't
 /// start to deploy to the node's host.
-pub fn list_without_host(
+pub fn add_to_lists_except_inventory(
     directory: &Path,
     node: &NodeConfig,
     warnings: &mut Vec<String>,
@@ -57,7 +57,7 @@ pub fn list_without_host(
 
 /// Returns the nodes that `directory` marks as removed, but that are members of the running
 /// cluster. Returns `None` or an empty list if no such node is known.
-pub async fn find_returned(directory: &Path, user: UserCredentials) -> Option<Vec<NodeConfig>> {
+pub async fn find_rejoined(directory: &Path, user: UserCredentials) -> Option<Vec<NodeConfig>> {
     let removed_nodes = NodeConfig::read_removed(directory);
     if removed_nodes.is_empty() {
         return None;
@@ -99,7 +99,7 @@ pub async fn find_returned(directory: &Path, user: UserCredentials) -> Option<Ve
 
 /// Removes `node` from the lists of `directory`, and marks it as removed. `remaining` are the
 /// members of the cluster. If a node's `cluster.members` setting lacks one of them, it is added.
-pub fn unlist(
+pub fn remove_from_lists(
     directory: &Path,
     node: &NodeConfig,
     remaining: &[MemberStatus],

@@ -118,7 +118,7 @@ impl NodeConfig {
 
     /// Returns whether the node's home is this very directory, and not another copy of it. The
     /// files here are then the ones that the node uses.
-    pub fn is_local(&self) -> bool {
+    pub fn runs_from_this_directory(&self) -> bool {
         let Some(home) = self.node().ok().and_then(|node| node.home) else {
             return false;
         };

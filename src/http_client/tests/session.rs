@@ -135,7 +135,7 @@ fn response_with_status(status: u16) -> RemoteResponse {
         status,
         headers: HeaderMap::new(),
         body: Zeroizing::default(),
-        asked: String::new(),
+        request_line: String::new(),
         may_have_been_done: false,
     }
 }

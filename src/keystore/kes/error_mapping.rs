@@ -211,7 +211,7 @@ mod tests {
             status,
             headers: HeaderMap::from_iter([(CONTENT_TYPE, json)]),
             body: Zeroizing::new(error_body(message)),
-            asked: String::new(),
+            request_line: String::new(),
             may_have_been_done: false,
         };
         response.status = status_of(&response);
@@ -224,7 +224,7 @@ mod tests {
             status,
             headers: HeaderMap::from_iter([(CONTENT_TYPE, kind)]),
             body: Zeroizing::new(text.as_bytes().to_vec()),
-            asked: String::new(),
+            request_line: String::new(),
             may_have_been_done: false,
         }
     }

@@ -103,7 +103,7 @@ pub struct RecoveryPreview {
     /// ID of the node.
     pub id: u64,
     /// What the node knows about its former cluster.
-    pub remains: StoredClusterInfo,
+    pub former_cluster: StoredClusterInfo,
     /// The node's replicated state.
     pub state: State,
     /// When the node's database was last modified, if the file system reports it.
@@ -220,7 +220,7 @@ pub async fn recover(
     let recovered = recovery_result?;
     Ok(RecoveryPreview {
         id: recovered.id,
-        remains: recovered.former_cluster,
+        former_cluster: recovered.former_cluster,
         state: recovered.state,
         written,
         replaced: replaced_database?,

@@ -108,7 +108,7 @@ impl CommonParts {
             gateway: cache.gateway().clone(),
             cache,
             cluster: None,
-            key_holders: None,
+            share_collector: None,
             policies: None,
             audit: self.audit.clone(),
             error_log: self.telemetry.error_log.clone(),
@@ -322,7 +322,7 @@ impl Node {
             reloader,
             member_history: Some(member_history::follow(cluster.as_ref()).await),
             cluster: cluster.as_ref().map(RunningCluster::admin),
-            key_holders: cluster.is_some().then_some(startup_wait.share_collector),
+            share_collector: cluster.is_some().then_some(startup_wait.share_collector),
             policies: policy_admin,
             restarts: restarts
                 .as_ref()

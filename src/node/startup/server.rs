@@ -75,7 +75,7 @@ impl StartupServer {
         })?;
 
         let authorizer = Authorizer::new(Published::new(policies.clone()));
-        let (store, key_holders): (Arc<dyn KeyStore>, _) = match blocked {
+        let (store, share_collector): (Arc<dyn KeyStore>, _) = match blocked {
             BlockedStartup::Cluster(holders) => {
                 // The node knows the configured policies, but not the ones stored in the cluster.
                 authorizer.set_policy_source(SealedPolicyPlaceholder);
@@ -87,7 +87,7 @@ impl StartupServer {
         let gateway = KeystoreHandle::new(store, Handle::current());
         let (draining, drain_receiver) = keswick_api::drain_signal();
         let api = Api::new(keswick_api::Context {
-            key_holders,
+            share_collector,
             ..context(authorizer, KeyCache::new(gateway), drain_receiver)
         });
 

@@ -447,7 +447,7 @@ mod tests {
             status: 400,
             headers: Default::default(),
             body: body.as_bytes().to_vec().into(),
-            asked: String::new(),
+            request_line: String::new(),
             may_have_been_done: false,
         };
 

@@ -249,7 +249,7 @@ mod tests {
                 body: format!(r#"{{"__type":"DisabledException",{fields}}}"#)
                     .into_bytes()
                     .into(),
-                asked: String::new(),
+                request_line: String::new(),
                 may_have_been_done: false,
             };
             assert_eq!(

@@ -103,7 +103,7 @@ pub(super) fn refused(response: &RemoteResponse, operation: &str) -> StoreError 
 /// Converts an error response into a `RemoteError`. For a 403, the message names the request that
 /// the policies must allow.
 pub(super) fn refusal(response: &RemoteResponse, operation: &str) -> RemoteError {
-    let request_line = &response.asked;
+    let request_line = &response.request_line;
     match response.status {
         403 => {
             let operation = format!(

@@ -296,7 +296,7 @@ mod tests {
             status: 403,
             headers: HeaderMap::new(),
             body: Zeroizing::new(body.to_vec()),
-            asked: String::new(),
+            request_line: String::new(),
             may_have_been_done: false,
         };
         assert_eq!(

@@ -176,7 +176,7 @@ impl Opener {
         // even the check for the file fails, assume an outage.
         let has_disk_failed = error.is_transient() && settings.key.try_exists().unwrap_or(true);
         // An earlier run has written a log at this path, and that log has disappeared.
-        let is_unmounted = settings.has_worked
+        let is_unmounted = settings.was_written_before
             && matches!(error, AuditLogError::Io { .. })
             && !settings.file.path.exists();
         has_disk_failed || is_unmounted

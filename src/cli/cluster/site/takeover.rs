@@ -50,9 +50,8 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", damage);
     }
 
-    // `remains` is what the node's data directory still records about its cluster.
-    let name = &node.remains.member.name;
-    let other_members = &node.remains.others;
+    let name = &node.former_cluster.member.name;
+    let other_members = &node.former_cluster.others;
     // The site of each member by node ID, as the cluster has recorded it in its replicated state.
     let labels = &node.state.sites().labels;
     if node.state.level() < SITES_LEVEL || labels.get(&node.id) != Some(&site) {
@@ -131,7 +130,7 @@ fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
 
 /// Returns the steps of a takeover by `node`. `site_member_ids` has the other members of its site.
 fn plan(node: &RecoveryPreview, site_member_ids: &BTreeSet<u64>) -> Vec<String> {
-    let stored_cluster = &node.remains;
+    let stored_cluster = &node.former_cluster;
     let name = &stored_cluster.member.name;
     let last_log_id = stored_cluster.last;
 

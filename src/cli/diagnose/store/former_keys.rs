@@ -68,7 +68,7 @@ impl FormerKeys {
             }
 
             // A key whose check has failed or timed out also counts as possibly needed.
-            let may_be_needed_by_a_store = default_keys.warn_if_needed(&name);
+            let may_be_needed_by_a_store = default_keys.warn_if_store_may_need(&name);
             if may_be_needed_by_a_store {
                 self.disabled.push(name);
             }

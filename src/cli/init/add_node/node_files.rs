@@ -201,7 +201,7 @@ pub(super) fn add_to_lists(
     status: Option<&ClusterStatus>,
 ) -> Result<bool, Failure> {
     // Write the node into `cluster.members`, `admin.env` and the Ansible inventory.
-    with_warnings(|warnings| members::list(&args.directory, config, warnings))?;
+    with_warnings(|warnings| members::add_to_lists(&args.directory, config, warnings))?;
     if !is_service(node) {
         return Ok(false);
     }

@@ -60,7 +60,7 @@ pub(super) fn plan(
         return plan_service(name, args, model_placement.port, &all_placements);
     };
     // In a copy of the directory, the model's `home` still points into the original.
-    let runs_from_this_directory = model.is_local();
+    let runs_from_this_directory = model.runs_from_this_directory();
     if !runs_from_this_directory {
         return Err(usage(format!(
             "this is a copy: {} runs from {}; use that directory",

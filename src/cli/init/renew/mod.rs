@@ -25,7 +25,7 @@ use keswick_deployment::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, is_signed_by,
     names_of, read_authority, read_certificates, subject, verifies,
 };
-use keswick_deployment::directory::comparison::{Comparison, Subject};
+use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
 use keswick_deployment::directory::deployed::Deployed;
 use keswick_deployment::directory::inventory::deploy_command;
 use keswick_deployment::directory::key_pairs::{self, FORMER_PAIRS};
@@ -193,8 +193,8 @@ fn select(
     let mut deployed = Deployed::read(path)?;
     configs.retain(|node| {
         let name = node.name();
-        let is_left_out = comparison.has(Subject::NotMember, &name)
-            && !node.is_local()
+        let is_left_out = comparison.has(DifferenceKind::NotMember, &name)
+            && !node.runs_from_this_directory()
             && !deployed.node(&name).is_new;
         if is_left_out {
             print_labeled_error(
@@ -208,8 +208,7 @@ fn select(
 }
 
 /// Fails if the directory is outdated in a way that the selected step would spread to nodes or
-/// clients. Warns of other differences from the running cluster. A [`Subject`] is a kind of
-/// difference.
+/// clients. Warns of other differences from the running cluster.
 fn check_differences(
     args: &RenewArgs,
     nodes: &[NodeConfig],
@@ -228,23 +227,27 @@ fn check_differences(
             .any(|name| !names_in_directory.contains(name) && !args.add_name.contains(name))
     };
 
-    let would_spread = |difference: Subject, affected_node: &str| match difference {
+    let would_spread = |difference: DifferenceKind, affected_node: &str| match difference {
         // The cluster's authority was replaced, but not in this copy of the directory.
-        Subject::Authority => true,
-        Subject::ServedName => nodes
+        DifferenceKind::Authority => true,
+        DifferenceKind::ServedName => nodes
             .iter()
             .any(|node| node.name() == affected_node && loses_name(node)),
         // The directory lacks a member, or marks it as removed. That member may still use a
         // certificate that `--drop-old` would make clients reject.
-        Subject::MissingMember | Subject::MarkedMember => args.drop_old && !args.force,
+        DifferenceKind::MissingMember | DifferenceKind::MarkedMember => {
+            args.drop_old && !args.force
+        }
         // The admin's identity differs. If the cluster therefore hasn't listed its members, the
         // directory may lack one of them.
-        Subject::Admin => args.drop_old && !args.force && comparison.cluster.is_err(),
+        DifferenceKind::Admin => args.drop_old && !args.force && comparison.cluster.is_err(),
         _ => false,
     };
     comparison.refuse(would_spread)?;
 
-    print_warnings(comparison.warnings(&[Subject::MissingMember, Subject::MarkedMember]));
+    print_warnings(
+        comparison.warnings(&[DifferenceKind::MissingMember, DifferenceKind::MarkedMember]),
+    );
     if args.drop_old {
         print_warnings(comparison.warning_if_incomplete());
     }
@@ -397,7 +400,7 @@ impl Directory<'_> {
             .as_ref()
             .is_some_and(|authority| is_signed_by(authority, &presented));
         // Whether the certificate is from a former authority that clients no longer trust.
-        let is_dropped = comparison.has(Subject::DroppedAuthority, &node.config.name());
+        let is_dropped = comparison.has(DifferenceKind::DroppedAuthority, &node.config.name());
         let is_known = is_signed
             || is_dropped
             || presented == node.certificate
