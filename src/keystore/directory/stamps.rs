@@ -24,7 +24,7 @@ struct FileIdentity {
     mtime: (i64, i64),
 }
 
-/// The identity (stamp) that each key file had when this server last read it.
+/// The identity (stamp) that each key file had when this server first read it.
 #[derive(Default)]
 pub(super) struct Stamps(Mutex<State>);
 
@@ -41,7 +41,8 @@ struct State {
 }
 
 impl Stamps {
-    /// Records that the file `name` was read.
+    /// Records that the file `name` was read. A tracked file keeps its stamp: the cache may still
+    /// have the earlier file's key, so a replacement must remain visible to the next check.
     pub(super) fn record_read(&self, name: &str, metadata: &Metadata) {
         let stamp = FileIdentity {
             inode: metadata.ino(),
@@ -49,9 +50,11 @@ impl Stamps {
         };
 
         let mut state = self.state();
-        if let Some(known) = state.files.get_mut(name) {
-            *known = stamp;
-        } else if state.files.len() >= CACHED_KEYS_MAX {
+        if state.files.contains_key(name) {
+            return;
+        }
+
+        if state.files.len() >= CACHED_KEYS_MAX {
             state.has_untracked_reads = true;
         } else {
             state.files.insert(name.to_owned(), stamp);
@@ -161,6 +164,13 @@ mod tests {
         assert!(!ours.has_external_removals());
         theirs.delete("a").expect("deleted");
         theirs.create("a", b"3").expect("created");
+        assert!(ours.has_external_removals());
+
+        // A read after the replacement doesn't hide it.
+        ours.get("a").expect("read");
+        theirs.delete("a").expect("deleted");
+        theirs.create("a", b"4").expect("created");
+        ours.get("a").expect("read");
         assert!(ours.has_external_removals());
 
         // This server's own deletions are not reported.
