@@ -155,7 +155,7 @@ impl LiveMigration {
         // If only a suspect keeps the migration from being complete, no round has recorded a
         // problem, so explain the delay here.
         if state.problem.is_empty()
-            && self.last_round_matched.load(Ordering::Acquire)
+            && self.last_round_matched.load(Ordering::SeqCst)
             && self.suspects.has_abandoned_calls()
         {
             "the change of a key has an unknown outcome; the key will be compared again"
@@ -186,14 +186,14 @@ impl LiveMigration {
     /// Returns whether the keystores are known to match: the last round found them equal, and no
     /// abandoned call may have changed that.
     fn is_complete(&self) -> bool {
-        self.last_round_matched.load(Ordering::Acquire) && !self.suspects.has_abandoned_calls()
+        self.last_round_matched.load(Ordering::SeqCst) && !self.suspects.has_abandoned_calls()
     }
 
     /// Marks the migration as incomplete because the keystores may differ, so that all keys are
     /// compared again.
     fn mark_incomplete(&self) {
-        self.may_have_missed_key.store(true, Ordering::Release);
-        self.last_round_matched.store(false, Ordering::Release);
+        self.may_have_missed_key.store(true, Ordering::SeqCst);
+        self.last_round_matched.store(false, Ordering::SeqCst);
     }
 
     /// Returns the authoritative keystore: the old one before the cut-over, the new one after it.

@@ -58,7 +58,7 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
         migration.recheck_suspects().await;
 
         // Suspects were rechecked one by one above, so they are no reason for a full round.
-        if !migration.last_round_matched.load(Ordering::Acquire) && schedule.is_due() {
+        if !migration.last_round_matched.load(Ordering::SeqCst) && schedule.is_due() {
             let is_listing_complete = Instant::now() >= listed_at;
             match migration.copy_all(is_listing_complete).await {
                 Ok(()) if is_listing_complete => schedule.record_success(),
@@ -94,7 +94,7 @@ impl LiveMigration {
         self.progress.begin(MIGRATION_ID);
         // This round finds any key that earlier rounds have missed. If it may miss one itself,
         // `mark_incomplete` sets `may_have_missed_key` again.
-        self.may_have_missed_key.store(false, Ordering::Release);
+        self.may_have_missed_key.store(false, Ordering::SeqCst);
         let state = compare_all(self, &self.progress).await?;
 
         if !is_listing_complete {
@@ -109,9 +109,9 @@ impl LiveMigration {
         // `mark_incomplete` may run concurrently. It sets `may_have_missed_key`, and then clears
         // `last_round_matched`. Use the opposite order here, so that such a call is either seen by
         // the check, or clears `last_round_matched` afterwards.
-        self.last_round_matched.store(true, Ordering::Release);
-        if self.may_have_missed_key.load(Ordering::Acquire) {
-            self.last_round_matched.store(false, Ordering::Release);
+        self.last_round_matched.store(true, Ordering::SeqCst);
+        if self.may_have_missed_key.load(Ordering::SeqCst) {
+            self.last_round_matched.store(false, Ordering::SeqCst);
         } else {
             log_skipped(&state.skipped);
             tracing::info!(
