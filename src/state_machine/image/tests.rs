@@ -336,11 +336,11 @@ proptest! {
     }
 
     /// Random input with plausible counts and a matching digest, so that parsing gets past the
-    /// head. Each of the first 11 record kinds gets a count of zero or one.
+    /// head. Each record kind gets a count of zero or one.
     #[test]
     fn random_records_with_a_valid_digest_do_not_cause_a_panic(
         version in 1..=FULL_VERSION,
-        has_record: [bool; 11],
+        has_record: [bool; 32],
         records: Vec<u8>,
     ) {
         let mut image = MAGIC.to_vec();

@@ -286,8 +286,11 @@ async fn versions_before_tls_1_3_are_rejected() {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyServerVerifier))
         .with_no_client_auth();
+
     let result = connect_to_server(Arc::new(old), &node(1, 7)).await;
-    assert!(!result.has_response && result.peer.is_err());
+    assert!(!result.has_response);
+    let error = result.peer.expect_err("a refusal");
+    assert!(error.contains("peer is incompatible"), "{error}");
 }
 
 #[tokio::test]
@@ -299,11 +302,18 @@ async fn clock_skew_is_tolerated_but_expired_certificates_are_rejected() {
         let result = dial(&node_at(2, 7, &TestClock::at(skewed)), Some(1), &member).await;
         assert!(result.has_response && result.peer.is_ok(), "{hours} h");
     }
-    // Present an eight-day-old certificate to a node with the current time.
-    let old = node_at(2, 7, &TestClock::at(NOW - 8 * DAY));
+
+    // Present an eight-day-old certificate. Both clocks are right, so that the client accepts the
+    // server's certificate.
+    let client_clock = TestClock::at(NOW - 8 * DAY);
+    let old = node_at(2, 7, &client_clock);
     let (config, _) = old.client_config(Some(1)).expect("settings");
+    client_clock.set(NOW);
+
     let result = connect_to_server(config, &member).await;
-    assert!(!result.has_response && result.peer.is_err());
+    assert!(!result.has_response);
+    let error = result.peer.expect_err("a refusal");
+    assert!(error.contains("certificate expired"), "{error}");
 }
 
 #[tokio::test]
