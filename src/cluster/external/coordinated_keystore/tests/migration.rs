@@ -155,8 +155,14 @@ impl MigrationFixture {
         &self.stores[0]
     }
 
+    /// Cuts over after a comparison of all keys. The feature level of this cluster is too low to
+    /// keep keys that leave it, so that direction needs `force`, which skips no comparison there.
     async fn cut_over(&self) -> Result<(), CutOverError> {
-        self.request_cut_over(/* force */ false).await
+        let do_keys_leave = matches!(
+            key_location(self.follower_node()),
+            KeyLocation::Migrating(migration) if !migration.into_cluster
+        );
+        self.request_cut_over(do_keys_leave).await
     }
 
     async fn force_cut_over(&self) -> Result<(), CutOverError> {
