@@ -52,8 +52,8 @@ impl AnyKey {
         }
     }
 
-    /// Returns whether version `number` exists in this key, or in a removed key that was added to
-    /// it.
+    /// Returns whether version `number` exists in this key, or in an earlier, deleted key of the
+    /// same name that was merged into this one.
     pub fn has_version(&self, number: u32) -> bool {
         match self {
             Self::Encryption(key) => key.has_version(number),
@@ -116,9 +116,11 @@ impl AnyVersion {
         }
     }
 
-    /// Returns whether two first versions belong to the same key, even if one is erased or they
-    /// were imported separately. It compares the parts that erasing keeps: the HMAC key of an
-    /// encryption key, and the public key of a signing key.
+    /// Returns whether `self` and `other`, each the first version of a key, belong to the same key.
+    /// This also works if one is erased, or if they were imported separately.
+    ///
+    /// Compares only what erasing keeps. Encryption keys must have the same HMAC key and, if they
+    /// come from Vault, the same Vault format. Signing keys must have the same public key.
     pub fn has_same_origin(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Encryption(version), Self::Encryption(other)) => {

@@ -2,9 +2,11 @@
 //! `sealed ‖ tag ‖ iv ‖ nonce`.
 //!
 //! Every ciphertext uses a one-time key, derived from the secret key and the random `iv`. That key
-//! encrypts with AES-256-GCM or ChaCha20-Poly1305 and the random `nonce`. Despite the legacy cipher
-//! name, this is not XChaCha20-Poly1305, because the inner nonce is twelve random bytes. No
-//! plaintext is ever returned for a ciphertext that is not authentic.
+//! encrypts with AES-256-GCM or ChaCha20-Poly1305 and the random `nonce`. No plaintext is ever
+//! returned for a ciphertext that is not authentic.
+//!
+//! The legacy name of the second cipher, `XCHACHA20-POLY1305`, is misleading. The construction is
+//! not XChaCha20-Poly1305, because its inner nonce is twelve random bytes.
 
 use std::array;
 use std::fmt;
@@ -211,9 +213,11 @@ impl SecretKey {
 
     /// Decrypts `ciphertext`, which may be in the current or a legacy format.
     ///
-    /// A legacy ciphertext names its algorithm. That algorithm is tried first, because keys without
-    /// an algorithm were used with both ciphers. The key's own cipher is tried second, because
-    /// MinIO KES ignores the name.
+    /// A legacy ciphertext has a label that names its cipher, and that cipher is tried first. It
+    /// can differ from this key's cipher: old stored keys named no cipher, and were used with both.
+    ///
+    /// This key's cipher is tried second, because MinIO KES accepts a ciphertext whose label is
+    /// wrong.
     ///
     /// # Errors
     ///

@@ -204,8 +204,10 @@ impl KeyVersion {
         })
     }
 
-    /// Returns whether both versions have the same HMAC key, which identifies a first version even
-    /// after it is erased.
+    /// Returns whether both versions have the same HMAC key.
+    ///
+    /// This recognizes a version even after it was erased. Erasing ([`Self::encode_without_key`])
+    /// replaces the secret key, but keeps the HMAC key.
     pub fn has_same_hmac_key(&self, other: &Self) -> bool {
         self.hmac
             .as_ref()

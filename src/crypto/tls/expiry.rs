@@ -37,8 +37,7 @@ const LONG_LIFETIME_MIN: i64 = 2 * 365 * DAY;
 /// How many seconds ahead the expiry of a long-lived certificate is announced.
 const ANNOUNCEMENT: i64 = 90 * DAY;
 
-/// Minimum number of seconds between the time at which the issuer of a server's certificate is due
-/// and its expiry. The warning about the server's own certificate comes just as early.
+/// The issuer of a server's certificate is due at least this many seconds before it expires.
 const ISSUER_NOTICE_MIN: i64 = 14 * DAY;
 
 /// Value of `Expiry::due_from` for a certificate that is never due.
@@ -107,11 +106,13 @@ impl Expiry {
         let mut issuers = parse_all(authorities);
         let (leaf, intermediates) = chain.split_first()?;
 
-        issuers.retain(|issuer| {
-            issuer.subject() != leaf.subject()
-                && chain
-                    .iter()
-                    .any(|issued| issued.issuer() == issuer.subject())
+        issuers.retain(|authority| {
+            // A self-signed server certificate may be among the trusted ones.
+            let is_leaf_itself = authority.subject() == leaf.subject();
+            let has_issued_part_of_chain = chain
+                .iter()
+                .any(|certificate| certificate.issuer() == authority.subject());
+            has_issued_part_of_chain && !is_leaf_itself
         });
         issuers.extend_from_slice(intermediates);
 

@@ -70,16 +70,20 @@ impl VersionedKey {
             return Some(plaintext);
         }
 
-        // An added key may be an earlier import of the same key of Vault. Its copy of a version may
-        // have another secret, because clones of a Vault are rotated separately, so try it too. But
-        // the copy must not decrypt if this key has disabled the version.
-        let is_disabled = self.usable_key(number).is_none();
-        let has_copy_of_disabled_version =
-            |added: &Self| is_disabled && self.shares_imported_version(added, number);
-        self.added
-            .iter()
-            .filter(|added| !has_copy_of_disabled_version(added))
-            .find_map(|added| added.open_for_transit(number, ciphertext, fields))
+        // Try the added keys, even an earlier import of the same Vault key. Its version `number`
+        // can have another secret, if it came from a copy of the Vault server that was rotated
+        // separately.
+        let is_unusable_here = self.usable_key(number).is_none();
+        for added in &self.added {
+            // An earlier import must not bring back a version that this key has disabled or lacks.
+            if is_unusable_here && self.shares_imported_version(added, number) {
+                continue;
+            }
+            if let Some(plaintext) = added.open_for_transit(number, ciphertext, fields) {
+                return Some(plaintext);
+            }
+        }
+        None
     }
 
     /// Decrypts a ciphertext with version `number` of this key itself, ignoring added keys.
@@ -104,8 +108,9 @@ impl VersionedKey {
             return None;
         }
 
-        // Also try the combined fields. The other APIs, and edge servers of older releases, bind
-        // the field `context` even if this key ignores it.
+        // Also try the combined fields, which include `context` even if this key ignores that
+        // field. The other APIs encrypt that way. So do older releases that run as an edge server
+        // (a cache in front of the cluster).
         [self.bound_context(fields), fields.combined]
             .iter()
             .find_map(|context| key.open(ciphertext, context).ok())

@@ -1,4 +1,7 @@
 //! Tests of keys with several versions.
+//!
+//! A ciphertext ends with a nonce. Version 1 uses a random nonce. Later versions replace it with a
+//! *version mark*: a fixed prefix, followed by the version number.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::Key256;
@@ -86,27 +89,38 @@ fn a_key_that_was_never_rotated_encrypts_without_a_version_mark() {
 
 #[test]
 fn an_inactive_version_decrypts_but_does_not_encrypt() {
-    let mut key = key(&[true]);
-    let (added, before) = (version(Cipher::Aes256), key.clone());
-    let mut on_other_node = key.clone();
-    on_other_node.add(3, added.clone(), /* encrypts */ true);
-    key.add(3, added, /* encrypts */ false);
-    assert_eq!(
-        (key.active_version(), on_other_node.active_version()),
-        (2, 3)
-    );
-    let ciphertext = seal(&on_other_node, b"data", b"");
-    assert!(key.has_version(3) && !before.has_version(3));
-    assert!(key.open(&ciphertext, b"").is_ok());
-    assert!(before.open(&ciphertext, b"").is_err());
-    assert_eq!(version_of(&seal(&key, b"data", b"")), 2);
-    assert_eq!((key.highest_version(), before.highest_version()), (3, 2));
+    let without_version = key(&[true]);
+    let third = version(Cipher::Aes256);
+    assert_eq!(without_version.highest_version(), 2);
+
+    // One node already encrypts with version 3.
+    let mut with_active = without_version.clone();
+    with_active.add(3, third.clone(), /* encrypts */ true);
+    assert_eq!(with_active.active_version(), 3);
+    let ciphertext = seal(&with_active, b"data", b"");
+
+    // A node that hasn't received version 3 can't decrypt the ciphertext.
+    assert!(!without_version.has_version(3));
+    assert!(without_version.open(&ciphertext, b"").is_err());
+
+    // A node on which version 3 is inactive can decrypt it.
+    let mut with_inactive = without_version;
+    with_inactive.add(3, third, /* encrypts */ false);
+    assert!(with_inactive.has_version(3));
+    assert_eq!(with_inactive.highest_version(), 3);
+    assert!(with_inactive.open(&ciphertext, b"").is_ok());
+
+    // That node still encrypts with version 2.
+    assert_eq!(with_inactive.active_version(), 2);
+    assert_eq!(version_of(&seal(&with_inactive, b"data", b"")), 2);
 }
 
 /// A random nonce looks like a version mark once in 2⁶⁴ ciphertexts.
 #[test]
 fn a_random_nonce_that_looks_like_a_version_mark_still_decrypts() {
     let key = key(&[true]);
+    // Version 1 encrypts, but its nonce seems to name another version: one that exists, the next
+    // one, or one far beyond.
     for number in [2, 3, 70_000] {
         let random = with_version_mark(&random::array().expect("random bytes"), number);
         let ciphertext = key.first().key.seal(&random, b"old", b"").expect("sealed");
@@ -154,8 +168,11 @@ proptest! {
             prop_assert_eq!(ciphertext.len(), plaintext.len() + TAG_LENGTH + RANDOM_BYTES);
             let opened = final_key.open(ciphertext, &context).expect("opened");
             prop_assert_eq!(opened.expose(), plaintext.as_slice());
-            // Decryption fails with a different context or version number.
+
+            // Decryption fails with a different context.
             prop_assert!(final_key.open(ciphertext, &[context.as_slice(), b"x"].concat()).is_err());
+
+            // It also fails if the last byte changes. A version mark has its number there.
             let last = ciphertext.last_mut().expect("a byte");
             *last ^= 1;
             prop_assert!(final_key.open(ciphertext, &context).is_err());
@@ -165,6 +182,9 @@ proptest! {
 
 /// Only the admin may use the *clients key*, from which the secrets of AWS KMS clients are derived.
 /// It is recognized by its creator.
+///
+/// `add_removed` merges a deleted key into a key, optionally with a switch to the deleted key's
+/// HMAC key. `hmac_created_by` shows whose HMAC key is in use.
 #[test]
 fn the_key_for_aws_client_secrets_stays_restricted() {
     let key_created_by = |created_by: &str| {
@@ -179,13 +199,13 @@ fn the_key_for_aws_client_secrets_stays_restricted() {
     rotated.disable_first(/* is_erased */ false);
     assert!(rotated.is_clients_key() && rotated.hmac_created_by() == CLIENTS_KEY_CREATOR);
 
-    // An ordinary key stays ordinary if another ordinary key is merged into it.
+    // Amy's key stays ordinary if Bob's key is merged into it, and keeps its own HMAC key.
     let mut other = key_created_by("amy");
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
     other.add_removed(key_created_by("bob"), /* gives_hmac */ false);
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
 
-    // Merging the clients key into it makes it a clients key.
+    // Merging the clients key into Amy's key makes that a clients key, with the merged HMAC key.
     other.add_removed(rotated, /* gives_hmac */ true);
     assert!(other.is_clients_key() && other.hmac_created_by() == CLIENTS_KEY_CREATOR);
 }
