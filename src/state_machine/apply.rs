@@ -140,8 +140,8 @@ impl Batch<'_> {
             Op::BeginMigration { into_cluster } => self.begin_migration(id, *into_cluster),
             Op::CompleteMigration { id } => self.complete_migration(*id),
             Op::EndMigration { id, cut_over } => {
-                // Unlike `CutOver`, this operation has no time to record for the keys that leave
-                // the cluster.
+                // Unlike `CutOver`, this operation carries no timestamp for the removal of the keys
+                // that leave the cluster.
                 self.end_migration(*id, *cut_over, Timestamp::ZERO)
             }
             Op::CutOver { id, at } => self.cut_over(*id, *at),
@@ -289,8 +289,8 @@ impl Batch<'_> {
             }
         }?;
 
-        // Some operations reveal that a key may have had uses that this cluster didn't record. The
-        // time for which the key is known to be unused must then start again.
+        // The cluster tracks for how long each key has been unused. Restart that time if `op` shows
+        // that uses may have been missed, for example because it excludes a lost node.
         self.restart_use_recording(op);
         Ok(outcome)
     }
@@ -315,12 +315,13 @@ impl Batch<'_> {
 
     /// Checks the cluster-wide preconditions for `op`, in this order:
     ///
-    /// 1. The cluster is bootstrapped.
-    /// 2. Its feature level allows the operation.
-    /// 3. A restore is in progress if and only if the operation loads a record for it.
-    /// 4. The operation suits the place where keys are stored.
-    /// 5. The operation doesn't conflict with a pending *merge*. When members in a second location
-    ///    replace lost ones, they may lack the newest keys. A merge adds those keys later.
+    /// 1. The cluster must be bootstrapped.
+    /// 2. Its feature level must allow the operation.
+    /// 3. A `Load…` operation needs its restore to be running. Other operations are refused during
+    ///    a restore.
+    /// 4. The operation must suit the location of the keys (cluster or external keystore).
+    /// 5. After a *takeover*, in which a second site has replaced the lost members, the cluster may
+    ///    lack the newest keys. The operation must not conflict with those keys.
     ///
     /// An arm that returns `Ok` exempts its operations from all later checks.
     fn check_preconditions(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {

@@ -31,7 +31,7 @@ use crate::admins::AdminRecord;
 use crate::codec::CodecError;
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::essential::ESSENTIAL_KEYS_MAX;
-use crate::level::{IMPORTED_KEYS_LEVEL, SECRETS_LEVEL, SIGNING_KEYS_LEVEL};
+use crate::level::{IMPORTED_KEYS_LEVEL, Level, SECRETS_LEVEL, SIGNING_KEYS_LEVEL};
 use crate::limits::{
     CLUSTER_CLAIMS_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_REMOVED_MAX,
     RECORD_BYTES_MAX,
@@ -73,21 +73,27 @@ fn kinds(version: u8) -> Option<&'static [RecordKind]> {
     RecordKind::ALL.get(..supported)
 }
 
-/// Returns the lowest image format version that supports all records of `state`.
-fn lowest_version(state: &State) -> u8 {
-    // A new key type needs a new version, although it has no record kind of its own. Map the
-    // highest feature level that any key or policy needs to the image version of the same release.
-    let version_for_key_types = match state.level_of_key_types() {
+/// Returns the first image format version whose readers understand the content of keys and policies
+/// that need the feature `level`. A feature level numbers the formats that a release supports.
+fn version_for_level(level: Level) -> u8 {
+    match level {
         SECRETS_LEVEL.. => SECRETS_VERSION,
         SIGNING_KEYS_LEVEL => SIGNING_KEYS_VERSION,
         IMPORTED_KEYS_LEVEL => IMPORTED_KEYS_VERSION,
         _ => 1,
-    };
+    }
+}
+
+/// Returns the lowest image format version that supports all records of `state`.
+fn lowest_version(state: &State) -> u8 {
+    // The record kinds alone don't decide the version. A signing key or a KV secret, for example,
+    // is stored in an ordinary key record, but older releases can't use it.
+    let version_for_content = version_for_level(state.level_of_key_types());
 
     let lowest = VERSIONS.into_iter().find(|(version, supported)| {
         let mut unsupported = RecordKind::ALL.iter().skip(*supported);
         let holds_all_records = unsupported.all(|kind| count(state, *kind) == 0);
-        holds_all_records && *version >= version_for_key_types
+        holds_all_records && *version >= version_for_content
     });
     lowest.map_or(FULL_VERSION, |(version, _)| version)
 }
@@ -290,12 +296,12 @@ pub(crate) fn prefix(id: &RecordId, value: &[u8]) -> Vec<u8> {
     let id = id.to_bytes();
     // Neither length can overflow, because a state only accepts valid names and records of at most
     // `RECORD_BYTES_MAX`.
-    let id_bytes = u8::try_from(id.len()).unwrap_or(u8::MAX);
-    let value_bytes = u32::try_from(value.len()).unwrap_or(u32::MAX);
+    let id_length = u8::try_from(id.len()).unwrap_or(u8::MAX);
+    let value_length = u32::try_from(value.len()).unwrap_or(u32::MAX);
 
     let mut prefix = Vec::with_capacity(PREFIX_BYTES + id.len());
-    prefix.push(id_bytes);
-    prefix.extend_from_slice(&value_bytes.to_be_bytes());
+    prefix.push(id_length);
+    prefix.extend_from_slice(&value_length.to_be_bytes());
     prefix.extend_from_slice(&id);
     prefix
 }
@@ -448,15 +454,15 @@ fn read_records<R: Read>(
 fn read_record<R: Read>(
     input: &mut HashingReader<'_, R>,
 ) -> Result<(RecordId, Vec<u8>), ImageError> {
-    let [id_bytes] = input.array()?;
-    let value_bytes = u32::from_be_bytes(input.array()?);
-    let value_bytes = usize::try_from(value_bytes).unwrap_or(usize::MAX);
-    if value_bytes > RECORD_BYTES_MAX {
+    let [id_length] = input.array()?;
+    let value_length = u32::from_be_bytes(input.array()?);
+    let value_length = usize::try_from(value_length).unwrap_or(usize::MAX);
+    if value_length > RECORD_BYTES_MAX {
         return Err(ImageError::TooLarge);
     }
 
-    let id = input.bytes(usize::from(id_bytes))?;
-    let value = input.bytes(value_bytes)?;
+    let id = input.bytes(usize::from(id_length))?;
+    let value = input.bytes(value_length)?;
     let id = RecordId::parse(&id).ok_or(CodecError::UnknownRecord(id.len()))?;
     Ok((id, value))
 }

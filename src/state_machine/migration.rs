@@ -44,9 +44,11 @@ impl Batch<'_> {
     pub(crate) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let location = self.state.key_location();
         // Accept the retry of a creation that succeeded before the migration started.
-        if let Some(name) = op.key_created_by(id)
-            && self.check_key(name, id).is_ok()
-        {
+        let is_retry_of_creation = op
+            .key_created_by(id)
+            .and_then(|name| self.state.key(name))
+            .is_some_and(|key| key.request_id == id);
+        if is_retry_of_creation {
             return Ok(());
         }
 
@@ -54,7 +56,8 @@ impl Batch<'_> {
             KeyEffect::Create | KeyEffect::Change if location != KeyLocation::InCluster => {
                 Err(Rejection::OtherPlace)
             }
-            // A new claim is for an external keystore, which the cluster doesn't use.
+            // Without an external keystore, no new claim is allowed. If the name is already
+            // claimed, let the operation pass: it only reports whether it holds that claim.
             KeyEffect::Claim { name, .. }
                 if location == KeyLocation::InCluster
                     && self.state.claim_record(name).is_none() =>
@@ -118,12 +121,14 @@ impl Batch<'_> {
 
     /// Checks that all keys can move to an external keystore.
     fn check_keys_can_leave(&self) -> Result<(), Rejection> {
-        // Nodes without a quorum may still encrypt with an essential key, so it must stay.
+        // An *essential* key is one with which nodes may encrypt even without a quorum. They use
+        // their own copy for that, so the key must stay in the cluster.
         if !self.state.essential.is_empty() {
             return Err(Rejection::Essential);
         }
-        // An external keystore holds only one value per name. That rules out rotated keys, and also
-        // others, such as disabled keys and signing keys. All are rejected as `Rotated`.
+        // An external keystore can store only a single value per name: a plain encryption key. A
+        // key that needs more, such as a rotated, disabled or signing key, is rejected as
+        // `Rotated`.
         if !self.state.multi_value_key_names().is_empty() {
             return Err(Rejection::Rotated);
         }
@@ -146,7 +151,7 @@ impl Batch<'_> {
     /// removal.
     pub(crate) fn cut_over(&mut self, id: RequestId, at: Timestamp) -> Result<Outcome, Rejection> {
         if self.migration(id)?.into_cluster || self.state.can_keep_keys_after_migration() {
-            self.end_migration(id, true, at)
+            self.end_migration(id, /* cut_over */ true, at)
         } else {
             Err(Rejection::TooMany)
         }

@@ -69,18 +69,19 @@ impl Op {
     /// Returns the name of the key that this operation creates for the client's request `id`, or
     /// `None` if it creates none.
     pub fn key_created_by(&self, id: RequestId) -> Option<&str> {
-        // `MergeKeys` has two uses. A merge from a snapshot file adds existing keys, which keep the
-        // IDs of the requests that created them. But a client's request also uses it to create a
-        // key from Vault, or of a kind that only the cluster stores. That key has this request's
-        // ID.
-        let is_import = |key: &MergedKey| {
+        // `MergeKeys` has two uses, and only the second is a creation:
+        //
+        // - It adds existing keys from a snapshot file. They keep their original request IDs.
+        // - It creates a key that is imported from Vault, or that only the cluster can store, such
+        //   as a signing key. That key has the ID of this request.
+        let is_created_by_request = |key: &MergedKey| {
             let key = key.key();
             (key.is_imported() || key.needs_cluster()) && key.request_id == id
         };
 
         match self {
             Self::CreateKey { name, .. } => Some(name),
-            Self::MergeKeys { name, keys } if keys.iter().any(is_import) => Some(name),
+            Self::MergeKeys { name, keys } if keys.iter().any(is_created_by_request) => Some(name),
             Self::Bootstrap { .. }
             | Self::DeleteKey { .. }
             | Self::PutPolicy { .. }
@@ -466,13 +467,13 @@ impl Op {
             Self::Note { .. } => {}
         }
 
-        // An erased version has an empty ciphertext.
         versions
             .iter()
             .chain(versions_by_key.iter().flat_map(|(_, versions)| versions))
             .map(|version| &version.sealed)
             .chain(single)
             .chain(merged.iter().flat_map(MergedKey::sealed))
+            // Skip erased versions, whose ciphertext is empty.
             .filter(|sealed| !sealed.is_empty())
     }
 
@@ -515,7 +516,8 @@ impl Op {
             | Self::LoadVersion { name, record, .. }
             | Self::LoadRemovedVersion { name, record, .. } => name.len() + record.sealed.len(),
             Self::MergeKeys { keys, .. } => {
-                // Erased versions take space too.
+                // Don't use `self.sealed()`: it skips erased versions, whose other fields still
+                // take space.
                 keys.iter()
                     .flat_map(MergedKey::sealed)
                     .map(|sealed| FIXED + sealed.len())

@@ -1,8 +1,10 @@
 //! Outcomes of proposals. A rejection is a normal outcome, because applying a command never fails.
 //!
 //! A *proposal* is one requested change. A *command* is a Raft log entry with a batch of proposals.
-//! A *removed* key or version was deleted, but can still be restored. A *level* is a feature level,
-//! which decides the formats that the nodes of the cluster may write.
+//! A *level* is a feature level, which decides the formats that the nodes of the cluster may write.
+//!
+//! A *removed* key or version was deleted, but can still be restored. A removed key can also be
+//! *added* to another key of the same name, which then decrypts its ciphertexts.
 
 use serde::{Deserialize, Serialize};
 
@@ -123,8 +125,8 @@ pub enum Rejection {
     /// The version is not removed, so it can't be restored or erased. Exists since level 2.
     #[error("the version is not removed")]
     NotRemoved,
-    /// The removed key can't be renamed, because other removed keys have become part of it. Exists
-    /// since level 2.
+    /// The removed key can't be restored under another name, because other keys were added to it.
+    /// Exists since level 2.
     #[error(
         "the deleted key includes others, and can be restored under another name only from feature \
          level 3 on; run 'kes cluster upgrade'"
@@ -142,7 +144,8 @@ pub enum Rejection {
          keys 64 MiB"
     )]
     TooManyAttributes,
-    /// A node without a quorum may still encrypt with the key. Exists since level 4.
+    /// The key is *essential*: nodes may encrypt with it even without a quorum. It therefore can't
+    /// be removed or migrated, lose a version, or change its HMAC key. Exists since level 4.
     #[error(
         "an essential key keeps its versions and its HMACs, and cannot be removed or migrated; \
          first run 'kes cluster essential-key rm NAME'"

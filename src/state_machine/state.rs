@@ -209,8 +209,8 @@ impl State {
     /// Returns whether a key was deleted, given the ID of the request that created it. Only recent
     /// deletions are remembered.
     pub fn has_deleted(&self, creation_request: RequestId) -> bool {
-        // While a key exists, its own record identifies a retry of its creation. The outcome of a
-        // successful creation is therefore stored only when the key is deleted.
+        // A successful creation has a stored outcome only after its key was deleted. Until then
+        // none is needed, because the key's own record identifies a retry.
         let name = StoredRequestOutcome::name(creation_request);
         self.answers.contains_key(&name) && !self.has_rejected(creation_request)
     }
@@ -335,6 +335,8 @@ impl State {
     /// Iterates over all values that are encrypted with a root key.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let removed_keys = self.deleted.values().map(|deleted| &deleted.key);
+        // The list in a key's record holds only its first version. Later versions have separate
+        // records.
         let first_versions = self
             .keys
             .values()

@@ -5,8 +5,8 @@
 //! restricts.
 //!
 //! What is left out is called *withdrawn*. A node without a quorum may decrypt with the remaining
-//! keys. It also encrypts with a key that has a *mark*, a record that makes the key *essential*,
-//! unless that mark has been ended.
+//! keys. It encrypts only with *essential* keys. A key is essential from when an operator marks it
+//! as such until the operator ends that mark.
 
 use std::collections::BTreeSet;
 
@@ -108,7 +108,7 @@ impl UnconfirmedState {
                 let mark = after.essential_mark(name);
                 mark.is_some_and(|mark| mark.ended_by.is_none())
             }
-            // A change to any part of a key withdraws the key as a whole.
+            // If the change restricts any part of a key, the whole key is withdrawn.
             _ => {
                 let key = self.withdrawn_key(id.key_name()?)?;
                 return Some(RecordId::new(RecordKind::Key, key));

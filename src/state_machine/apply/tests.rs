@@ -31,6 +31,31 @@ fn replay(disk: &mut BTreeMap<Vec<u8>, Vec<u8>>, changes: Vec<Change>) {
     }
 }
 
+/// Returns whether a late duplicate of `op` may change the state, given its first `outcome`.
+/// `has_migration` is whether any proposal of the test case begins a migration.
+fn may_take_effect_twice(op: &Op, outcome: &Outcome, has_migration: bool) -> bool {
+    // A proposal that changed nothing is not remembered, so it may succeed the second time.
+    if matches!(
+        outcome,
+        Outcome::Rejected(_) | Outcome::Claimed { own: false }
+    ) {
+        return true;
+    }
+
+    match op {
+        // Sample ciphertexts repeat, unlike real ones, so the expected one can appear again.
+        Op::Reseal { .. } => true,
+        // The last load of a record wins. The digest check at the end of a restore catches that.
+        Op::LoadKey { .. }
+        | Op::LoadVersion { .. }
+        | Op::LoadPolicy { .. }
+        | Op::LoadIdentity { .. } => true,
+        // The keys may have been migrated out of the cluster and back in.
+        Op::CreateKey { .. } => has_migration,
+        _ => false,
+    }
+}
+
 proptest! {
     #[test]
     fn outcomes_and_records_match_the_model(proposals in proposals()) {
@@ -110,66 +135,49 @@ proptest! {
     #[test]
     fn a_late_duplicate_proposal_changes_nothing(proposals in proposals()) {
         let mut state = State::default();
-        let mut applied = Vec::new();
         let begins_migration =
             |proposal: &Proposal| matches!(proposal.op, Op::BeginMigration { .. });
         let has_migration = proposals.iter().any(begins_migration);
+
+        let mut to_repeat = Vec::new();
         for proposal in &proposals {
             let (outcome, _) = apply_one(&mut state, proposal);
-            // Skip re-encryption, because sample ciphertexts repeat, unlike real ones. Skip
-            // restored records, because they depend on the order, and a restore ends with a digest
-            // check anyway.
-            let depends_on_samples = matches!(
-                proposal.op,
-                Op::Reseal { .. }
-                    | Op::LoadKey { .. }
-                    | Op::LoadVersion { .. }
-                    | Op::LoadPolicy { .. }
-                    | Op::LoadIdentity { .. }
-            );
-            // Skip creations if there are migrations: a duplicate creation can take effect if the
-            // keys were migrated out of the cluster and back in.
-            let is_creation = matches!(proposal.op, Op::CreateKey { .. });
-            let may_recreate_key = is_creation && has_migration;
-            // A proposal that changed nothing is not remembered, so it may succeed the second time.
-            let changed_nothing = matches!(
-                outcome,
-                Outcome::Rejected(_) | Outcome::Claimed { own: false }
-            );
-            if !depends_on_samples && !may_recreate_key && !changed_nothing {
-                applied.push(proposal.clone());
+            if !may_take_effect_twice(&proposal.op, &outcome, has_migration) {
+                to_repeat.push(proposal.clone());
             }
         }
+
         let before = state.digest();
-        for proposal in applied {
+        for proposal in to_repeat {
             let (outcome, _) = apply_one(&mut state, &proposal);
             prop_assert_eq!(&state.digest(), &before, "{:?} {:?}", proposal, outcome);
         }
     }
 
-    /// The cache of decrypted keys relies on a name referring to the same key until the delete
-    /// epoch changes.
+    /// The *delete epoch* is a counter of key deletions. The cache of decrypted keys assumes that a
+    /// name refers to the same key for as long as that counter is unchanged.
     #[test]
     fn a_name_refers_to_the_same_key_until_the_delete_epoch_changes(proposals in proposals()) {
         let mut state = State::default();
-        let mut served = state.clone();
+        let mut previous = state.clone();
         for proposal in &proposals {
             apply_one(&mut state, proposal);
+            // No keys are served during a restore, so compare only the states before and after it.
             if state.restore_in_progress().is_some() {
                 continue;
             }
-            if state.delete_epoch() == served.delete_epoch() {
-                for (name, key) in served.keys_from("") {
+            if state.delete_epoch() == previous.delete_epoch() {
+                for (name, key) in previous.keys_from("") {
                     let now = state.key(name).expect("the key is still there");
                     prop_assert_eq!(now.request_id, key.request_id);
-                    let versions = served.versions_of(name).map(|(number, _)| number);
+                    let versions = previous.versions_of(name).map(|(number, _)| number);
                     for number in versions {
                         prop_assert!(state.version(name, number).is_some());
                     }
                 }
             }
-            prop_assert!(state.delete_epoch() >= served.delete_epoch());
-            served = state.clone();
+            prop_assert!(state.delete_epoch() >= previous.delete_epoch());
+            previous = state.clone();
         }
     }
 }

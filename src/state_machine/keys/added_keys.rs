@@ -1,12 +1,16 @@
 //! Added keys: removed keys that have become part of another key with the same name, which then
 //! decrypts their ciphertexts.
 //!
-//! An added key is also called a *part* of the other key. Parts don't nest. When a key is added to
-//! another one, its own parts become parts of that key, too.
+//! An added key is also called a *part*, and the other key is its *owner*. Parts don't nest. When a
+//! key is added to an owner, its own parts become parts of that owner, too.
 //!
 //! Every key has its own HMAC key, but can use that of one of its parts instead, so that the HMACs
-//! of a removed key stay valid. That part then *provides* (or *gives*) the HMAC key. Keys of the
+//! of a removed key stay valid. That part then *provides* the HMAC key. Keys of the
 //! same name are told apart by their IDs: the ID of the request that created each of them.
+//!
+//! For example, key A is added to key B, which switches to the HMAC key of A. Later, B is removed
+//! and added to key C. Both A and B are then parts of C. If C switches to the HMAC key that B used,
+//! it gets that of A, the *HMAC source* of B.
 //!
 //! A *removed* key is deleted, but still stored so that it can be restored. Its [`RemovedStage`] is
 //! `Kept` until it is added to another key.
@@ -28,29 +32,33 @@ use crate::state::State;
 pub const ADDED_KEYS_MAX: usize = 4;
 
 impl State {
-    /// Looks up the record for a version of the removed key `key`, if that key is part of another
-    /// key. The first version only has a record if it is disabled, removed or erased.
-    pub fn added_version(&self, name: &str, key: RequestId, number: u32) -> Option<&VersionRecord> {
+    /// Looks up the record for a version of the removed key `key_id`, if that key is part of
+    /// another key. The first version only has a record if it is disabled, removed or erased.
+    pub fn added_version(
+        &self,
+        name: &str,
+        key_id: RequestId,
+        number: u32,
+    ) -> Option<&VersionRecord> {
         // Return `None` unless the removed key is a part.
-        self.removed_record(name, key)?.stage.added_to()?;
+        self.removed_record(name, key_id)?.stage.added_to()?;
         let version = self
             .removed_versions
-            .get(&removed_version_id(name, key, number));
+            .get(&removed_version_id(name, key_id, number));
         version.map(|version| &version.0)
     }
 
-    /// Returns the ID of the key whose HMAC key the removed key `key` used at the time of its
-    /// removal. That is `key` itself, unless one of its parts provided the HMAC key.
-    fn hmac_source(&self, name: &str, key: RequestId, stage: RemovedStage) -> RequestId {
+    /// Returns the ID of the HMAC source of the removed key `key_id`. That is the part that
+    /// provided its HMAC key when it was removed, or else `key_id` itself.
+    fn hmac_source(&self, name: &str, key_id: RequestId, stage: RemovedStage) -> RequestId {
         let source = match stage {
-            // The key still has its own parts, of which one may provide the HMAC key.
+            // The removed key still owns its parts, so look for the source among them.
             RemovedStage::Kept { .. } => self
-                .added_keys(name, key)
+                .added_keys(name, key_id)
                 .find_map(|(id, part)| part.provides_hmac_key().then_some(id)),
-            // The key is a part, and used its own HMAC key.
             RemovedStage::Added { .. } => None,
-            // The key is a part, and used the HMAC key of `hmac_of`. That key may be missing: an
-            // import of keys from a snapshot file may have left it out.
+            // The stage names the source. Check that the source is still a part of the same owner,
+            // because an import from a snapshot file may have left it out.
             RemovedStage::AddedWithHmacOf { to, hmac_of } => {
                 let source = self.removed_record(name, hmac_of);
                 source
@@ -58,22 +66,22 @@ impl State {
                     .then_some(hmac_of)
             }
         };
-        source.unwrap_or(key)
+        source.unwrap_or(key_id)
     }
 }
 
 impl Batch<'_> {
-    /// Makes the removed key `key` and its parts into parts of the current key `to`. With
-    /// `switches_hmac_key`, `to` switches to the HMAC key that `key` used. Otherwise it keeps its
-    /// HMAC key.
+    /// Makes the removed key `key_id` and its parts into parts of the current key `owner_id`. With
+    /// `switches_hmac_key`, `owner_id` switches to the HMAC key that `key_id` used. Otherwise it
+    /// keeps its HMAC key.
     pub(crate) fn add_removed_key(
         &mut self,
         name: &str,
-        key: RequestId,
-        to: RequestId,
+        key_id: RequestId,
+        owner_id: RequestId,
         switches_hmac_key: bool,
     ) -> Result<Outcome, Rejection> {
-        self.check_key(name, to)?;
+        self.check_key(name, owner_id)?;
         if switches_hmac_key {
             // A node without a quorum may go on creating HMACs with an essential key, and would not
             // learn of the switch.
@@ -82,39 +90,42 @@ impl Batch<'_> {
 
         let stage = self
             .state
-            .removed_record(name, key)
+            .removed_record(name, key_id)
             .ok_or(Rejection::NotFound)?
             .stage;
-        match stage.added_to() {
-            None => {}
-            // The key is already a part of `to`, so only a switch of the HMAC key is left to do.
-            Some(owner) if owner == to && !switches_hmac_key => return Ok(Outcome::Done),
-            Some(owner) if owner == to => {}
-            Some(_) => return Err(Rejection::Changed),
+        if let Some(existing_owner) = stage.added_to() {
+            if existing_owner != owner_id {
+                return Err(Rejection::Changed);
+            }
+            // The key is already a part of this owner. Continue only to switch the HMAC key.
+            if !switches_hmac_key {
+                return Ok(Outcome::Done);
+            }
         }
 
-        self.attach_parts(name, key, stage, to, switches_hmac_key)?;
+        self.attach_parts(name, key_id, stage, owner_id, switches_hmac_key)?;
         // The key is added in order to decrypt its ciphertexts, which needs all of its versions.
-        self.enable_disabled_versions(name, key)?;
+        self.enable_disabled_versions(name, key_id)?;
         Ok(Outcome::Done)
     }
 
-    /// Marks the removed key `key`, which is in `stage`, and its parts as parts of `to`. Also marks
-    /// the part that provides the HMAC key of `to` from now on.
+    /// Marks the removed key `key_id`, which is in `stage`, and its parts as parts of `owner_id`.
+    /// Also marks the part that provides the HMAC key of `owner_id` from now on.
     fn attach_parts(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         stage: RemovedStage,
-        to: RequestId,
+        owner_id: RequestId,
         switches_hmac_key: bool,
     ) -> Result<(), Rejection> {
-        // Collect all future parts of `to`: the key itself, its parts, and the existing parts.
+        // Collect all future parts of `owner_id`: the removed key, its parts, and the owner's
+        // existing parts.
         let parts: Vec<_> = self
             .state
             .removed_keys_of(name)
             .filter(|(id, removed)| {
-                *id == key || removed.is_added_to(key) || removed.is_added_to(to)
+                *id == key_id || removed.is_added_to(key_id) || removed.is_added_to(owner_id)
             })
             .map(|(id, removed)| (id, removed.clone()))
             .collect();
@@ -122,68 +133,71 @@ impl Batch<'_> {
             return Err(Rejection::TooMany);
         }
 
-        let hmac_source = self.state.hmac_source(name, key, stage);
-        // If `key` used the HMAC key of one of its parts, store which one. That link would be lost
-        // when both become parts of `to`, and a repeated request must select the same HMAC key.
-        let must_store_link = hmac_source != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
+        let hmac_source = self.state.hmac_source(name, key_id, stage);
+        // Once the removed key and its HMAC source have the same owner, nothing shows that one used
+        // the other's HMAC key. Store that link, so that a repeated request selects the same
+        // source. Members below `REMOVED_KEY_RULES_LEVEL` couldn't read the link.
+        let must_store_link =
+            hmac_source != key_id && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
 
         for (id, part) in parts {
-            let provides_hmac_key = if switches_hmac_key {
-                id == hmac_source
-            } else {
-                // Only a part that has provided the HMAC key of `to` so far continues to do so.
-                part.is_added_to(to) && part.provides_hmac_key()
-            };
-            let stage = if id == key && must_store_link {
+            let stage = if id == key_id && must_store_link {
                 RemovedStage::AddedWithHmacOf {
-                    to,
+                    to: owner_id,
                     hmac_of: hmac_source,
                 }
             } else {
-                part.stage.as_part_of(to, provides_hmac_key)
+                let provides_hmac_key = if switches_hmac_key {
+                    id == hmac_source
+                } else {
+                    // The owner keeps its HMAC key, and so the part that provides it.
+                    part.is_added_to(owner_id) && part.provides_hmac_key()
+                };
+                part.stage.as_part_of(owner_id, provides_hmac_key)
             };
             self.put(&removed_id(name, id), RemovedKeyRecord { stage, ..part })?;
         }
         Ok(())
     }
 
-    /// Enables all disabled versions of the added key `key`.
-    fn enable_disabled_versions(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
+    /// Enables all disabled versions of the added key `key_id`.
+    fn enable_disabled_versions(&mut self, name: &str, key_id: RequestId) -> Result<(), Rejection> {
         let disabled = self
             .state
-            .removed_versions_of(name, key)
+            .removed_versions_of(name, key_id)
             .filter(|(_, version)| version.stage == VersionStage::Disabled)
             .map(|(number, _)| number)
             .collect::<Vec<_>>();
         for number in disabled {
-            self.restore_added_version(name, key, number)?;
+            self.restore_added_version(name, key_id, number)?;
         }
         Ok(())
     }
 
-    /// Restores the removed key `key` under `new_name`, and moves its parts along. The restored key
-    /// gets the ID `request_id`. `sealed` has the material of each key, encrypted for the new name.
+    /// Restores the removed key `key_id` under `new_name`, and moves its parts along. The restored
+    /// key gets the ID `request_id`. `sealed` has the material of each key, encrypted for the new
+    /// name.
     pub(crate) fn restore_key_group_as(
         &mut self,
         request_id: RequestId,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         new_name: &str,
         sealed: &[(RequestId, Vec<SealedVersion>)],
     ) -> Result<Outcome, Rejection> {
-        self.restorable_key(name, key)?;
+        self.restorable_key(name, key_id)?;
 
         let material_of = |id: RequestId| {
             sealed
                 .iter()
-                .find(|(key_id, _)| *key_id == id)
+                .find(|(other_id, _)| *other_id == id)
                 .map(|(_, material)| material)
                 .ok_or(Rejection::InvalidRecord)
         };
 
         let parts: Vec<_> = self
             .state
-            .added_keys(name, key)
+            .added_keys(name, key_id)
             .filter_map(|(id, _)| self.state.removed_key(name, id))
             .collect();
 
@@ -197,33 +211,33 @@ impl Batch<'_> {
                 }
 
                 part.key = batch.with_material(part.key, material_of(id)?)?;
-                let provides_hmac_key = part.stage.gives_hmac();
-                part.stage = part.stage.as_part_of(request_id, provides_hmac_key);
+                // The owner gets a new ID, and keeps using the same HMAC key.
+                part.stage = part.stage.as_part_of(request_id, part.stage.gives_hmac());
                 batch.drop_removed_key(name, id)?;
                 batch.put_removed(new_name, part)?;
             }
 
             batch
-                .restore_key_as(request_id, name, key, new_name, material_of(key)?)
+                .restore_key_as(request_id, name, key_id, new_name, material_of(key_id)?)
                 .map(drop)
         })?;
         Ok(Outcome::Done)
     }
 
-    /// Lets a disabled or removed version of the added key `key` decrypt again.
+    /// Lets a disabled or removed version of the added key `key_id` decrypt again.
     pub(crate) fn restore_added_version(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         number: u32,
     ) -> Result<Outcome, Rejection> {
         self.state
-            .removed_record(name, key)
+            .removed_record(name, key_id)
             .and_then(|removed| removed.stage.added_to())
             .ok_or(Rejection::NotFound)?;
 
-        let id = removed_version_id(name, key, number);
-        match self.state.added_version(name, key, number).cloned() {
+        let id = removed_version_id(name, key_id, number);
+        match self.state.added_version(name, key_id, number).cloned() {
             // The first version is enabled exactly if it has no record.
             None if number == FIRST_VERSION => {}
             None => return Err(Rejection::NotFound),
@@ -241,41 +255,44 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Erases the key material of a removed version of the added key `key`. The material of the
+    /// Erases the key material of a removed version of the added key `key_id`. The material of the
     /// first version also holds the HMAC key, which must survive, so `placeholder` replaces that
-    /// material. With `wipes`, the nodes erase the remains from their disks immediately.
+    /// material. An explicit purge doesn't wait for the retention period, and makes the nodes clean
+    /// their disks immediately.
     pub(crate) fn purge_added_version(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         number: u32,
         placeholder: Option<&Sealed>,
-        wipes: bool,
+        is_explicit: bool,
     ) -> Result<Outcome, Rejection> {
         let mut removed = self
             .state
-            .removed_record(name, key)
+            .removed_record(name, key_id)
             .ok_or(Rejection::NotFound)?
             .clone();
-        let version = match self.state.added_version(name, key, number) {
+        let version = match self.state.added_version(name, key_id, number) {
             Some(version) => version.clone(),
             // Without a record, the first version is enabled.
             None if number == FIRST_VERSION => return Err(Rejection::NotRemoved),
             None => return Err(Rejection::NotFound),
         };
         // This fails unless the version may be erased, and returns false if it already is.
-        if !self.needs_erasing(version.stage, wipes)? {
+        if !self.needs_erasing(version.stage, is_explicit)? {
             return Ok(Outcome::Done);
         }
 
         if number == FIRST_VERSION {
             self.replace_first_material(&mut removed.key, placeholder)?;
-            self.put(&removed_id(name, key), removed)?;
+            self.put(&removed_id(name, key_id), removed)?;
         }
 
-        let id = removed_version_id(name, key, number);
+        let id = removed_version_id(name, key_id, number);
         self.put(&id, RemovedVersion(version.erased()))?;
-        if wipes {
+
+        // Old copies of the material remain on the nodes' disks. Erase those too.
+        if is_explicit {
             self.erase_now();
         } else {
             self.schedule_erasure();

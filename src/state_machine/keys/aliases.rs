@@ -32,24 +32,28 @@ pub struct AliasTarget {
 impl State {
     /// Returns the key that `alias` refers to, or `None` if no such alias is stored.
     pub fn alias_target(&self, alias: &str) -> Option<AliasTarget> {
-        let (name, key) = self.alias_owner(alias)?;
+        let (name, owner_id) = self.alias_owner(alias)?;
 
         // Find the key that a request for `name` would get: the current key, or else the key that
         // was removed last.
-        let selected = self
+        let id_for_name = self
             .key(name)
             .map(|current| current.request_id)
             .or_else(|| self.last_removed_key(name));
 
-        // A removed key that was added to the selected key lives on as a part of it.
-        let is_part_of = |other| {
-            self.removed_record(name, key)
-                .is_some_and(|removed| removed.is_added_to(other))
-        };
+        // The alias stays valid if its owner is that key, or has become a part of it.
+        let is_replaced =
+            id_for_name.is_some_and(|id| id != owner_id && !self.is_part_of(name, owner_id, id));
         Some(AliasTarget {
             name: name.to_owned(),
-            is_replaced: selected.is_some_and(|selected| selected != key && !is_part_of(selected)),
+            is_replaced,
         })
+    }
+
+    /// Returns whether `part_id` is a removed key that was added to the key `whole_id`.
+    fn is_part_of(&self, name: &str, part_id: RequestId, whole_id: RequestId) -> bool {
+        self.removed_record(name, part_id)
+            .is_some_and(|removed| removed.is_added_to(whole_id))
     }
 
     /// Iterates over the stored aliases in bytewise order, from `start` (inclusive).
@@ -82,8 +86,8 @@ impl State {
 
     /// Returns the name and the ID of the key that has `alias`, or `None` if no key has it.
     fn alias_owner(&self, alias: &str) -> Option<(&str, RequestId)> {
-        // The index holds the name of the attributes record. That name has the format of a removed
-        // key's record name, even if the key is current.
+        // `aliases` maps each alias to a string of the form `KEY_NAME.KEY_ID`. `parse_removed_id`
+        // splits that form, whether the key is removed or current.
         parse_removed_id(self.aliases.get(alias)?)
     }
 }
@@ -101,26 +105,28 @@ impl Batch<'_> {
             None if self.state.is_alias_taken(alias) => return Err(Rejection::Exists),
             None => None,
             Some(expected_name) => {
-                let (name, key) = self.state.alias_owner(alias).ok_or(Rejection::NotFound)?;
+                let (name, key_id) = self.state.alias_owner(alias).ok_or(Rejection::NotFound)?;
                 // The alias has moved to another key since this change was proposed.
                 if name != expected_name {
                     return Err(Rejection::Changed);
                 }
-                Some((expected_name, key))
+                Some((expected_name, key_id))
             }
         };
 
         self.atomically(|batch| {
-            if let Some((name, key)) = former_owner {
-                batch.update_attributes(name, key, |mut attributes| {
+            if let Some((name, key_id)) = former_owner {
+                batch.update_attributes(name, key_id, |mut attributes| {
                     attributes.aliases.remove(alias);
                     attributes
                 })?;
             }
 
-            let Some((name, key)) = to else { return Ok(()) };
-            batch.check_key(name, *key)?;
-            batch.update_attributes(name, *key, |mut attributes| {
+            let Some((name, key_id)) = to else {
+                return Ok(());
+            };
+            batch.check_key(name, *key_id)?;
+            batch.update_attributes(name, *key_id, |mut attributes| {
                 attributes.aliases.insert(alias.to_owned());
                 attributes
             })

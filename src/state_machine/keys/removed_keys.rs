@@ -9,13 +9,15 @@
 //! can also use the HMAC key of one of its parts instead of its own, so that the HMACs of the
 //! removed key stay valid.
 //!
-//! Several removed keys can have the same name. Each is identified by the ID of the request that
-//! created it, which the code calls `key`. The `id` of a record is the name under which it is
-//! stored. In these names, `STEM` is the key's name as [`Stem`] formats it:
+//! Several removed keys can have the same name. A key's ID (`key_id`) tells them apart: it is the
+//! ID of the request that created the key.
+//!
+//! Each record is stored under a *record name*, which starts with the key's name as [`Stem`]
+//! formats it:
 //!
 //! ```text
-//! removed key    STEM.REQUEST_ID           (the ID in 32 hex digits)
-//! its version    STEM.REQUEST_ID.NUMBER    (the number in 8 hex digits)
+//! removed key    STEM.KEY_ID           (the ID in 32 hex digits)
+//! its version    STEM.KEY_ID.NUMBER    (the number in 8 hex digits)
 //! ```
 
 use std::ops::Bound;
@@ -71,17 +73,21 @@ pub enum RemovedStage {
     /// The key has become part of another key with the same name, which can now decrypt its
     /// ciphertexts.
     Added {
-        /// Request ID that created the owner.
+        /// ID of the owner.
         to: RequestId,
         /// Whether the owner uses this removed key's HMAC key.
         gives_hmac: bool,
     },
-    /// Like [`Self::Added`], for a key that used the HMAC key of one of its own parts when it was
-    /// removed. Requires [`REMOVED_KEY_RULES_LEVEL`].
+    /// Like [`Self::Added`], but also remembers which other key's HMAC key this key used. Requires
+    /// [`REMOVED_KEY_RULES_LEVEL`].
+    ///
+    /// For example, key B uses the HMAC key of its part A. B is then removed and added to key C, so
+    /// its stage has `to: C` and `hmac_of: A`. If C is later told to use the HMAC key of B, it gets
+    /// that of A.
     AddedWithHmacOf {
-        /// Request ID that created the owner.
+        /// ID of the owner.
         to: RequestId,
-        /// Request ID that created the part that provided the HMAC key.
+        /// ID of the key whose HMAC key this key used until its removal.
         hmac_of: RequestId,
     },
 }
@@ -96,8 +102,10 @@ impl RemovedStage {
     }
 
     /// Returns the stage that this removed key has once `to` is its owner. `gives_hmac` is whether
-    /// the owner uses this removed key's HMAC key. It is ignored for [`Self::AddedWithHmacOf`],
-    /// because such a key didn't use its own HMAC key.
+    /// the owner uses this removed key's HMAC key.
+    ///
+    /// [`Self::AddedWithHmacOf`] ignores `gives_hmac`. If the owner takes over the HMACs of such a
+    /// key, the flag is set on the key `hmac_of` instead.
     pub fn as_part_of(self, to: RequestId, gives_hmac: bool) -> Self {
         match self {
             Self::Kept { .. } | Self::Added { .. } => Self::Added { to, gives_hmac },
@@ -125,40 +133,40 @@ pub(crate) struct RemovedVersion(pub(crate) VersionRecord);
 
 /// Returns the record name for a removed key, built from its name and the request ID that created
 /// it.
-pub fn removed_id(name: &str, key: RequestId) -> String {
-    format!("{}.{key:0KEY_DIGITS$x}", Stem(name))
+pub fn removed_id(name: &str, key_id: RequestId) -> String {
+    format!("{}.{key_id:0KEY_DIGITS$x}", Stem(name))
 }
 
 /// Returns the record name for one version of a removed key.
-pub fn removed_version_id(name: &str, key: RequestId, number: u32) -> String {
-    format!("{}.{key:0KEY_DIGITS$x}.{number:08x}", Stem(name))
+pub fn removed_version_id(name: &str, key_id: RequestId, number: u32) -> String {
+    format!("{}.{key_id:0KEY_DIGITS$x}.{number:08x}", Stem(name))
 }
 
 /// Splits a [`removed_id`] into key name and request ID. Returns `None` if it is malformed.
-pub(crate) fn parse_removed_id(id: &str) -> Option<(&str, RequestId)> {
-    let (name, digits) = split_id(id)?;
+pub(crate) fn parse_removed_id(record_name: &str) -> Option<(&str, RequestId)> {
+    let (name, digits) = split_id(record_name)?;
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_canonical = digits.len() == KEY_DIGITS && digits.bytes().all(is_digit);
-    let key = RequestId::from_str_radix(digits, 16).ok()?;
-    is_canonical.then_some((name, key))
+    let key_id = RequestId::from_str_radix(digits, 16).ok()?;
+    is_canonical.then_some((name, key_id))
 }
 
 /// Splits a [`removed_version_id`] into key name, request ID and version number. Returns `None` if
 /// it is malformed.
-pub(crate) fn parse_removed_version_id(id: &str) -> Option<(&str, RequestId, u32)> {
-    let (key, digits) = id.rsplit_once('.')?;
-    let (name, key) = parse_removed_id(key)?;
-    Some((name, key, parse_number(digits)?))
+pub(crate) fn parse_removed_version_id(record_name: &str) -> Option<(&str, RequestId, u32)> {
+    let (key_record_name, digits) = record_name.rsplit_once('.')?;
+    let (name, key_id) = parse_removed_id(key_record_name)?;
+    Some((name, key_id, parse_number(digits)?))
 }
 
 impl State {
     /// Looks up a removed key by its name and the request ID that created it.
-    pub fn removed_record(&self, name: &str, key: RequestId) -> Option<&RemovedKeyRecord> {
-        self.deleted.get(&removed_id(name, key))
+    pub fn removed_record(&self, name: &str, key_id: RequestId) -> Option<&RemovedKeyRecord> {
+        self.deleted.get(&removed_id(name, key_id))
     }
 
-    /// Iterates over the removed keys in ID order, starting at the record name `start`. Yields each
-    /// key with its name and request ID.
+    /// Iterates over the removed keys in record order, starting at the record name `start`. Yields
+    /// each key with its name and request ID.
     pub fn removed_keys_from<'a>(
         &'a self,
         start: &'a str,
@@ -166,28 +174,38 @@ impl State {
         let range = (Bound::Included(start), Bound::Unbounded);
         self.deleted
             .range::<str, _>(range)
-            .filter_map(|(id, removed)| {
-                let (name, key) = parse_removed_id(id)?;
-                Some((name, key, removed))
+            .filter_map(|(record_name, removed)| {
+                let (name, key_id) = parse_removed_id(record_name)?;
+                Some((name, key_id, removed))
             })
     }
 
-    /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from
-    /// the name `start` on. A name is repeated for each of its removed keys. Skips KV secrets,
+    /// Iterates over the names of the removed keys that start with `prefix`, in record order and
+    /// from the name `start` on. A name is repeated for each of its removed keys. Skips KV secrets,
     /// which are stored like keys.
     pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
         let start = start.map_or_else(String::new, |name| removed_id(name, 0));
-        // `Stem` encloses some names in tildes, so the matching record names can form two ranges,
-        // each with a prefix of its own.
-        let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
-            // Begin at the first ID with this prefix, or at `start` if that comes later.
-            let first = Ord::max(&prefix, &start).clone();
-            self.deleted
-                .range::<String, _>(first..)
-                .take_while(move |(id, _)| id.starts_with(&prefix))
-        });
-        ids.filter(|(id, _)| !is_id_of_secret(id))
-            .filter_map(|(id, _)| Some(split_id(id)?.0))
+        // The record name of a key with dots in its name begins with a tilde. There can therefore
+        // be two prefixes to look for: `prefix` and `~prefix`.
+        id_prefixes(prefix)
+            .into_iter()
+            .flat_map(move |record_prefix| self.removed_record_names(record_prefix, &start))
+            .filter(|record_name| !is_id_of_secret(record_name))
+            .filter_map(|record_name| Some(split_id(record_name)?.0))
+    }
+
+    /// Iterates over those record names of removed keys that begin with `prefix`, from the record
+    /// name `start` on.
+    fn removed_record_names(
+        &self,
+        prefix: String,
+        start: &str,
+    ) -> impl Iterator<Item = &str> + use<'_> {
+        let first = Ord::max(prefix.as_str(), start).to_owned();
+        self.deleted
+            .range::<String, _>(first..)
+            .map(|(record_name, _)| record_name.as_str())
+            .take_while(move |record_name| record_name.starts_with(prefix.as_str()))
     }
 
     /// Returns all removed keys named `name`, each with its request ID.
@@ -200,17 +218,18 @@ impl State {
         let range = (Bound::Included(first), Bound::Included(last));
         self.deleted
             .range::<String, _>(range)
-            .filter_map(|(id, removed)| Some((parse_removed_id(id)?.1, removed)))
+            .filter_map(|(record_name, removed)| Some((parse_removed_id(record_name)?.1, removed)))
     }
 
     /// Returns the IDs of the removed keys named `name` whose retention period ends with the
     /// current hour, or has ended.
     pub fn expiring_keys_of(&self, name: &str) -> Vec<RequestId> {
+        // `hour_after` rounds up, so 0 hours from now is the start of the next hour.
         let next_hour = self.hour_after(0);
         let expires = |stage| matches!(stage, RemovedStage::Kept { until } if until <= next_hour);
         self.removed_keys_of(name)
             .filter(|(_, removed)| expires(removed.stage))
-            .map(|(key, _)| key)
+            .map(|(key_id, _)| key_id)
             .collect()
     }
 
@@ -219,10 +238,10 @@ impl State {
     pub fn added_keys<'a>(
         &'a self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
     ) -> impl Iterator<Item = (RequestId, &'a RemovedKeyRecord)> + use<'a> {
         self.removed_keys_of(name)
-            .filter(move |(_, removed)| removed.is_added_to(key))
+            .filter(move |(_, removed)| removed.is_added_to(key_id))
     }
 
     /// Returns the version records of a removed key in ascending order. The first version only has
@@ -230,13 +249,15 @@ impl State {
     pub fn removed_versions_of<'a>(
         &'a self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
     ) -> impl DoubleEndedIterator<Item = (u32, &'a VersionRecord)> + use<'a> {
-        let first = Bound::Included(removed_version_id(name, key, FIRST_VERSION));
-        let last = Bound::Included(removed_version_id(name, key, u32::MAX));
+        let first = Bound::Included(removed_version_id(name, key_id, FIRST_VERSION));
+        let last = Bound::Included(removed_version_id(name, key_id, u32::MAX));
         self.removed_versions
             .range::<String, _>((first, last))
-            .filter_map(|(id, version)| Some((parse_removed_version_id(id)?.2, &version.0)))
+            .filter_map(|(record_name, version)| {
+                Some((parse_removed_version_id(record_name)?.2, &version.0))
+            })
     }
 
     /// Returns whether there is space to keep the key `name` and all its versions after deletion.
@@ -256,9 +277,9 @@ impl State {
         let range = (Bound::Included(start), Bound::Unbounded);
         self.removed_versions
             .range::<str, _>(range)
-            .filter_map(|(id, version)| {
-                let (name, key, number) = parse_removed_version_id(id)?;
-                Some((name, key, number, &version.0))
+            .filter_map(|(record_name, version)| {
+                let (name, key_id, number) = parse_removed_version_id(record_name)?;
+                Some((name, key_id, number, &version.0))
             })
     }
 }
@@ -276,9 +297,9 @@ impl RemovedKeyRecord {
         self.stage.gives_hmac()
     }
 
-    /// Returns whether this removed key has become part of the key created by the request `key`.
-    pub fn is_added_to(&self, key: RequestId) -> bool {
-        self.stage.added_to() == Some(key)
+    /// Returns whether this removed key has become part of the key created by the request `key_id`.
+    pub fn is_added_to(&self, key_id: RequestId) -> bool {
+        self.stage.added_to() == Some(key_id)
     }
 }
 
@@ -291,7 +312,7 @@ struct PurgeRank {
     lifetime_nanos: Option<i128>,
     kept_until: u64,
     deleted_at: Timestamp,
-    key: RequestId,
+    key_id: RequestId,
 }
 
 impl Batch<'_> {
@@ -307,6 +328,8 @@ impl Batch<'_> {
             // Delete the key permanently, because a deletion must not fail for lack of space.
             Err(Rejection::TooMany) => self.delete_key(name),
             Err(rejection) => Err(rejection),
+            // The key is now stored as a removed key. Drop only its current records: unlike
+            // `delete_key`, `drop_key` keeps the key's parts.
             Ok(()) => self.drop_key(name),
         }
     }
@@ -314,13 +337,14 @@ impl Batch<'_> {
     /// Stores every current key as a removed key. Called when a migration has moved the keys to an
     /// external keystore. The caller must remove the current keys.
     pub(crate) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
-        for (name, key) in self.state.keys.clone().iter() {
-            // `now` is zero if the operation that ended the migration has no timestamp. The `max`
-            // keeps a key from being removed before its creation.
-            //
-            // Ignore the error: space is only lacking if the operator has ended the migration with
+        for (name, record) in self.state.keys.clone().iter() {
+            // An operation without a timestamp passes `Timestamp::ZERO` as `now`. The key's
+            // creation time is recorded instead.
+            let deleted_at = now.max(record.created_at);
+            // Ignore the error, a lack of space. A cut-over checks the space beforehand with
+            // `State::can_keep_keys_after_migration`, unless the operator overrides that with
             // `--force`.
-            let _ = self.keep_as_removed(name, now.max(key.created_at), hours);
+            let _ = self.keep_as_removed(name, deleted_at, hours);
         }
     }
 
@@ -332,16 +356,16 @@ impl Batch<'_> {
         deleted_at: Timestamp,
         hours: u32,
     ) -> Result<(), Rejection> {
-        let key = self.state.whole_key(name).ok_or(Rejection::NotFound)?;
+        let whole_key = self.state.whole_key(name).ok_or(Rejection::NotFound)?;
         let deleted_at = self.time_of_removal(name, deleted_at);
 
         self.purge_one_if_full(name)?;
         check_capacity::<RemovedKeyRecord>(self.state, 1)?;
-        check_capacity::<RemovedVersion>(self.state, key.versions.len())?;
+        check_capacity::<RemovedVersion>(self.state, whole_key.versions.len())?;
 
         let until = self.state.hour_after(hours);
         let removed = RemovedKey {
-            key,
+            key: whole_key,
             removed_at: deleted_at,
             stage: RemovedStage::Kept { until },
         };
@@ -403,7 +427,7 @@ impl Batch<'_> {
         let restorable: Vec<_> = self
             .state
             .removed_keys_of(name)
-            .filter_map(|(key, removed)| {
+            .filter_map(|(key_id, removed)| {
                 let RemovedStage::Kept { until } = removed.stage else {
                     return None;
                 };
@@ -411,7 +435,7 @@ impl Batch<'_> {
                     lifetime_nanos: counts_lifetime.then(|| removed.lifetime_nanos()),
                     kept_until: until,
                     deleted_at: removed.deleted_at,
-                    key,
+                    key_id,
                 })
             })
             .collect();
@@ -421,42 +445,46 @@ impl Batch<'_> {
         }
 
         if let Some(lowest) = restorable.iter().min() {
-            self.drop_removed_key(name, lowest.key)?;
-            self.drop_added_keys(name, lowest.key)?;
+            self.drop_removed_key(name, lowest.key_id)?;
+            self.drop_added_keys(name, lowest.key_id)?;
         }
         Ok(())
     }
 
-    /// Makes the removed key `key` the current key `name` again. It keeps its ID, so the keys that
-    /// were added to it remain its parts.
-    pub(crate) fn restore_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
-        let removed = self.restorable_key(name, key)?;
+    /// Makes the removed key `key_id` the current key `name` again. It keeps its ID, so the keys
+    /// that were added to it remain its parts.
+    pub(crate) fn restore_key(
+        &mut self,
+        name: &str,
+        key_id: RequestId,
+    ) -> Result<Outcome, Rejection> {
+        let whole_key = self.restorable_key(name, key_id)?.key;
         if self.state.key(name).is_some() {
             return Err(Rejection::Exists);
         }
-        check_capacity::<VersionRecord>(self.state, removed.key.versions.len())?;
+        check_capacity::<VersionRecord>(self.state, whole_key.versions.len())?;
 
-        self.put_key(name, removed.key)?;
-        self.drop_removed_key(name, key)?;
+        self.put_key(name, whole_key)?;
+        self.drop_removed_key(name, key_id)?;
         Ok(Outcome::Done)
     }
 
-    /// Restores the removed key `key` under `new_name`, with the new ID `request_id`. Encrypted
+    /// Restores the removed key `key_id` under `new_name`, with the new ID `request_id`. Encrypted
     /// key material is bound to the key's name, so `sealed` has the material of all versions,
     /// encrypted for the new name.
     pub(crate) fn restore_key_as(
         &mut self,
         request_id: RequestId,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         new_name: &str,
         sealed: &[SealedVersion],
     ) -> Result<Outcome, Rejection> {
-        let whole_key = self.restorable_key(name, key)?.key;
+        let whole_key = self.restorable_key(name, key_id)?.key;
         if self.state.key(new_name).is_some() {
             return Err(Rejection::Exists);
         }
-        if self.state.added_keys(name, key).next().is_some() {
+        if self.state.added_keys(name, key_id).next().is_some() {
             return Err(Rejection::HasAddedKeys);
         }
         check_capacity::<VersionRecord>(self.state, whole_key.versions.len())?;
@@ -464,19 +492,19 @@ impl Batch<'_> {
         let mut whole_key = self.with_material(whole_key, sealed)?;
         whole_key.record.request_id = request_id;
         self.put_key(new_name, whole_key)?;
-        self.drop_removed_key(name, key)?;
+        self.drop_removed_key(name, key_id)?;
         Ok(Outcome::Done)
     }
 
-    /// Returns `key` with its encrypted key material replaced by `sealed`, which must have the
-    /// material of all versions in ascending order.
+    /// Returns `whole_key` with its encrypted key material replaced by `sealed`, which must have
+    /// the material of all versions in ascending order.
     pub(crate) fn with_material(
         &self,
-        mut key: WholeKey,
+        mut whole_key: WholeKey,
         sealed: &[SealedVersion],
     ) -> Result<WholeKey, Rejection> {
         let mut sealed = sealed.iter();
-        for (number, material) in key.material_mut() {
+        for (number, material) in whole_key.material_mut() {
             *material = sealed
                 .next()
                 .filter(|new| new.version == number)
@@ -485,28 +513,30 @@ impl Batch<'_> {
                 .clone();
             self.check_sealed(material)?;
         }
-        Ok(key)
+        Ok(whole_key)
     }
 
-    /// Permanently deletes a removed key and the keys added to it. `wipes` marks an explicit purge,
-    /// which ignores the retention period and makes the nodes erase the key from their disks now.
+    /// Permanently deletes a removed key and the keys added to it. An explicit purge, which an
+    /// operator requests, ignores the retention period and makes the nodes erase the key from their
+    /// disks now.
     pub(crate) fn purge_key(
         &mut self,
         name: &str,
-        key: RequestId,
-        wipes: bool,
+        key_id: RequestId,
+        is_explicit: bool,
     ) -> Result<Outcome, Rejection> {
-        let removed = self.restorable_key(name, key)?;
+        let removed = self.restorable_key(name, key_id)?;
         let now = self.state.hours();
-        // The retention period has restarted: the key was restored and removed again after this
-        // purge was proposed.
-        if !wipes && matches!(removed.stage, RemovedStage::Kept { until } if until > now) {
+        let is_retained = matches!(removed.stage, RemovedStage::Kept { until } if until > now);
+        // A scheduled purge is proposed only for an expired key. But the key may have been restored
+        // and removed again since then, which restarts its retention period.
+        if is_retained && !is_explicit {
             return Err(Rejection::Changed);
         }
 
-        self.drop_removed_key(name, key)?;
-        self.drop_added_keys(name, key)?;
-        if wipes {
+        self.drop_removed_key(name, key_id)?;
+        self.drop_added_keys(name, key_id)?;
+        if is_explicit {
             self.erase_now();
         }
         Ok(Outcome::Deleted)
@@ -518,57 +548,64 @@ impl Batch<'_> {
     pub(crate) fn complete_deletion(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
     ) -> Result<Outcome, Rejection> {
         self.state
-            .removed_record(name, key)
+            .removed_record(name, key_id)
             .ok_or(Rejection::NotFound)?;
-        if !self.state.expiring_keys_of(name).contains(&key) {
+        if !self.state.expiring_keys_of(name).contains(&key_id) {
             return Err(Rejection::Changed);
         }
 
-        self.drop_removed_key(name, key)?;
-        self.drop_added_keys(name, key)?;
+        self.drop_removed_key(name, key_id)?;
+        self.drop_added_keys(name, key_id)?;
         Ok(Outcome::Deleted)
     }
 
     /// Replaces the ciphertext of a removed key's version, whose digest must be `expected`, with
-    /// `sealed`: the same material encrypted with the current root key.
+    /// `sealed`: the same material encrypted with the current root key. A retry finds `sealed`
+    /// already stored, and changes nothing.
     pub(crate) fn reseal_removed(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         number: u32,
         expected: &Digest32,
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
         let mut removed = self
             .state
-            .removed_record(name, key)
+            .removed_record(name, key_id)
             .ok_or(Rejection::NotFound)?
             .clone();
 
-        // The first version is stored in the key's record. Later versions have their own records.
-        let mut versions = removed.key.versions.iter_mut();
-        if let Some(version) = versions.find(|version| version.version == number) {
-            if self.check_resealed(&version.sealed, expected, sealed)? {
+        // The list in the key's record holds only the first version.
+        let mut in_key_record = removed.key.versions.iter_mut();
+        if let Some(version) = in_key_record.find(|version| version.version == number) {
+            let needs_update = self.check_resealed(&version.sealed, expected, sealed)?;
+            if needs_update {
                 version.sealed = sealed.clone();
-                self.put(&removed_id(name, key), removed)?;
+                self.put(&removed_id(name, key_id), removed)?;
             }
             return Ok(Outcome::Done);
         }
 
-        let id = removed_version_id(name, key, number);
+        // Each later version has a record of its own.
+        let record_name = removed_version_id(name, key_id, number);
         let stored = self
             .state
             .removed_versions
-            .get(&id)
+            .get(&record_name)
             .ok_or(Rejection::NotFound)?
             .0
             .clone();
-        if self.check_resealed(&stored.sealed, expected, sealed)? {
+        let needs_update = self.check_resealed(&stored.sealed, expected, sealed)?;
+        if needs_update {
             let sealed = sealed.clone();
-            self.put(&id, RemovedVersion(VersionRecord { sealed, ..stored }))?;
+            self.put(
+                &record_name,
+                RemovedVersion(VersionRecord { sealed, ..stored }),
+            )?;
         }
         Ok(Outcome::Done)
     }
@@ -580,8 +617,8 @@ impl Batch<'_> {
         removed: &RemovedKeyRecord,
     ) -> Result<Outcome, Rejection> {
         self.check_versions(&removed.key.versions)?;
-        let id = removed_id(name, removed.key.request_id);
-        self.put(&id, removed.clone())?;
+        let record_name = removed_id(name, removed.key.request_id);
+        self.put(&record_name, removed.clone())?;
         Ok(Outcome::Done)
     }
 
@@ -589,23 +626,27 @@ impl Batch<'_> {
     pub(crate) fn load_removed_version(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         number: u32,
         version: &VersionRecord,
     ) -> Result<Outcome, Rejection> {
         self.state
-            .removed_record(name, key)
+            .removed_record(name, key_id)
             .ok_or(Rejection::NotFound)?;
         self.check_version(number, version)?;
 
-        let id = removed_version_id(name, key, number);
-        self.put(&id, RemovedVersion(version.clone()))?;
+        let record_name = removed_version_id(name, key_id, number);
+        self.put(&record_name, RemovedVersion(version.clone()))?;
         Ok(Outcome::Done)
     }
 
-    /// Purges the removed keys that are part of the key created by the request `key`.
-    pub(crate) fn drop_added_keys(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
-        let added = self.state.added_keys(name, key).map(|(part, _)| part);
+    /// Purges the removed keys that are part of the key created by the request `key_id`.
+    pub(crate) fn drop_added_keys(
+        &mut self,
+        name: &str,
+        key_id: RequestId,
+    ) -> Result<(), Rejection> {
+        let added = self.state.added_keys(name, key_id).map(|(part, _)| part);
         for part in added.collect::<Vec<_>>() {
             self.drop_removed_key(name, part)?;
         }
@@ -617,11 +658,11 @@ impl Batch<'_> {
     pub(crate) fn restorable_key(
         &self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
     ) -> Result<RemovedKey, Rejection> {
         let removed = self
             .state
-            .removed_key(name, key)
+            .removed_key(name, key_id)
             .ok_or(Rejection::NotFound)?;
         match removed.stage {
             RemovedStage::Kept { .. } => Ok(removed),
@@ -633,13 +674,17 @@ impl Batch<'_> {
 
     /// Deletes the records of a removed key and of its versions, but not the keys that were added
     /// to it. Its attributes stay if the key has just been restored under the same name.
-    pub(crate) fn drop_removed_key(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
-        self.remove::<RemovedKeyRecord>(&removed_id(name, key))?;
-        self.drop_orphaned_attributes(name, key);
+    pub(crate) fn drop_removed_key(
+        &mut self,
+        name: &str,
+        key_id: RequestId,
+    ) -> Result<(), Rejection> {
+        self.remove::<RemovedKeyRecord>(&removed_id(name, key_id))?;
+        self.drop_orphaned_attributes(name, key_id);
 
-        let numbers = self.state.removed_versions_of(name, key);
+        let numbers = self.state.removed_versions_of(name, key_id);
         for number in numbers.map(|(number, _)| number).collect::<Vec<_>>() {
-            self.remove::<RemovedVersion>(&removed_version_id(name, key, number))?;
+            self.remove::<RemovedVersion>(&removed_version_id(name, key_id, number))?;
         }
         Ok(())
     }

@@ -12,8 +12,9 @@
 //!
 //! A *secret* (KV secret) is stored like a key, with one version for each of its values.
 //!
-//! A parameter `key: RequestId` is the ID of the request that created the key, which tells it apart
-//! from other keys that had the same name.
+//! A `key_id` is the ID of the request that created the key, which tells it apart from other keys
+//! that had the same name. A deleted key can be *attached* to the current key of its name (see
+//! `super::added_keys`), which then decrypts its ciphertexts too.
 //!
 //! A version that is no longer needed is first *disabled*, and then *removed*. A removed version
 //! can be restored until its retention period ends. Then its key material is *erased*.
@@ -155,18 +156,18 @@ impl State {
 
     /// Returns the next version number for the key `name`, or `None` if there is no such key.
     ///
-    /// The key may have *added keys*: deleted keys of the same name that have become part of it, so
-    /// that it decrypts their ciphertexts too. The number also exceeds all of their version
-    /// numbers. Otherwise a node that hasn't received the new version yet would mistake an added
-    /// key's version with the same number for it.
+    /// The number also exceeds all version numbers of the attached keys. Otherwise a node that
+    /// hasn't received the new version yet would mistake an attached key's version for it.
     pub fn next_version(&self, name: &str) -> Option<u32> {
-        let key = self.key(name)?.request_id;
-        let added = self
-            .added_keys(name, key)
+        let key_id = self.key(name)?.request_id;
+        let highest_attached = self
+            .added_keys(name, key_id)
             .flat_map(|(id, _)| self.removed_versions_of(name, id))
             .map(|(number, _)| number)
             .max();
-        let latest = self.latest_version(name)?.max(added.unwrap_or_default());
+        let latest = self
+            .latest_version(name)?
+            .max(highest_attached.unwrap_or_default());
         Some(latest.saturating_add(1))
     }
 
@@ -186,7 +187,7 @@ impl Batch<'_> {
         &mut self,
         request_id: RequestId,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         number: u32,
         record: &VersionRecord,
     ) -> Result<Outcome, Rejection> {
@@ -195,12 +196,12 @@ impl Batch<'_> {
         // second time.
         if self
             .state
-            .has_removed_secret_version(request_id, name, key, number)
+            .has_removed_secret_version(request_id, name, key_id, number)
         {
             return Ok(Outcome::Done);
         }
 
-        self.check_key(name, key)?;
+        self.check_key(name, key_id)?;
         if let Some(stored) = self.state.version(name, number) {
             return if stored.request_id == request_id {
                 Ok(Outcome::Done)
@@ -211,14 +212,14 @@ impl Batch<'_> {
 
         let latest = self.state.latest_version(name);
         // Accept any higher number, not only `latest + 1`, because `State::next_version` skips the
-        // numbers that added keys use.
+        // numbers that attached keys use.
         if latest.is_none_or(|latest| number <= latest) {
             return Err(Rejection::Changed);
         }
 
-        // A key that was added since this proposal was made may already use the number. Older
-        // releases don't check this, and all members must reach the same outcome, so the check
-        // starts with `REMOVED_KEY_RULES_LEVEL`.
+        // A deleted key that was attached to this one since the proposal was made may already use
+        // the number. Older releases don't check this, and all members must reach the same outcome,
+        // so the check starts with `REMOVED_KEY_RULES_LEVEL`.
         let next = self.state.next_version(name);
         if self.state.level() >= REMOVED_KEY_RULES_LEVEL && next.is_some_and(|next| number < next) {
             return Err(Rejection::Changed);
@@ -242,10 +243,10 @@ impl Batch<'_> {
     pub(crate) fn use_version(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         number: u32,
     ) -> Result<Outcome, Rejection> {
-        self.check_key(name, key)?;
+        self.check_key(name, key_id)?;
         let stored = self
             .state
             .version(name, number)
@@ -283,11 +284,11 @@ impl Batch<'_> {
     pub(crate) fn change_version(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         number: u32,
         change: VersionChange,
     ) -> Result<Outcome, Rejection> {
-        self.check_key(name, key)?;
+        self.check_key(name, key_id)?;
 
         let stage = self.state.stage(name, number).ok_or(Rejection::NotFound)?;
         // An erased version can't be restored. Check that here for both keys and KV secrets,
@@ -352,19 +353,19 @@ impl Batch<'_> {
     /// The material of the first version also holds data that the whole key needs, such as the HMAC
     /// key. It is therefore replaced with `placeholder`, which has only that data.
     ///
-    /// `wipes` is set for an explicit purge, which doesn't wait for the retention period and makes
-    /// all nodes clean their disks immediately.
+    /// An explicit purge, which an operator requests, doesn't wait for the retention period and
+    /// makes all nodes clean their disks immediately.
     pub(crate) fn purge_version(
         &mut self,
         name: &str,
-        key: RequestId,
+        key_id: RequestId,
         number: u32,
         placeholder: Option<&Sealed>,
-        wipes: bool,
+        is_explicit_purge: bool,
     ) -> Result<Outcome, Rejection> {
-        self.check_key(name, key)?;
+        self.check_key(name, key_id)?;
         let stage = self.state.stage(name, number);
-        if !self.needs_erasing(stage.ok_or(Rejection::NotFound)?, wipes)? {
+        if !self.needs_erasing(stage.ok_or(Rejection::NotFound)?, is_explicit_purge)? {
             return Ok(Outcome::Done);
         }
 
@@ -382,7 +383,9 @@ impl Batch<'_> {
             .ok_or(Rejection::NotFound)?
             .erased();
         self.put(&version_id(name, number), erased)?;
-        if wipes {
+
+        // Old copies of the material remain on the nodes' disks. Erase those too.
+        if is_explicit_purge {
             self.erase_now();
         } else {
             self.schedule_erasure();
@@ -391,16 +394,16 @@ impl Batch<'_> {
     }
 
     /// Checks that a version in `stage` may be erased, and returns `false` if it has been erased
-    /// already. Only an explicit purge (`wipes`) may erase a version before its time is over.
+    /// already. Only an explicit purge may erase a version before its retention period ends.
     pub(crate) fn needs_erasing(
         &self,
         stage: VersionStage,
-        wipes: bool,
+        is_explicit_purge: bool,
     ) -> Result<bool, Rejection> {
         match stage {
             // The version was restored and removed again after its erasure was proposed, so it
             // hasn't expired yet.
-            VersionStage::Removed { until } if !wipes && until > self.state.hours() => {
+            VersionStage::Removed { until } if !is_explicit_purge && until > self.state.hours() => {
                 Err(Rejection::Changed)
             }
             VersionStage::Removed { .. } => Ok(true),
@@ -482,7 +485,8 @@ impl Batch<'_> {
             .ok_or(Rejection::NotFound)?
             .clone();
 
-        if self.check_resealed(&stored.sealed, expected, sealed)? {
+        let needs_update = self.check_resealed(&stored.sealed, expected, sealed)?;
+        if needs_update {
             let sealed = sealed.clone();
             self.put(
                 &version_id(name, number),
@@ -504,10 +508,10 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Checks that the key `name` exists and was created by the request `key`.
-    pub(crate) fn check_key(&self, name: &str, key: RequestId) -> Result<(), Rejection> {
+    /// Checks that the key `name` exists and was created by the request `key_id`.
+    pub(crate) fn check_key(&self, name: &str, key_id: RequestId) -> Result<(), Rejection> {
         let stored = self.state.key(name).ok_or(Rejection::NotFound)?;
-        if stored.request_id == key {
+        if stored.request_id == key_id {
             Ok(())
         } else {
             Err(Rejection::Changed)

@@ -4,8 +4,11 @@
 use super::*;
 use crate::test_samples::{claim_record, key, sealed};
 
+const FIRST_REQUEST_ID: u128 = 7;
+
+/// Returns a command with one proposal for each of `ops`, with consecutive request IDs.
 fn command(ops: Vec<Op>) -> Command {
-    let proposals = (7..)
+    let proposals = (FIRST_REQUEST_ID..)
         .zip(ops)
         .map(|(request_id, op)| Proposal { request_id, op });
     Command {
@@ -48,13 +51,17 @@ fn a_command_above_level_0_survives_a_round_trip() {
 fn a_command_of_a_newer_release_is_preserved_with_its_requirement() {
     use crate::level::TEST_ONLY_LEVEL;
 
+    // `Op::Note` exists only for tests, and stands for an operation of a newer release.
     let text = "new".to_owned();
     let command = command(vec![delete(), Op::Note { text }]);
     let encoded = command.encode().expect("bytes");
     let logged = LoggedCommand::decode(&encoded).expect("a command");
     assert_eq!(logged.level(), TEST_ONLY_LEVEL);
     assert_eq!(logged.requirement(), MinimumRelease::of(TEST_ONLY_LEVEL));
-    assert_eq!(logged.request_ids().collect::<Vec<_>>(), [7, 8]);
+    assert_eq!(
+        logged.request_ids().collect::<Vec<_>>(),
+        [FIRST_REQUEST_ID, FIRST_REQUEST_ID + 1]
+    );
     assert_eq!(logged.encode().expect("bytes"), encoded);
     assert!(matches!(logged, LoggedCommand::Newer(_)));
 }
@@ -62,47 +69,53 @@ fn a_command_of_a_newer_release_is_preserved_with_its_requirement() {
 /// Covers the operations of feature level 0 that carry a ciphertext.
 #[test]
 fn a_command_reports_its_oldest_root_key_epoch() {
+    // An epoch is the sequence number of a root key.
+    const OLD_EPOCH: Epoch = 2;
+    const NEW_EPOCH: Epoch = 3;
+    // The byte with which the samples fill their dummy ciphertexts.
+    const FILLER: u8 = 0;
+
     let name = "key".to_owned();
     let expected = [0; 32];
     let with_sealed = [
         Op::CreateKey {
             name: name.clone(),
-            record: key(2, 0),
+            record: key(OLD_EPOCH, FILLER),
         },
         Op::CreateCopy {
             holder: 1,
             name: name.clone(),
-            record: key(2, 0),
+            record: key(OLD_EPOCH, FILLER),
         },
         Op::LoadKey {
             restore_id: 1,
             name: name.clone(),
-            record: key(2, 0),
+            record: key(OLD_EPOCH, FILLER),
         },
         Op::Reseal {
             name: name.clone(),
             version: 1,
             expected,
-            sealed: sealed(2, 0),
+            sealed: sealed(OLD_EPOCH, FILLER),
         },
         Op::ResealClaim {
             name: name.clone(),
             expected,
-            sealed: sealed(2, 0),
+            sealed: sealed(OLD_EPOCH, FILLER),
         },
         Op::AcquireClaim {
             name,
-            claim_record: claim_record(2, 0),
+            claim_record: claim_record(OLD_EPOCH, FILLER),
         },
     ];
 
     for op in with_sealed {
         let later = Op::CreateKey {
             name: "later".to_owned(),
-            record: key(3, 0),
+            record: key(NEW_EPOCH, FILLER),
         };
         let logged = LoggedCommand::from(command(vec![delete(), later, op.clone()]));
-        assert_eq!(logged.oldest_epoch(), Some(2), "{op:?}");
+        assert_eq!(logged.oldest_epoch(), Some(OLD_EPOCH), "{op:?}");
     }
 
     assert_eq!(

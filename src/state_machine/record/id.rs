@@ -2,6 +2,15 @@
 //!
 //! A *removed* key was deleted, but can still be restored. A KV secret is stored in the same kinds
 //! of records as a key, under a name that no key can have.
+//!
+//! Three functions build the names of records that belong to a key. `KEY_ID` is the ID of the
+//! request that created the key, which tells apart keys that have had the same name.
+//!
+//! ```text
+//! version_id            KEY_NAME.VERSION           (the version in 8 hex digits)
+//! removed_id            KEY_NAME.KEY_ID            (the ID in 32 hex digits)
+//! removed_version_id    KEY_NAME.KEY_ID.VERSION
+//! ```
 
 use keswick_base::name::{is_valid_key_name, is_valid_name};
 use keswick_base::secret_path::is_valid_secret_name;
@@ -37,15 +46,17 @@ pub enum RecordKind {
     /// A [`RemovedKeyRecord`](crate::RemovedKeyRecord), stored by
     /// [`removed_id`](crate::removed_id).
     Deleted,
-    /// A version of a removed key, stored by `removed_id` and version number.
+    /// A version of a removed key, stored by `removed_version_id`.
     RemovedVersion,
-    /// [`KeyAttributes`](crate::KeyAttributes) of a current or removed key, stored by `removed_id`.
+    /// [`KeyAttributes`](crate::KeyAttributes) of a key. They are stored by `removed_id` even while
+    /// the key is current, so that they can stay in place when it is removed.
     Attributes,
     /// A [`MemberRecord`](crate::MemberRecord), stored by hex-encoded node ID.
     Member,
-    /// An [`EssentialMark`](crate::EssentialMark), stored by key name.
+    /// An [`EssentialMark`](crate::EssentialMark), which lets nodes encrypt with a key even without
+    /// a quorum. It is stored by key name.
     Essential,
-    /// The only [`Sites`](crate::Sites) record.
+    /// The single [`Sites`](crate::Sites) record, which groups the members by location.
     Sites,
     /// An [`AdminRecord`](crate::AdminRecord), stored by identity.
     Admin,
@@ -226,8 +237,8 @@ mod tests {
         /// version number and the request ID.
         #[test]
         fn ids_sort_as_their_bytes(
-            a in (0..12_usize, "[a-b]{1,3}", 1..4_u32),
-            b in (0..12_usize, "[a-b]{1,3}", 1..4_u32),
+            a in (0..RecordKind::ALL.len(), "[a-b]{1,3}", 1..4_u32),
+            b in (0..RecordKind::ALL.len(), "[a-b]{1,3}", 1..4_u32),
         ) {
             let id = |(kind, name, number): (usize, String, u32)| match RecordKind::ALL[kind] {
                 RecordKind::Header => RecordId::new(RecordKind::Header, ""),

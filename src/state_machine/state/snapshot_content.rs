@@ -78,18 +78,22 @@ impl State {
             _ => self.keys.clone(),
         };
 
+        // The *cluster clock* counts hours. Key versions, settings and removed keys have deadlines
+        // on that clock, so it must be saved with such records. Otherwise it is reset like the
+        // fields below.
+        let has_records_with_deadlines = self.needs_versions();
+        let cluster_clock_hours = if has_records_with_deadlines {
+            self.hours()
+        } else {
+            0
+        };
+
         // Reset the header fields that older releases don't know, so that they can read the
         // snapshot file.
         let header = Header {
             level: 0,
             excluded: Vec::new(),
-            // The deadlines in key versions, settings and removed keys refer to the cluster clock,
-            // so keep it if there are such records. Older releases can't read those anyway.
-            hours: if self.needs_versions() {
-                self.hours()
-            } else {
-                0
-            },
+            hours: cluster_clock_hours,
             purges: 0,
             hours_until_erasure: 0,
             #[cfg(debug_assertions)]
@@ -97,20 +101,21 @@ impl State {
             ..Header::clone(&self.header)
         };
 
-        // Leave out remembered rejections, because the first release can't decode all of them.
-        let mut answers = self.answers.clone();
-        for (name, _) in self
+        // `answers` maps request IDs to remembered outcomes. Leave out the rejections, because the
+        // first release can't decode all of them.
+        let mut successes = self.answers.clone();
+        let rejections = self
             .answers
             .iter()
-            .filter(|(_, outcome)| outcome.is_rejection())
-        {
-            answers.remove_mut(name);
+            .filter(|(_, outcome)| outcome.is_rejection());
+        for (request_id, _) in rejections {
+            successes.remove_mut(request_id);
         }
 
         Self {
             keys,
             claims: self.claims.clone(),
-            answers,
+            answers: successes,
             ..self.content(header)
         }
     }

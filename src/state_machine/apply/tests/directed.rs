@@ -8,7 +8,8 @@
 //! - `proposal(5, op)` has the request ID 5. Reusing an ID simulates a retry or a late duplicate.
 //!
 //! A *claim* is the lock on a key name in an external keystore. The holder of a claim, and a
-//! migration, are identified by the ID of the request that acquired or began them.
+//! migration, are identified by the ID of the request that acquired or began them. The *cut-over*
+//! ends a migration by switching to the new keystore.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -41,7 +42,10 @@ fn bootstrapped_state() -> State {
 fn external_keystore_state() -> State {
     let mut state = State::default();
     assert_eq!(
-        run(&mut state, bootstrap_proposal_with(true).op),
+        run(
+            &mut state,
+            bootstrap_proposal_with(/* keys_elsewhere */ true).op
+        ),
         Outcome::Bootstrapped
     );
     state
@@ -345,12 +349,15 @@ fn a_creation_with_the_wrong_root_key_can_be_repeated_under_its_request_id() {
     }
 }
 
+/// The state remembers a limited number of request outcomes. A flood of rejections must not push
+/// out the outcome that shows that a key was deleted.
 #[test]
 fn rejections_neither_displace_deletions_nor_reach_a_snapshot_file() {
     let mut state = bootstrapped_state();
     let level = FINAL_REJECTIONS_LEVEL;
     run(&mut state, Op::RaiseLevel { level });
-    apply_one(&mut state, &proposal(1, create("k", key(1, 1))));
+    let creation = 1;
+    apply_one(&mut state, &proposal(creation, create("k", key(1, 1))));
     let last = 2 * CLUSTER_RESPONSES_MAX as u128;
     let delete = |request| {
         proposal(
@@ -363,10 +370,18 @@ fn rejections_neither_displace_deletions_nor_reach_a_snapshot_file() {
 
     // Request 2 deletes the key that request 1 has created. All later requests are rejected.
     state.apply(&command(&(2..=last).map(delete).collect::<Vec<_>>()));
-    assert!(state.has_deleted(1) && state.has_rejected(last) && !state.has_rejected(3));
+    // `has_deleted` identifies a key by the request that created it.
+    assert!(state.has_deleted(creation), "the deletion is remembered");
+    assert!(
+        state.has_rejected(last),
+        "the newest rejection is remembered"
+    );
+    assert!(!state.has_rejected(3), "the oldest rejection is forgotten");
     assert!(state.answers.size() < CLUSTER_RESPONSES_MAX);
+
     let saved = state.for_snapshot();
-    assert!(saved.has_deleted(1) && !saved.has_rejected(last));
+    assert!(saved.has_deleted(creation), "the deletion is saved");
+    assert!(!saved.has_rejected(last), "no rejection is saved");
 }
 
 #[test]
@@ -606,9 +621,18 @@ fn debug_shows_no_ciphertext() {
     assert!(!format!("{changes:?}").contains("171"));
 }
 
-/// Begins a migration with the request ID `id`, into the cluster or out of it.
-fn begin(state: &mut State, id: u128, into_cluster: bool) -> Outcome {
-    apply_one(state, &proposal(id, Op::BeginMigration { into_cluster })).0
+/// Begins a migration into the cluster, with the request ID `id`.
+fn begin_migration_in(state: &mut State, id: u128) -> Outcome {
+    let op = Op::BeginMigration { into_cluster: true };
+    apply_one(state, &proposal(id, op)).0
+}
+
+/// Begins a migration out of the cluster, with the request ID `id`.
+fn begin_migration_out(state: &mut State, id: u128) -> Outcome {
+    let op = Op::BeginMigration {
+        into_cluster: false,
+    };
+    apply_one(state, &proposal(id, op)).0
 }
 
 fn step_of(state: &State) -> MigrationStep {
@@ -637,7 +661,7 @@ fn a_migration_waits_for_claims_when_it_begins_and_ends() {
     };
 
     assert_eq!(acquire_claim(&mut state, 1), own);
-    assert_eq!(begin(&mut state, 2, true), Outcome::Done);
+    assert_eq!(begin_migration_in(&mut state, 2), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::Starting);
 
     let other = Op::AcquireClaim {
@@ -649,9 +673,12 @@ fn a_migration_waits_for_claims_when_it_begins_and_ends() {
     assert_eq!(run(&mut state, release(1)), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::Copying);
 
-    let end = |id, cut_over| Op::EndMigration { id, cut_over };
+    let cut_over = || Op::EndMigration {
+        id: 2,
+        cut_over: true,
+    };
     assert_eq!(
-        run(&mut state, end(2, true)),
+        run(&mut state, cut_over()),
         rejected(Rejection::Changed),
         "not complete"
     );
@@ -661,7 +688,7 @@ fn a_migration_waits_for_claims_when_it_begins_and_ends() {
     );
 
     assert_eq!(acquire_claim(&mut state, 3), own);
-    assert_eq!(run(&mut state, end(2, true)), Outcome::Done);
+    assert_eq!(run(&mut state, cut_over()), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::CuttingOver);
     assert_eq!(run(&mut state, other.clone()), paused);
 
@@ -678,7 +705,7 @@ fn key_changes_must_match_the_location_of_the_keys() {
     let late = proposal(7, create("late", key(1, 1)));
     assert_eq!(apply_one(&mut state, &late).0, Outcome::Created);
 
-    assert_eq!(begin(&mut state, 2, false), Outcome::Done);
+    assert_eq!(begin_migration_out(&mut state, 2), Outcome::Done);
     let other_place = rejected(Rejection::OtherPlace);
     assert_eq!(run(&mut state, create("other", key(1, 1))), other_place);
     let delete = Op::DeleteKey {
@@ -723,7 +750,7 @@ fn keys_migrated_out_are_kept_as_removed_keys_from_level_3_on() {
         let mut state = bootstrapped_state();
         run(&mut state, Op::RaiseLevel { level });
         run(&mut state, create("k", key(1, 1)));
-        begin(&mut state, 2, false);
+        begin_migration_out(&mut state, 2);
         run(&mut state, Op::CompleteMigration { id: 2 });
         let end = Op::EndMigration {
             id: 2,
@@ -735,42 +762,44 @@ fn keys_migrated_out_are_kept_as_removed_keys_from_level_3_on() {
     }
 }
 
+/// The keys that leave the cluster are kept as removed keys, which can be restored for 30 days.
 #[test]
 fn a_cut_over_that_waits_for_a_claim_keeps_the_key_that_its_holder_creates() {
     let mut state = bootstrapped_state();
     run(&mut state, Op::RaiseLevel { level: 3 });
-    begin(&mut state, 2, false);
+    begin_migration_out(&mut state, 2);
     run(&mut state, Op::CompleteMigration { id: 2 });
-    acquire_claim(&mut state, 3);
+    let holder = 3;
+    acquire_claim(&mut state, holder);
 
-    let (name, holder, record) = (|| "k".to_owned(), 3, key(1, 1));
+    // The cut-over is accepted, but waits for the claim.
+    let record = key(1, 1);
     let at = record.created_at;
     assert_eq!(run(&mut state, Op::CutOver { id: 2, at }), Outcome::Done);
-    run(
-        &mut state,
-        Op::CreateCopy {
-            holder,
-            name: name(),
-            record,
-        },
-    );
-    run(
-        &mut state,
-        Op::ReleaseClaim {
-            name: name(),
-            holder,
-        },
-    );
+
+    // The holder creates its key and releases the claim, which completes the cut-over.
+    let create_copy = Op::CreateCopy {
+        holder,
+        name: "k".to_owned(),
+        record,
+    };
+    run(&mut state, create_copy);
+    let release = Op::ReleaseClaim {
+        name: "k".to_owned(),
+        holder,
+    };
+    run(&mut state, release);
 
     let (_, kept) = state.removed_keys_of("k").next().expect("a removed key");
-    let until = state.hour_after(30 * 24);
+    let retention_hours = 30 * 24;
+    let until = state.hour_after(retention_hours);
     assert_eq!(kept.stage, crate::RemovedStage::Kept { until });
 }
 
 #[test]
 fn a_backup_omits_the_key_copies_of_an_unfinished_migration() {
     let mut state = external_keystore_state();
-    begin(&mut state, 2, true);
+    begin_migration_in(&mut state, 2);
     assert_eq!(acquire_claim(&mut state, 3), Outcome::Claimed { own: true });
     let copy = Op::CreateCopy {
         holder: 3,

@@ -2,8 +2,14 @@
 //! standard library maps.
 //!
 //! The randomized tests apply the same proposals to the model and to the real state, and compare
-//! the outcomes and the records. A *claim* is the lock on a key name in an external keystore. A
-//! *migration* moves all keys between that keystore and the cluster. An *epoch* numbers a root key.
+//! the outcomes and the records.
+//!
+//! - A *claim* is the lock on a key name in an external keystore.
+//! - A *migration* moves all keys between that keystore and the cluster. While it runs, the `…Copy`
+//!   operations change the cluster's copy of a key.
+//! - *Sealed* data is encrypted with a root key, and an *epoch* numbers a root key. To *reseal*
+//!   data is to encrypt it again with the current root key.
+//! - A key's ID is the ID of the request that created it.
 
 use std::collections::BTreeMap;
 
@@ -285,6 +291,10 @@ impl Model {
             MigrationStep::Copying | MigrationStep::Complete => return,
         }
         self.delete_epoch += 1;
+
+        // The cluster drops its keys if the migration has ended with the keys in the external
+        // keystore: after a cut-over to that keystore, or a rollback of a migration into the
+        // cluster.
         if self.migration.is_none() && self.elsewhere {
             self.keys.clear();
         }
@@ -313,6 +323,7 @@ impl Model {
         }
     }
 
+    /// Applies an operation on keys, policies, identities, claims or root keys.
     fn change(&mut self, id: RequestId, op: &Op) -> ApplyResult {
         match op.clone() {
             Op::CreateKey { name, mut record }
@@ -358,17 +369,25 @@ impl Model {
             Op::TakeOverClaim { name, holder } => self.take_over_claim(id, &name, holder),
             Op::AddVersion {
                 name,
-                key,
+                key: key_id,
                 number,
                 record,
-            } => self.add_version(id, name, number, key, record),
-            Op::UseVersion { name, key, number } => {
-                self.check_created_by(&name, key)?;
+            } => self.add_version(id, name, number, key_id, record),
+            Op::UseVersion {
+                name,
+                key: key_id,
+                number,
+            } => {
+                self.check_created_by(&name, key_id)?;
                 let version = self.versions.get_mut(&(name, number));
                 version.ok_or(Rejection::NotFound)?.stage = VersionStage::Used;
                 Ok(Outcome::Done)
             }
-            op => self.rotate(op),
+            op @ (Op::BeginRootRotation { .. }
+            | Op::Reseal { .. }
+            | Op::ResealClaim { .. }
+            | Op::EndRootRotation { .. }) => self.rotate_root_key(op),
+            op => panic!("unknown to the model: {op:?}"),
         }
     }
 
@@ -377,10 +396,10 @@ impl Model {
         id: RequestId,
         name: String,
         number: u32,
-        key: RequestId,
+        key_id: RequestId,
         mut record: VersionRecord,
     ) -> ApplyResult {
-        self.check_created_by(&name, key)?;
+        self.check_created_by(&name, key_id)?;
         if let Some(existing) = self.versions.get(&(name.clone(), number)) {
             return if existing.request_id == id {
                 Ok(Outcome::Done)
@@ -437,7 +456,7 @@ impl Model {
     }
 
     /// Applies an operation of a root key rotation.
-    fn rotate(&mut self, op: Op) -> ApplyResult {
+    fn rotate_root_key(&mut self, op: Op) -> ApplyResult {
         let current = *self.epochs.last().expect("a founded cluster");
         match op {
             Op::BeginRootRotation { root } => {
@@ -569,7 +588,8 @@ impl Model {
                 ..
             } => self.assign(identity, assignment),
             // The samples never contain a matching digest.
-            _ => Err(Rejection::DigestMismatch),
+            Op::EndRestore { .. } => Err(Rejection::DigestMismatch),
+            op => panic!("unknown to the model: {op:?}"),
         }
     }
 
@@ -634,6 +654,9 @@ impl Model {
         ) {
             return Err(Rejection::Paused);
         }
+
+        // Check in the same order as the real state, so that the same rejection comes first: the
+        // root key, the name, the size.
         if let Some(sealed) = claim.sealed() {
             self.check_sealed(sealed)?;
         }
@@ -641,12 +664,14 @@ impl Model {
         if let Some(sealed) = claim.sealed() {
             check_length(sealed)?;
         }
+
         claim.request_id = id;
         claim.holder = id;
         self.claims.insert(name, claim);
         Ok(Outcome::Claimed { own: true })
     }
 
+    /// Checks a new key. The checks have the same order as in the real state.
     fn check_key(&self, name: &str, record: &KeyRecord) -> Result<(), Rejection> {
         let numbers: Vec<u32> = record.versions.iter().map(|item| item.version).collect();
         let mut sorted = numbers.clone();

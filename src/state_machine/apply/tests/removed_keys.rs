@@ -5,6 +5,8 @@
 //! key is identified by the ID of the request that created it. So `create(3, "k")` creates key 3,
 //! `removal(4, time)` removes the current key, and `add(6, 3, 2)` adds version 2 to key 3. Each
 //! test starts with key 1.
+//!
+//! `key(1, 1)` is a sample key record. Its arguments only select a dummy ciphertext.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_REMOVED_MAX;
@@ -20,10 +22,9 @@ const LEVELS: [(Level, bool); 2] = [(KEY_VERSIONS_LEVEL, false), (REMOVED_KEY_RU
 /// Returns a state with the key `k`, created by request 1.
 fn at_level(level: Level) -> State {
     let mut state = with_key();
-    run(
-        &mut state,
-        &proposal(u128::MAX - 2, Op::RaiseLevel { level }),
-    );
+    // No other proposal of these tests has this ID.
+    let unused_id = u128::MAX - 2;
+    run(&mut state, &proposal(unused_id, Op::RaiseLevel { level }));
     state
 }
 
@@ -75,6 +76,7 @@ fn short_lived_keys_do_not_displace_a_long_lived_key() {
 
 #[test]
 fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
+    const RETENTION_HOURS: u32 = 5;
     let restorable_removal = |id, hours| {
         let (name, deleted_at) = ("k".to_owned(), after(0));
         proposal(
@@ -88,23 +90,32 @@ fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
     };
     let mut state = at_level(REMOVED_KEY_RULES_LEVEL);
 
+    // A key that is kept for 0 hours could not be restored.
     assert_eq!(
-        run(&mut state, &restorable_removal(2, 0)),
+        run(&mut state, &restorable_removal(2, /* hours */ 0)),
         rejected(Rejection::InvalidRecord)
     );
 
-    assert_eq!(run(&mut state, &restorable_removal(3, 5)), Outcome::Deleted);
+    // Remove key 1, and then more keys, until the name has its maximum of removed keys.
+    assert_eq!(
+        run(&mut state, &restorable_removal(3, RETENTION_HOURS)),
+        Outcome::Deleted
+    );
     for number in 1..KEY_REMOVED_MAX as u128 {
         run(&mut state, &create(number * 10, "k"));
         assert_eq!(
-            run(&mut state, &restorable_removal(number * 10 + 1, 5)),
+            run(
+                &mut state,
+                &restorable_removal(number * 10 + 1, RETENTION_HOURS)
+            ),
             Outcome::Deleted
         );
     }
 
+    // One more removal would purge an earlier key, so it is rejected.
     run(&mut state, &create(4, "k"));
     assert_eq!(
-        run(&mut state, &restorable_removal(5, 5)),
+        run(&mut state, &restorable_removal(5, RETENTION_HOURS)),
         rejected(Rejection::TooMany)
     );
     assert!(state.key("k").is_some() && state.removed_record("k", 1).is_some());
@@ -147,6 +158,9 @@ fn a_new_request_for_the_same_addition_changes_no_hmac_key() {
             let outcome = run(&mut state, &step);
             assert!(!matches!(outcome, Outcome::Rejected(_)), "{step:?}");
         }
+
+        // Key 6 must still use the HMAC key of key 1. Level 2 forgets that key 3 had taken it over,
+        // so the repetition wrongly switches to the original HMAC key of key 3.
         let first = state.removed_record("k", 1).expect("a removed key");
         assert_eq!(first.provides_hmac_key(), has_new_rules);
     }

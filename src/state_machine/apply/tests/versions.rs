@@ -147,18 +147,27 @@ fn an_interrupted_rotation_is_still_due() {
 #[test]
 fn a_late_rotation_does_not_affect_a_newer_key_with_the_same_name() {
     let mut state = with_key();
-    run(&mut state, &add(2, 1, 2));
-    run(&mut state, &use_version(3, 1, 2));
+    let add_version_2 = add(2, 1, 2);
+    let use_version_2 = use_version(3, 1, 2);
+    run(&mut state, &add_version_2);
+    run(&mut state, &use_version_2);
+
+    // A duplicate of the rotation arrives after the key was deleted.
     assert_eq!(run(&mut state, &delete(4, "k")), Outcome::Deleted);
     assert_eq!(state.counts().versions, 0);
     assert_eq!(
-        run(&mut state, &add(2, 1, 2)),
+        run(&mut state, &add_version_2),
         rejected(Rejection::NotFound)
     );
+
+    // More duplicates arrive after a new key has taken the name.
     assert_eq!(run(&mut state, &create(5, "k")), Outcome::Created);
-    assert_eq!(run(&mut state, &add(2, 1, 2)), rejected(Rejection::Changed));
     assert_eq!(
-        run(&mut state, &use_version(3, 1, 2)),
+        run(&mut state, &add_version_2),
+        rejected(Rejection::Changed)
+    );
+    assert_eq!(
+        run(&mut state, &use_version_2),
         rejected(Rejection::Changed)
     );
     assert_eq!(state.latest_version("k"), Some(1));
@@ -270,6 +279,7 @@ fn a_rotated_key_prevents_migration_out_of_the_cluster() {
 fn only_an_explicit_purge_ignores_the_retention_period() {
     let mut state = with_key();
     run(&mut state, &removal(2, Timestamp::ZERO));
+    // The field `wipes` marks a purge that an operator has requested.
     let purge = |id, wipes| {
         let (name, key) = ("k".to_owned(), 1);
         proposal(id, Op::PurgeKey { name, key, wipes })
@@ -277,6 +287,7 @@ fn only_an_explicit_purge_ignores_the_retention_period() {
     let scheduled_purge = purge(3, /* wipes */ false);
     let explicit_purge = purge(4, /* wipes */ true);
 
+    // The retention period hasn't ended, which a scheduled purge reports as `Changed`.
     let early = run(&mut state, &scheduled_purge);
     assert_eq!(early, rejected(Rejection::Changed));
     assert_eq!(run(&mut state, &explicit_purge), Outcome::Deleted);
@@ -361,6 +372,7 @@ fn a_restored_version_needs_its_key() {
         record: used.clone(),
     };
 
+    // Version 2 can be loaded only after its key.
     let early = run(&mut state, &proposal(4, restore(2)));
     assert_eq!(early, rejected(Rejection::NotFound));
 
@@ -373,6 +385,7 @@ fn a_restored_version_needs_its_key() {
     assert_eq!(run(&mut state, &proposal(5, key)), Outcome::Done);
     assert_eq!(run(&mut state, &proposal(6, restore(2))), Outcome::Done);
 
+    // The ciphertext of version 1 belongs in the key's record, not in a version record.
     let first = run(&mut state, &proposal(7, restore(1)));
     assert_eq!(first, rejected(Rejection::InvalidRecord));
     assert_eq!(state.version("k", 2), Some(&used));
